@@ -48,6 +48,10 @@
         - "{{ twinsite_credentials }}/{{ inventory_hostname }}/"
       no_log: true
 
+    - name: Have services that run use a renewed certificate, which systemd hands over only when they start
+      ansible.builtin.command: twinsite certificates install
+      changed_when: false
+
     - name: Check the host as the node will find it
       ansible.builtin.command: twinsite check --config /etc/twinsite/node.toml
       changed_when: false

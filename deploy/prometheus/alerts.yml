@@ -82,11 +82,17 @@ groups:
         annotations:
           summary: "Nobody could take the floating IP over now"
           runbook: "HA_SETUP.md#twinsitenostandby"
+      - alert: TwinsiteNotServed
+        expr: max by (job) (twinsite_alarm{alarm="not-served"}) >= 1
+        labels: { severity: critical }
+        annotations:
+          summary: "Nobody answers for a floating IP, and the cluster waits for a person"
+          runbook: "HA_SETUP.md#twinsitenotserved"
       - alert: TwinsiteBreakerOpen
         expr: max by (job) (twinsite_alarm{alarm="breaker-open"}) >= 1
         labels: { severity: warning }
         annotations:
-          summary: "Too many automatic failovers: the next one waits for a person"
+          summary: "Too many automatic failovers: a floating IP leaves no living owner by itself any more"
           runbook: "HA_SETUP.md#twinsitebreakeropen"
       - alert: TwinsiteNotVerified
         expr: max by (job) (twinsite_alarm{alarm="not-verified"}) >= 1
@@ -115,6 +121,13 @@ groups:
         annotations:
           summary: "A node could not move a floating IP at its provider"
           runbook: "HA_SETUP.md#twinsiteproviderunable"
+      - alert: TwinsiteNodeUnable
+        expr: max by (job) (twinsite_alarm{alarm="node-unable"}) >= 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "A node could not serve a floating IP that it may own"
+          runbook: "HA_SETUP.md#twinsitenodeunable"
       - alert: TwinsiteMediaLost
         expr: max by (job) (twinsite_alarm{alarm="media-lost"}) >= 1
         for: 1m
@@ -161,6 +174,12 @@ groups:
         annotations:
           summary: "The certificate {{ $labels.certificate }} ends in {{ $value | humanizeDuration }}"
           runbook: "HA_SETUP.md#twinsitecertificateexpires"
+      - alert: TwinsiteNodeCertificateExpires
+        expr: min by (job, instance) (twinsite_node_certificate_expires_seconds) - time() < 60 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate of the node at {{ $labels.instance }} ends in {{ $value | humanizeDuration }}"
+          runbook: "HA_SETUP.md#twinsitenodecertificateexpires"
       - alert: TwinsiteCertificateUnusable
         expr: sum by (job, instance) (increase(twinsite_certificate_loads_total{result="failed"}[15m])) > 0
         labels: { severity: warning }

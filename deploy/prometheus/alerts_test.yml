@@ -65,12 +65,14 @@ tests:
     input_series:
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redundancy-lost", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="no-standby", instance="sbg-1"}', values: "1x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="not-served", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="breaker-open", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="not-verified", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="drift", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="address-conflict", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="failover-pending", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="provider-unable", instance="sbg-1"}', values: "2x40" }
+      - { series: 'twinsite_alarm{job="twinsite-meet", alarm="node-unable", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="media-lost", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="site-unhealthy", instance="sbg-1"}', values: "1x40" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redis-missing", instance="sbg-1"}', values: "1x40" }
@@ -82,6 +84,7 @@ tests:
         exp_samples:
           - { labels: '{alertname="TwinsiteRedundancyLost"}', value: 1 }
           - { labels: '{alertname="TwinsiteNoStandby"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNotServed"}', value: 1 }
           - { labels: '{alertname="TwinsiteBreakerOpen"}', value: 1 }
           - { labels: '{alertname="TwinsiteNotVerified"}', value: 1 }
           - { labels: '{alertname="TwinsiteDrift"}', value: 1 }
@@ -89,6 +92,7 @@ tests:
           - { labels: '{alertname="TwinsiteSiteUnhealthy"}', value: 1 }
           - { labels: '{alertname="TwinsiteFailoverPending"}', value: 1 }
           - { labels: '{alertname="TwinsiteProviderUnable"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNodeUnable"}', value: 1 }
           - { labels: '{alertname="TwinsiteMediaLost"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisMissing"}', value: 1 }
           - { labels: '{alertname="TwinsiteRedisAlone"}', value: 1 }
@@ -104,6 +108,7 @@ tests:
       - { series: 'twinsite_proxy_answers_total{job="twinsite-meet", class="5xx", instance="sbg-1"}', values: "0+10x40" }
       - { series: 'twinsite_proxy_connections_refused_total{job="twinsite-meet", why="descriptors", instance="sbg-1"}', values: "0x30 4x10" }
       - { series: 'twinsite_certificate_expires_seconds{job="twinsite-meet", certificate="meet", instance="sbg-1"}', values: "864000x40" }
+      - { series: 'twinsite_node_certificate_expires_seconds{job="twinsite-meet", instance="sbg-1"}', values: "864000x40" }
       - { series: 'twinsite_certificate_loads_total{job="twinsite-meet", result="failed", instance="sbg-1"}', values: "0x30 1x10" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
@@ -115,6 +120,7 @@ tests:
           - { labels: '{alertname="TwinsiteServerErrors"}', value: 1 }
           - { labels: '{alertname="TwinsiteFull"}', value: 1 }
           - { labels: '{alertname="TwinsiteCertificateExpires"}', value: 1 }
+          - { labels: '{alertname="TwinsiteNodeCertificateExpires"}', value: 1 }
           - { labels: '{alertname="TwinsiteCertificateUnusable"}', value: 1 }
 
   - name: what can wait until the morning

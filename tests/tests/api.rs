@@ -75,16 +75,28 @@ async fn status_answers_without_a_quorum_and_says_so_first() {
     let all = lab.cluster.layout().nodes.clone();
     let victims: Vec<_> = all.iter().skip(2).map(|node| Lab::node(&node.name)).collect();
     lab.cluster.kill_all(&victims).await.unwrap();
-    let deadline = std::time::Instant::now() + SOON;
-    let said = loop {
-        let said = lab.ask(&["status"]);
-        if said.code == 3 {
-            break said;
-        }
-        assert!(std::time::Instant::now() < deadline, "{said:?}");
-    };
-    assert!(said.out.starts_with("NO QUORUM: "), "{}", said.out);
-    assert!(said.out.lines().next().unwrap().contains(" s old"), "{}", said.out);
+    // The very first one after the loss, too.
+    let said = lab.ask(&["status"]);
+    assert_eq!(said.code, 3, "{said:?}");
+    let lines: Vec<_> = said.out.lines().collect();
+    assert!(lines[0].starts_with("NO QUORUM: ") && lines[0].contains(" s old"), "{}", said.out);
+    for node in &all[2..] {
+        assert!(lines[1].contains("missing") && lines[1].contains(node.name.as_str()), "{}", said.out);
+    }
+    assert!(lines[2].contains("twinsite recover"), "{}", said.out);
+    for question in [
+        &["explain"][..],
+        &["events"],
+        &["rto"],
+        &["members", "list"],
+        &["upstream", "list"],
+        &["spec", "show"],
+        &["spec", "history"],
+    ] {
+        let said = lab.ask(question);
+        assert_eq!(said.code, 3, "{question:?}: {said:?}");
+        assert!(said.err.starts_with("NO QUORUM: ") && !said.out.is_empty(), "{question:?}: {said:?}");
+    }
     let json = lab.ask(&["status", "--json"]);
     assert_eq!((json.code, &json.json()["quorum"]), (3, &serde_json::Value::Bool(false)), "{json:?}");
     let refused = lab.ask(&["pause", "--for", "1m"]);

@@ -3,10 +3,17 @@
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
+use std::time::{Duration, Instant};
 use twinsite_certificates::Authority;
+use twinsite_drill::layout::{METRICS_PORT, Store};
 use twinsite_model::ClusterName;
-use twinsite_tests::{LoneNode, left_out};
+use twinsite_tests::{Lab, LoneNode, left_out};
+
+/// How long anything may take to be seen.
+const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_data_directory_of_another_cluster() {
@@ -131,6 +138,38 @@ fn a_damaged_or_missing_count_of_lives() {
     assert_eq!(said.code, 78, "{said:?}");
     fs::write(&path, whole).unwrap();
     assert_eq!(node.start_and_stop(), 0, "what is whole again is used again");
+}
+
+/// What `/ready` says of a node.
+fn ready(node: SocketAddr) -> String {
+    let mut stream = TcpStream::connect(node).unwrap();
+    stream.write_all(b"GET /ready HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer
+}
+
+/// It hears everything, and the others let it do nothing: what it had agreed to is lost.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_emptied_disk_under_the_old_id() {
+    let mut lab = Lab::start(Store::Embedded).await;
+    let node = lab.cluster.layout().nodes.iter().find(|node| !node.kind.serves()).unwrap().clone();
+    let metrics = SocketAddr::new(node.ip, METRICS_PORT);
+    assert!(ready(metrics).ends_with("\r\n\r\nready\n"), "{}", ready(metrics));
+    lab.cluster.kill_all(&[Lab::node(&node.name)]).await.unwrap();
+    fs::remove_dir_all(lab.cluster.directory().join(node.name.as_str()).join("data")).unwrap();
+    lab.cluster.start_process(&Lab::node(&node.name)).unwrap();
+    let deadline = Instant::now() + SOON;
+    loop {
+        let said = TcpStream::connect(metrics).map(|_| ready(metrics)).unwrap_or_default();
+        if said.contains("another disk") {
+            assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("new node id"), "{said}");
+            break;
+        }
+        assert!(Instant::now() < deadline, "{said}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    lab.cluster.stop().await;
 }
 
 #[test]

@@ -53,6 +53,12 @@ fn ask_until_answered(to: SocketAddr, config: &Arc<ClientConfig>) -> (HandshakeK
     }
 }
 
+/// Why nodes could not serve the address.
+fn unable(status: &serde_json::Value) -> Vec<String> {
+    let nodes = status["floating_ips"][0]["unable"].as_array().unwrap();
+    nodes.iter().map(|node| node["why"].as_str().unwrap().to_owned()).collect()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_is_resumed_with_the_node_that_took_over() {
     let shape = Shape { https: true, ..Shape::default() };
@@ -87,9 +93,20 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
         std::thread::sleep(PAUSE);
     }
     ask_until_answered(at, &trusting(&root.join("ca.pem")));
-    let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    fs::write(&key, other.signing_key.serialize_pem()).unwrap();
-    fs::write(&chain, other.cert.pem()).unwrap();
+    // One that has ended serves nobody, and every node says so before anybody is moved to it.
+    let other = rcgen::KeyPair::generate().unwrap();
+    let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+    params.not_after = rcgen::date_time_ymd(2025, 4, 1);
+    fs::write(&key, other.serialize_pem()).unwrap();
+    fs::write(&chain, params.self_signed(&other).unwrap().pem()).unwrap();
+    let serving = lab.cluster.layout().nodes.iter().filter(|node| node.kind.serves()).count();
+    lab.wait("every node is unable", SOON, |status| unable(status).len() == serving);
+    let planned = lab.ask(&["switchover", "--plan"]);
+    let said = format!("{}{}", planned.out, planned.err);
+    assert!(said.contains("`clients` has ended: renew it"), "{planned:?}");
+    params.not_after = rcgen::date_time_ymd(4000, 1, 1);
+    fs::write(&chain, params.self_signed(&other).unwrap().pem()).unwrap();
+    lab.wait("every node is able again", SOON, |status| unable(status).is_empty());
     ask_until_answered(at, &trusting(&chain));
 
     // No secret is shown to anybody.

@@ -94,3 +94,26 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert_eq!(config["mediasoup"]["worker"]["rtcMaxPort"], 40_998);
     assert_eq!(config["mediasoup"]["router"]["mediaCodecs"].as_array().unwrap().len(), 5);
 }
+
+/// As a reader sees it: a command of the examples can be copied.
+#[test]
+fn a_man_page_shows_its_examples_as_they_are_typed() {
+    if Command::new("groff").arg("--version").output().is_err() {
+        left_out("the manual pages", "`groff` is not installed");
+        return;
+    }
+    let folder = tempfile::tempdir().unwrap();
+    let said = run(&["manual", folder.path().to_str().unwrap()]);
+    assert_eq!(said.code, 0, "{said:?}");
+    let source = std::fs::read_to_string(folder.path().join("twinsite-init.1")).unwrap();
+    let page = feed(Command::new("groff").args(["-man", "-Tutf8", "-P-cbou", "-rLL=80n"]), &source);
+    let help = run(&["init", "--help"]).out;
+    let (_, examples) = help.split_once("Examples:\n").unwrap();
+    let (examples, _) = examples.split_once("\n\n").unwrap();
+    // The help is wrapped for a terminal, and the page is not.
+    let unwrapped = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(unwrapped(&page).contains(&unwrapped(examples)), "{examples}\n{page}");
+    let commands = examples.lines().filter(|line| line.trim_start().starts_with("twinsite ")).count();
+    let begin_lines = page.lines().filter(|line| line.starts_with("         twinsite init --")).count();
+    assert_eq!(begin_lines, commands, "{page}");
+}

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_drill::lab::life::{Life, ProcessState};
+use twinsite_model::spec::{self, ClusterSpec};
 use twinsite_tests::{Said, lab_is_possible, lab_namespaces, program, run, run_command};
 
 /// How long anything may take to be seen.
@@ -186,6 +187,7 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     its_processes_are_broken(&lab);
     its_links_are_changed(&lab);
     nonsense_hurts_nobody(&lab);
+    files_are_applied(&lab);
 
     let lived = lab.processes();
     // A shell that somebody has left open there.
@@ -210,6 +212,35 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     assert_eq!(lab.ask("status", &[]).code, 4);
     let client = lab.up["client_file"].as_str().unwrap();
     assert_ne!(run(&["status", "--client", client]).code, 0);
+}
+
+/// A colleague applies something. Then comes a file from before that, and one that the cluster refuses.
+fn files_are_applied(lab: &Lab) {
+    let client = lab.up["client_file"].as_str().unwrap();
+    let ask = |arguments: &[&str]| run(&[arguments, &["--client", client]].concat());
+    let folder = tempfile::tempdir().unwrap();
+    let old = ask(&["spec", "show"]).out;
+    let file = |name: &str, change: fn(&mut ClusterSpec)| {
+        let mut spec = spec::from_toml(&old).unwrap();
+        change(&mut spec);
+        let path = folder.path().join(name);
+        fs::write(&path, spec::to_toml(&spec).unwrap()).unwrap();
+        path.to_str().unwrap().to_owned()
+    };
+    let applied = ask(&["apply", &file("colleague.toml", |spec| spec.health.rise += 1)]);
+    assert!(applied.code == 0 && !applied.err.contains("undoes"), "{applied:?}");
+
+    let old = file("old.toml", |_| ());
+    let dry = ask(&["apply", &old, "--dry-run", "--json"]);
+    let seen = dry.json();
+    assert_eq!((dry.code, &seen["refusal"]), (0, &Value::Null), "{dry:?}");
+    assert_eq!(seen["reverts"][0]["keys"], serde_json::json!(["health.rise"]), "{seen:#}");
+    let applied = ask(&["apply", &old]);
+    assert!(applied.code == 0 && applied.err.contains("undoes what"), "scripts go on: {applied:?}");
+
+    let refused = ask(&["apply", &file("short.toml", |spec| drop(spec.nodes.pop())), "--dry-run"]);
+    assert!(refused.code == 1 && refused.err.contains("would refuse"), "{refused:?}");
+    assert_eq!(ask(&["apply", &old]).out.trim(), "nothing changes: this is what the cluster has agreed on");
 }
 
 fn it_is_entered(lab: &Lab) {

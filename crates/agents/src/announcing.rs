@@ -17,7 +17,7 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::OutsideView;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterName, ClusterSpec, Fault, Faults, FloatingIpName, NodeId, SiteName, State, Token,
+    ClusterName, ClusterSpec, Fault, Faults, FloatingIpName, NodeId, SiteName, State, Token, UpstreamName,
 };
 
 /// How often what is announced is compared with what should be, if nothing happens.
@@ -70,10 +70,11 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
     /// Delivers until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut told = self.routes.changes();
+        let mut failures = BTreeMap::new();
         loop {
             if let Some(wanted) = self.wanted() {
                 let Some(done) = self.instances.deliver(wanted).await else { return };
-                self.note(&wanted, &done);
+                self.note(&wanted, &done, &mut failures);
             }
             tokio::select! {
                 biased;
@@ -86,16 +87,29 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
         }
     }
 
-    fn note(&self, wanted: &Announcement, done: &[Reconciled]) {
+    /// `failures`: the error of each instance that has one. It is logged once, not at every comparison.
+    fn note(
+        &self,
+        wanted: &Announcement,
+        done: &[Reconciled],
+        failures: &mut BTreeMap<UpstreamName, String>,
+    ) {
         let before =
             std::mem::replace(&mut *self.under.lock().unwrap_or_else(PoisonError::into_inner), wanted.token);
         // Another node of this site may deliver it first.
         let mut changed = before != wanted.token;
         for outcome in done {
             match &outcome.result {
-                Ok(wrote) => changed |= *wrote,
+                Ok(wrote) => {
+                    changed |= *wrote;
+                    failures.remove(&outcome.upstream);
+                }
                 Err(error) => {
-                    tracing::warn!(upstream = %outcome.upstream, %error, "announcedIp not delivered");
+                    let error = error.to_string();
+                    if failures.get(&outcome.upstream) != Some(&error) {
+                        tracing::warn!(upstream = %outcome.upstream, %error, "announcedIp not delivered");
+                        failures.insert(outcome.upstream.clone(), error);
+                    }
                 }
             }
         }

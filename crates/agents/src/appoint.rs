@@ -1,7 +1,7 @@
 //! Appoints a holder for each floating IP that this node may own, and withdraws it when it may not any more.
 
 use crate::brain::Brain;
-use crate::hands::{FloatingHands, Tools};
+use crate::hands::{FloatingHands, ServedPorts, Tools};
 use crate::leases::{Agent, Charge, Hands, Identity};
 use crate::machine::Machine;
 use crate::peers::Peers;
@@ -61,10 +61,11 @@ pub(crate) struct Appointments<M: Machine> {
     _orphans: DropGuard,
 }
 
-/// What must be free before a guardian says that an address is: nothing of one that every candidate serves all the time.
-fn to_be_free(ip: &FloatingIpSpec) -> Vec<SocketAddr> {
-    let ports = ip.ports.iter().filter(|_| !ip.provider.is_routed());
-    ports.map(|port| SocketAddr::new(ip.address, *port)).collect()
+/// The ports of an address. Nothing must be free of one that every candidate serves all the time.
+fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
+    let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
+    let to_be_free = exclusive.map(|port| SocketAddr::new(ip.address, *port)).collect();
+    ServedPorts { ports: ip.ports.clone(), to_be_free }
 }
 
 /// Where and how an address is held: what begins anew when the specification changes it.
@@ -73,21 +74,27 @@ struct Place {
     provider: ProviderKind,
     address: IpAddr,
     interface: Option<InterfaceName>,
-    ports: Vec<u16>,
 }
 
 impl Place {
     fn of(ip: &FloatingIpSpec) -> Self {
-        let FloatingIpSpec { provider, address, interface, ports, .. } = ip.clone();
-        Self { provider, address, interface, ports }
+        let FloatingIpSpec { provider, address, interface, .. } = ip.clone();
+        Self { provider, address, interface }
     }
+}
+
+/// What is held, and with what.
+struct Holds {
+    place: Place,
+    ports: ServedPorts,
+    hands: Arc<FloatingHands>,
 }
 
 /// The holder of one floating IP, as this node's specification wants it.
 struct Appointment {
     charge: watch::Sender<Charge>,
     /// What it holds, and with what; none while this node shall not hold it.
-    holds: Option<(Place, Arc<FloatingHands>)>,
+    holds: Option<Holds>,
     stop: CancellationToken,
 }
 
@@ -128,13 +135,26 @@ impl<M: Machine> Appointments<M> {
         }
         for ip in &spec.floating_ips {
             let holds = self.appointed.get(&ip.name).and_then(|agent| agent.holds.as_ref());
-            if let Some((_, hands)) = holds.filter(|(place, _)| *place == Place::of(ip)) {
-                hands.set_timing(spec.timing());
+            if let Some(holds) = holds.filter(|holds| holds.place == Place::of(ip)) {
+                holds.hands.set_timing(spec.timing());
                 continue;
             }
-            // Another address, interface or other ports under the same name: what is held is let go before these begin.
+            // Another address or interface under the same name: what is held is let go before these begin.
             if let Some(tools) = tools(ip) {
                 self.appoint(spec, ip, tools, employer);
+            }
+        }
+    }
+
+    /// Has each address served at the ports that the specification names, while it stays where it is. To be called when whoever
+    /// serves there knows of them: a port that speaks TLS must not be taken for another.
+    pub(crate) fn follow_ports(&mut self, spec: &ClusterSpec) {
+        for ip in &spec.floating_ips {
+            let holds = self.appointed.get_mut(&ip.name).and_then(|agent| agent.holds.as_mut());
+            let wanted = served_ports(ip);
+            if let Some(holds) = holds.filter(|holds| holds.ports != wanted) {
+                holds.hands.serve(wanted.clone());
+                holds.ports = wanted;
             }
         }
     }
@@ -149,7 +169,7 @@ impl<M: Machine> Appointments<M> {
         let Employer { me, incarnation, raft, brain, peers, supervisor, hands: all, report_soon } = employer;
         let hands = FloatingHands::start::<M>(
             ip.name.clone(),
-            to_be_free(ip),
+            served_ports(ip),
             spec.timing(),
             tools,
             Arc::clone(report_soon),
@@ -165,7 +185,7 @@ impl<M: Machine> Appointments<M> {
             let stop = CancellationToken::new();
             let run = supervisor.passing("a floating IP's agent", agent.run(stop.clone()));
             let orphaned = self.orphaned.clone();
-            self.holding.push(M::spawn(async move {
+            self.holding.push(M::spawn_urgent(async move {
                 let _orphaned = orphaned.run_until_cancelled(run).await;
             }));
             Appointment { charge, holds: None, stop }
@@ -173,7 +193,7 @@ impl<M: Machine> Appointments<M> {
         if agent.holds.is_some() || agent.charge.borrow().is_none() {
             agent.charge.send_replace(held);
         }
-        agent.holds = Some((Place::of(ip), hands));
+        agent.holds = Some(Holds { place: Place::of(ip), ports: served_ports(ip), hands });
     }
 
     /// Lets every floating IP go in good order.
@@ -203,7 +223,7 @@ mod tests {
         };
         assert!(changed(|ip| ip.interface = Some(InterfaceName::new("eth7").unwrap())));
         assert!(changed(|ip| ip.address = "203.0.113.11".parse().unwrap()));
-        assert!(changed(|ip| ip.ports.push(443)));
+        assert!(!changed(|ip| ip.ports.push(443)), "the address stays while its ports change");
         assert!(!changed(|ip| drop(ip.sites.pop())));
     }
 }

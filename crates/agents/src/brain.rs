@@ -6,6 +6,7 @@
 use crate::machine::Machine;
 use crate::notices;
 use crate::supervise::Supervisor;
+use futures_util::future::join_all;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
@@ -17,7 +18,7 @@ use twinsite_controller::{
 };
 use twinsite_model::{FloatingIpName, NodeId, Proposal};
 
-/// Inputs that may wait. Reports and renewals beyond it are refused, and come again.
+/// Inputs of each kind that may wait. Reports and renewals beyond it are refused, and come again.
 const INPUTS_MAX: usize = 1_024;
 /// Notices that wait for a slow listener.
 const NOTICES_MAX: usize = 64;
@@ -35,6 +36,8 @@ enum Message {
 /// A handle to the brain.
 #[derive(Clone)]
 pub struct Brain {
+    /// Renewals and releases. They wait for no report and for no person, however many there are.
+    urgent: mpsc::Sender<Message>,
     messages: mpsc::Sender<Message>,
     notices: broadcast::Sender<Notice>,
 }
@@ -53,7 +56,9 @@ impl Brain {
         stop: CancellationToken,
     ) -> Self {
         notices::begin();
+        let (urgent, urgent_inbox) = mpsc::channel(INPUTS_MAX);
         let (messages, inbox) = mpsc::channel(INPUTS_MAX);
+        let inboxes = Inboxes { urgent: urgent_inbox, ordinary: inbox };
         let (notices, _) = broadcast::channel(NOTICES_MAX);
         let driver = Driver {
             controller: Controller::new(me),
@@ -66,8 +71,8 @@ impl Brain {
             term: None,
         };
         let (results, done) = mpsc::channel(INPUTS_MAX);
-        drop(M::spawn(supervisor.lasting("the controller", driver.run(inbox, results, done, stop))));
-        Self { messages, notices }
+        drop(M::spawn_urgent(supervisor.lasting("the controller", driver.run(inboxes, results, done, stop))));
+        Self { urgent, messages, notices }
     }
 
     /// What the controller says from now on, while this node leads. Who is slow misses the oldest.
@@ -82,13 +87,13 @@ impl Brain {
 
     /// A holder, or its guardian, has let go for good.
     pub async fn released(&self, release: Release) -> Result<(), Busy> {
-        self.messages.send(Message::Input(Input::Released(release))).await.map_err(|_| Busy)
+        self.urgent.send(Message::Input(Input::Released(release))).await.map_err(|_| Busy)
     }
 
     /// An owner asks for more time.
     pub async fn renew(&self, renewal: Renewal) -> Result<RenewalAnswer, Busy> {
         let (answer, answered) = oneshot::channel();
-        self.messages.try_send(Message::Renew(renewal, answer)).map_err(|_| Busy)?;
+        self.urgent.try_send(Message::Renew(renewal, answer)).map_err(|_| Busy)?;
         answered.await.map_err(|_| Busy)
     }
 
@@ -127,6 +132,12 @@ impl Brain {
     }
 }
 
+/// What the brain is sent.
+struct Inboxes {
+    urgent: mpsc::Receiver<Message>,
+    ordinary: mpsc::Receiver<Message>,
+}
+
 struct Driver<M: Machine> {
     controller: Controller,
     notices: broadcast::Sender<Notice>,
@@ -142,7 +153,7 @@ struct Driver<M: Machine> {
 impl<M: Machine> Driver<M> {
     async fn run(
         mut self,
-        mut inbox: mpsc::Receiver<Message>,
+        mut inboxes: Inboxes,
         results: mpsc::Sender<Input>,
         mut done: mpsc::Receiver<Input>,
         stop: CancellationToken,
@@ -170,6 +181,7 @@ impl<M: Machine> Driver<M> {
                     }
                     self.lead(self.leading(&mut status), &results);
                 }
+                Some(message) = inboxes.urgent.recv() => self.receive(message, &results),
                 change = changes.next() => {
                     if change.is_err() {
                         changes = self.raft.subscribe().1;
@@ -177,7 +189,7 @@ impl<M: Machine> Driver<M> {
                     self.lead(self.leading(&mut status), &results);
                     self.step(Input::Applied, &results);
                 }
-                message = inbox.recv() => {
+                message = inboxes.ordinary.recv() => {
                     let Some(message) = message else { return };
                     self.receive(message, &results);
                 }
@@ -236,16 +248,21 @@ impl<M: Machine> Driver<M> {
 
     fn step(&mut self, input: Input, results: &mpsc::Sender<Input>) {
         let state = self.raft.state();
+        let mut proposals = Vec::new();
         for effect in self.controller.step(M::boot_now(), M::wall_now(), &state, input) {
-            self.perform(effect, results);
+            match effect {
+                Effect::Propose { ticket, term, proposal } => proposals.push((ticket, term, proposal)),
+                other => self.perform(other, results),
+            }
+        }
+        if !proposals.is_empty() {
+            self.propose(proposals, results.clone());
         }
     }
 
     fn perform(&mut self, effect: Effect, results: &mpsc::Sender<Input>) {
         match effect {
-            Effect::Propose { ticket, term, proposal } => {
-                self.propose(ticket, term, proposal, results.clone());
-            }
+            Effect::Propose { .. } => {} // `step` proposes all of one decision together
             Effect::StartRound { round } => self.start_round(round, results.clone()),
             Effect::AnswerRenewal { call, answer } => {
                 if let Some(waiting) = self.renewals.remove(&call) {
@@ -274,13 +291,25 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    fn propose(&self, ticket: Ticket, term: u64, proposal: Proposal, results: mpsc::Sender<Input>) {
+    /// Proposes the commands of one decision in their order. One task begins all of them: tasks of their own would race to the
+    /// log, and a move could be called off before its fence was complete.
+    fn propose(&self, proposals: Vec<(Ticket, u64, Proposal)>, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
         drop(M::spawn(self.supervisor.passing("a proposal", async move {
-            let outcome = raft.propose_in_term(term, &proposal).await.map_err(|error| {
-                if error.certainly_not_done() { ProposeFailed::NotDone } else { ProposeFailed::Unknown }
+            let begun = proposals.into_iter().map(|(ticket, term, proposal)| {
+                let (raft, results) = (&raft, &results);
+                async move {
+                    let outcome = raft.propose_in_term(term, &proposal).await.map_err(|error| {
+                        if error.certainly_not_done() {
+                            ProposeFailed::NotDone
+                        } else {
+                            ProposeFailed::Unknown
+                        }
+                    });
+                    drop(results.send(Input::ProposalDone { ticket, outcome }).await);
+                }
             });
-            drop(results.send(Input::ProposalDone { ticket, outcome }).await);
+            drop(join_all(begun).await);
         })));
     }
 

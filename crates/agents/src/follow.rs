@@ -110,15 +110,17 @@ impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
         if events.is_some_and(|events| events.iter().all(concerns_rooms_only)) {
             return;
         }
-        if let Some(spec) = &state.spec
-            && self.configured != Some(state.spec_revision)
-        {
-            self.configured = Some(state.spec_revision);
+        let new_spec = state.spec.as_ref().filter(|_| self.configured != Some(state.spec_changed()));
+        if let Some(spec) = new_spec {
+            self.configured = Some(state.spec_changed());
             self.surroundings.configure(spec);
             self.appointments.follow(spec, &self.employer, |ip| self.surroundings.tools(ip));
         }
         self.employer.raft.set_election_order(&election_order(state));
         self.surroundings.follow(state, events.unwrap_or_default());
+        if let Some(spec) = new_spec {
+            self.appointments.follow_ports(spec);
+        }
         self.follow_drains(state);
     }
 

@@ -57,6 +57,15 @@ pub struct FloatingHands {
     failed: watch::Receiver<Option<Token>>,
 }
 
+/// Ports at which an address is served.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ServedPorts {
+    /// All of them.
+    pub ports: Vec<u16>,
+    /// What must be free before a guardian says that the address is.
+    pub to_be_free: Vec<SocketAddr>,
+}
+
 /// What is to be done, newest first in importance: of several grants only the last one counts, and a stop makes those
 /// before it void. So nothing piles up, however busy the worker is.
 #[derive(Default)]
@@ -68,6 +77,8 @@ struct Orders {
 #[derive(Default)]
 struct Waiting {
     stop: Option<Stop>,
+    /// Other ports to serve at.
+    ports: Option<ServedPorts>,
     /// Given after the stop.
     hold: Option<(Token, BootTime)>,
     /// Stops at any price so far: whoever was busy with a grant meanwhile has been overtaken.
@@ -83,6 +94,7 @@ struct Stop {
 
 enum Order {
     Hold { token: Token, until: BootTime, void: u64 },
+    Serve { ports: ServedPorts, void: u64 },
     Stop(Stop),
     End,
 }
@@ -94,6 +106,11 @@ impl Orders {
 
     fn hold(&self, token: Token, until: BootTime) {
         self.waiting().hold = Some((token, until));
+        self.changed.notify_one();
+    }
+
+    fn serve(&self, ports: ServedPorts) {
+        self.waiting().ports = Some(ports);
         self.changed.notify_one();
     }
 
@@ -118,6 +135,9 @@ impl Orders {
         if let Some(stop) = waiting.stop.take() {
             return Some(Order::Stop(stop));
         }
+        if let Some(ports) = waiting.ports.take() {
+            return Some(Order::Serve { ports, void: waiting.void });
+        }
         if let Some((token, until)) = waiting.hold.take() {
             return Some(Order::Hold { token, until, void: waiting.void });
         }
@@ -138,7 +158,7 @@ impl FloatingHands {
     /// Holds nothing yet. `changed` is told whenever what is held may have changed.
     pub fn start<M: Machine>(
         ip: FloatingIpName,
-        addresses: Vec<SocketAddr>,
+        ports: ServedPorts,
         timing: Timing,
         tools: Tools,
         changed: Arc<Notify>,
@@ -150,7 +170,7 @@ impl FloatingHands {
         let provider = Arc::clone(&tools.provider);
         let worker = Worker {
             ip,
-            addresses,
+            ports,
             timing: timing.subscribe(),
             tools,
             changed,
@@ -159,13 +179,18 @@ impl FloatingHands {
             failing_since: None,
             failing,
         };
-        drop(M::spawn(supervisor.passing("a floating IP's worker", worker.run::<M>())));
+        drop(M::spawn_urgent(supervisor.passing("a floating IP's worker", worker.run::<M>())));
         Arc::new(Self { orders, provider, drained: Mutex::default(), timing, failed })
     }
 
     /// Uses other timings from the next grant on.
     pub fn set_timing(&self, timing: Timing) {
         self.timing.send_replace(timing);
+    }
+
+    /// Serves at other ports from now on. An address that is held stays so, and its other ports are served as before.
+    pub fn serve(&self, ports: ServedPorts) {
+        self.orders.serve(ports);
     }
 
     /// What is really there, read back.
@@ -220,7 +245,7 @@ impl Hands for FloatingHands {
 
 struct Worker {
     ip: FloatingIpName,
-    addresses: Vec<SocketAddr>,
+    ports: ServedPorts,
     timing: watch::Receiver<Timing>,
     tools: Tools,
     changed: Arc<Notify>,
@@ -238,6 +263,17 @@ impl Worker {
                 Order::Hold { token, until, void } => {
                     let held = self.hold(token, until, void).await;
                     self.note(M::boot_now(), token, held);
+                }
+                Order::Serve { ports, void } => {
+                    tracing::info!(ip = %self.ip, ports = ?ports.ports, "serving a floating IP at other ports");
+                    self.tools.provider.set_ports(&ports.ports);
+                    self.ports = ports;
+                    // What is held is held once more, as with a grant: the guardian hears of the ports before they are open.
+                    let held = self.held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
+                    if let Some((token, until)) = held {
+                        let held = self.hold(token, until, void).await;
+                        self.note(M::boot_now(), token, held);
+                    }
                 }
                 Order::Stop(Stop { token, why, done }) => {
                     self.stop::<M>(token, why).await;
@@ -278,7 +314,7 @@ impl Worker {
     }
 
     fn tell_guardian(&self, token: Token, until: BootTime) -> Result<(), GuardianError> {
-        let (addresses, interface) = (self.addresses.clone(), self.tools.interface.clone());
+        let (addresses, interface) = (self.ports.to_be_free.clone(), self.tools.interface.clone());
         let holding = Holding { ip: self.ip.clone(), addresses, interface, token };
         let slack = self.timing.borrow().slack;
         self.tools.guard.holding(holding, until, slack)

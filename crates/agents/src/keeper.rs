@@ -2,6 +2,7 @@
 //! after a forced recovery, and the membership.
 
 use crate::brain::Brain;
+use crate::hand_over::hand_leadership_over;
 use crate::machine::Machine;
 use crate::recovery::{RecoveryNote, unfinished};
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,9 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use twinsite_consensus::{Consensus, MemberRole, RaftStatus};
+use twinsite_consensus::{Consensus, MemberRole, RaftStatus, Subscription, SubscriptionEnd};
 use twinsite_controller::{MoveKind, MoveRequest, MoveTarget, OperatorAction, OperatorRequest};
-use twinsite_model::{ClusterSpec, Command, Fault, Faults, NodeId, NodeName, Proposal};
+use twinsite_model::{ClusterSpec, Command, Event, Fault, Faults, NodeId, NodeName, Proposal};
 
 /// How often the membership is compared with the specification.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
@@ -47,6 +48,7 @@ impl<M: Machine> Keeper<M> {
     pub async fn run(self, stop: CancellationToken) {
         let mut complaints = BTreeSet::new();
         let mut status = self.raft.status();
+        let (_, mut changes) = self.raft.subscribe();
         loop {
             let leads = status.borrow_and_update().is_leader;
             if leads && let Err(why) = self.look_after(&mut complaints).await {
@@ -56,7 +58,23 @@ impl<M: Machine> Keeper<M> {
                 biased;
                 () = stop.cancelled() => return,
                 () = leadership_changes(&mut status, leads) => M::sleep(SOON).await,
+                () = self.members_change(&mut changes) => {}
                 () = M::sleep(if leads { COMPARE_EVERY } else { Duration::from_mins(1) }) => {}
+            }
+        }
+    }
+
+    /// Waits until the specification names other nodes: whoever removes one waits for the consensus to follow.
+    async fn members_change(&self, changes: &mut Subscription) {
+        loop {
+            match changes.next().await {
+                Ok(change) if change.events.iter().any(names_nodes) => return,
+                Ok(_) => {}
+                Err(SubscriptionEnd::Lagged(_)) => {
+                    *changes = self.raft.subscribe().1;
+                    return;
+                }
+                Err(SubscriptionEnd::Closed) => std::future::pending::<()>().await,
             }
         }
     }
@@ -174,7 +192,12 @@ impl<M: Machine> Keeper<M> {
                 Err(error) => tracing::debug!(node = %node.name, %error, "membership not changed yet"),
             }
         }
-        let gone = status.members.keys().find(|id| !wanted.contains_key(id) && **id != self.me);
+        // A leader cannot take itself out: the next one does.
+        if !wanted.contains_key(&self.me) {
+            hand_leadership_over(self.me, &self.raft).await;
+            return;
+        }
+        let gone = status.members.keys().find(|id| !wanted.contains_key(id));
         if let Some(id) = gone {
             match self.raft.remove(*id).await {
                 Ok(()) => tracing::info!(node = %id, "member removed"),
@@ -182,6 +205,11 @@ impl<M: Machine> Keeper<M> {
             }
         }
     }
+}
+
+/// Whether the members may have to follow.
+fn names_nodes(event: &Event) -> bool {
+    matches!(event, Event::SpecApplied | Event::NodePut(_) | Event::NodeRetired(_))
 }
 
 async fn leadership_changes(status: &mut watch::Receiver<RaftStatus>, leads: bool) {

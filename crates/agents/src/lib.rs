@@ -8,6 +8,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests live by the real clock"))]
 
+mod alarm_fields;
 #[cfg(test)]
 mod alone;
 mod announcing;
@@ -43,10 +44,10 @@ pub use desk::Desk;
 pub use errands::{Errands, Runner, Said};
 pub use follow::{Follower, Surroundings};
 pub use hand_over::hand_leadership_over;
-pub use hands::{DataPlane, FloatingHands, Guarded, Tools};
+pub use hands::{DataPlane, FloatingHands, Guarded, ServedPorts, Tools};
 pub use keeper::{Keeper, Luggage};
 pub use leases::{Agent, Charge, Hands, Identity};
-pub use machine::Machine;
+pub use machine::{Machine, set_urgent_runtime, urgent_runtime};
 pub use peers::{Heard, Noted, Peers};
 pub use quorum::QuorumWatch;
 pub use recovery::{LostNode, RecoveryNote, Unfinished, unfinished};

@@ -1,5 +1,6 @@
 //! What the controller says, as log lines and metrics.
 
+use crate::alarm_fields::AlarmFields;
 use twinsite_controller::{Alarm, Decision, Notice};
 use twinsite_model::OperationKind;
 
@@ -67,11 +68,13 @@ pub(crate) fn log(notice: &Notice) {
         Notice::LeadershipMoves { to, why } => tracing::info!(%to, %why, "handing leadership over"),
         Notice::AlarmRaised(raised) => {
             alarm(raised.as_str()).increment(1.0);
-            tracing::error!(alarm = raised.as_str(), detail = ?raised, "alarm");
+            let AlarmFields { ip, node, detail } = AlarmFields::of(raised);
+            tracing::error!(alarm = raised.as_str(), ip, node, detail, "alarm");
         }
         Notice::AlarmCleared(cleared) => {
             alarm(cleared.as_str()).decrement(1.0);
-            tracing::warn!(alarm = cleared.as_str(), detail = ?cleared, "alarm over");
+            let AlarmFields { ip, node, detail } = AlarmFields::of(cleared);
+            tracing::warn!(alarm = cleared.as_str(), ip, node, detail, "alarm over");
         }
     }
 }

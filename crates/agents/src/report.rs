@@ -15,10 +15,13 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::NodeReport;
 use twinsite_controller::report::report_interval;
-use twinsite_model::{Fault, Faults, NodeId, Profile, State, Timing};
+use twinsite_model::{BootTime, Fault, Faults, NodeId, Profile, State, Timing};
 
 /// A full list of opinions goes with every so many reports.
 const FULL_EVERY: u64 = 10;
+/// Pause after a full list, for each opinion in it. Every change of an opinion asks for another list: without the pause the work
+/// for all of them would grow with the square of their number, here and at the leader.
+const PAUSE_PER_OPINION: Duration = Duration::from_micros(50);
 
 /// Where a node's observations come from.
 pub trait Observations: Send + 'static {
@@ -122,6 +125,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
         let mut status = self.raft.status();
         let mut seq = 0;
         let told = Told::default();
+        let mut next_full = BootTime::default();
         loop {
             let timing = timing(&self.raft);
             seq += 1;
@@ -129,18 +133,39 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
                 let status = status.borrow_and_update();
                 (status.leader, status.leader.map(|leader| (leader, status.term)))
             };
-            let full = told.is_owed(tenure)
+            let is_due = told.is_owed(tenure)
                 || (seq % FULL_EVERY == 0 && !Faults::here().has(Fault::OpinionsToldOnce));
+            let full = is_due && M::boot_now() >= next_full;
             // Noted before they are gathered: what changes in between is owed again.
             let sent = full.then(|| told.sending(tenure));
-            self.send(leader, self.observations.report(&self.raft.state(), seq, full), sent, &timing);
+            let report = self.observations.report(&self.raft.state(), seq, full);
+            if let Some(opinions) = &report.upstreams {
+                let count = u32::try_from(opinions.len()).unwrap_or(u32::MAX);
+                next_full = M::boot_now() + PAUSE_PER_OPINION.saturating_mul(count);
+            }
+            self.send(leader, report, sent, &timing);
             self.quorum.refresh(&self.raft, &timing);
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => return,
-                changed = self.observations.changed() => if changed == Changed::Opinions { told.changed() },
-                () = leader_changes(&mut status, leader) => {}
-                () = M::sleep(report_interval(&timing)) => {}
+            let mut next = M::boot_now() + report_interval(&timing);
+            if is_due && !full {
+                next = next.min(next_full);
+            }
+            loop {
+                tokio::select! {
+                    biased;
+                    () = stop.cancelled() => return,
+                    changed = self.observations.changed() => match changed {
+                        Changed::Opinions => {
+                            told.changed();
+                            next = next.min(next_full);
+                        }
+                        Changed::Rest => break,
+                    },
+                    () = leader_changes(&mut status, leader) => break,
+                    () = M::sleep(next.since(M::boot_now())) => break,
+                }
+                if M::boot_now() >= next {
+                    break;
+                }
             }
         }
     }

@@ -30,7 +30,7 @@ pub enum AnnounceError {
         source: io::Error,
     },
     /// What is announced follows from a newer token.
-    #[error("cannot write {path}: {why}")]
+    #[error("cannot write {path}: {why}; if it is of an earlier cluster on this host, remove {path}.token")]
     Stale {
         /// The file.
         path: PathBuf,
@@ -100,6 +100,25 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
         replace(path, &name.map_or_else(|| format!("{}\n", wanted.address), |name| format!("{name}\n")))?;
     }
     Ok(address)
+}
+
+/// Removes the tokens beside these files, so that the next announcement is written under whatever token. For a host whose
+/// node has no data yet: the files may be of an earlier cluster, whose tokens say nothing about those of the new one.
+///
+/// # Errors
+///
+/// If a token is there and cannot be removed.
+pub fn forget_tokens<'a>(files: impl IntoIterator<Item = &'a Path>) -> Result<(), AnnounceError> {
+    for path in files {
+        let path = token_path(path);
+        match fs::remove_file(&path) {
+            Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                return Err(AnnounceError::File { what: "remove", path, source });
+            }
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 /// Beside the announcement, the token that it follows from.
@@ -200,6 +219,18 @@ mod tests {
         assert_eq!(fs::read_to_string(&path).unwrap(), "192.0.2.2\n");
         assert!(!write(&mut after_restart, announcement(2, 7)).unwrap(), "only the token is newer");
         assert!(write(&mut after_restart, announcement(1, 6)).is_err());
+    }
+
+    #[test]
+    fn a_cluster_that_is_founded_anew_writes_over_what_the_former_one_left() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("announced");
+        assert!(write(&mut announcer(&path), announcement(1, 16)).unwrap());
+        let refused = write(&mut announcer(&path), announcement(2, 1)).unwrap_err().to_string();
+        assert!(refused.ends_with("announced.token"));
+        forget_tokens([path.as_path(), Path::new("/no/such/file")]).unwrap();
+        assert!(write(&mut announcer(&path), announcement(2, 1)).unwrap());
+        assert_eq!(fs::read_to_string(&path).unwrap(), "192.0.2.2\n");
     }
 
     #[test]

@@ -12,6 +12,6 @@ mod restart;
 
 pub use compare::{Missing, Stale, There, compare};
 pub use decide::{Announcement, FloatingObserved, Seen, decide};
-pub use deliver::{AnnounceError, Announcer, Reconciled};
+pub use deliver::{AnnounceError, Announcer, Reconciled, forget_tokens};
 pub use endpoint::{ANNOUNCED_PATH, CONNECTIONS_MAX, Endpoint, Told, WAIT_MAX};
 pub use restart::{Instance, next_to_restart};

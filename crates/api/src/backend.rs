@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    ClusterSpec, FloatingIpName, NodeId, NodeName, OperationId, RequestId, Revision, RoomKey, SafetyRule,
-    SiteName, State, Token, UpstreamName,
+    CertificateSerial, ClusterSpec, FloatingIpName, NodeId, NodeName, OperationId, RequestId, Revision,
+    RoomKey, SafetyRule, SiteName, State, Token, UpstreamName,
 };
 
 /// What surrounds every change.
@@ -111,8 +111,12 @@ pub trait Backend: Send + Sync + 'static {
     async fn health(&self) -> v1::ClusterHealth;
     /// Whether this node knows that a quorum exists, and how long ago it last knew.
     fn quorum(&self) -> (bool, Option<Duration>);
-    /// Why things are as they are.
-    async fn explain(&self, ip: FloatingIpName) -> Result<v1::Explanation, ApiError>;
+    /// Why things are as they are. Only the leader knows all; any node explains what it has itself, if that is asked for.
+    async fn explain(
+        &self,
+        ip: FloatingIpName,
+        consistency: v1::Consistency,
+    ) -> Result<v1::Explanation, ApiError>;
     /// Moves a floating IP, or plans it.
     async fn move_ip(&self, caller: &str, call: MoveCall) -> Result<MoveAnswer, ApiError>;
     /// Calls a move off.
@@ -161,9 +165,31 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Revision, ApiError>;
     /// Adds or changes a node.
     async fn put_node(&self, caller: &str, mutation: Mutation, node: NodeSpec) -> Result<Revision, ApiError>;
-    /// Takes a node out for good.
-    async fn retire_node(&self, caller: &str, mutation: Mutation, node: NodeId)
-    -> Result<Revision, ApiError>;
+    /// Takes a node out for good. Returns whether the consensus counts without it already.
+    async fn retire_node(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        node: NodeId,
+    ) -> Result<(Revision, bool), ApiError>;
+    /// The lowest node id above all that were ever used.
+    fn next_node_id(&self) -> NodeId;
+    /// Certificates that nodes use now, and those that were withdrawn.
+    async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
+    /// Withdraws a certificate before its end.
+    async fn withdraw_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
+    ) -> Result<Revision, ApiError>;
+    /// Gives this node a new certificate of its own.
+    async fn install_certificate(
+        &self,
+        caller: &str,
+        files: v1::InstallCertificateRequest,
+    ) -> Result<v1::InstallCertificateResponse, ApiError>;
     /// Hands leadership over.
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError>;
     /// Runs a drill on this node, whoever leads; or says what it would do.

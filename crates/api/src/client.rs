@@ -2,6 +2,7 @@
 //! bounds everything in time.
 
 mod calls;
+mod certificates;
 mod drills;
 mod watch;
 
@@ -11,6 +12,7 @@ pub use watch::WatchMessage;
 
 use crate::MESSAGE_BYTES_MAX;
 use crate::error::{ApiError, Reason};
+use crate::v1::Consistency;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -69,6 +71,8 @@ struct Inner {
     nodes: Vec<Node>,
     /// The address that answered last.
     best: Mutex<Option<SocketAddr>>,
+    /// How new answers must be.
+    consistency: Consistency,
 }
 
 #[derive(Clone)]
@@ -90,7 +94,18 @@ impl Client {
         if nodes.is_empty() {
             return Err(ApiError::new(Reason::InvalidArgument, "no API address was given"));
         }
-        Ok(Self { inner: Arc::new(Inner { options, nodes, best: Mutex::default() }) })
+        Ok(Self::of(options, nodes, Consistency::Linearizable))
+    }
+
+    fn of(options: ClientOptions, nodes: Vec<Node>, consistency: Consistency) -> Self {
+        Self { inner: Arc::new(Inner { options, nodes, best: Mutex::default(), consistency }) }
+    }
+
+    /// A client that asks one node only, and takes what it knows by itself: without a quorum nothing newer is to be had.
+    /// `None`: no such node was given.
+    pub fn local(&self, address: SocketAddr) -> Option<Self> {
+        let node = self.inner.nodes.iter().find(|node| node.address == address)?;
+        Some(Self::of(self.inner.options.clone(), vec![node.clone()], Consistency::Local))
     }
 
     fn best(&self) -> Option<SocketAddr> {
@@ -237,7 +252,7 @@ mod tests {
         });
         let nodes = nodes.collect();
         let options = ClientOptions { patience, ..ClientOptions::new(endpoints, nothing, String::new()) };
-        Client { inner: Arc::new(Inner { options, nodes, best: Mutex::default() }) }
+        Client::of(options, nodes, Consistency::Linearizable)
     }
 
     fn refused(reason: Reason) -> Result<u32, Status> {

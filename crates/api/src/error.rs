@@ -165,7 +165,8 @@ impl From<Status> for ApiError {
         let known =
             info.and_then(|info| Reason::ALL.iter().copied().find(|reason| reason.as_str() == info.reason));
         let reason = known.unwrap_or(match status.code() {
-            Code::InvalidArgument => Reason::InvalidArgument,
+            // A node of an older version does not know the call, and will not.
+            Code::InvalidArgument | Code::Unimplemented => Reason::InvalidArgument,
             Code::PermissionDenied | Code::Unauthenticated => Reason::PermissionDenied,
             Code::ResourceExhausted => Reason::Busy,
             _ => Reason::Unavailable,
@@ -202,5 +203,9 @@ mod tests {
         assert_eq!(error.reason, Reason::Unavailable);
         assert!(error.retryable());
         assert_eq!(ApiError::from(Status::permission_denied("x")).reason, Reason::PermissionDenied);
+        assert!(
+            !ApiError::from(Status::unimplemented("x")).retryable(),
+            "an older node was asked again and again"
+        );
     }
 }

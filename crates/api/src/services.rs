@@ -70,6 +70,25 @@ impl Context {
     }
 }
 
+/// Question whether a caller may still do what it began to do.
+type StillAllowed = Box<dyn Fn() -> Result<(), ApiError> + Send>;
+
+impl Context {
+    /// For calls that last: a certificate can be withdrawn meanwhile.
+    fn still_allowed<T>(&self, request: &Request<T>) -> StillAllowed {
+        let (caller, certificates) = (Arc::clone(&self.caller), request.peer_certs().unwrap_or_default());
+        Box::new(move || caller(&certificates).map(drop))
+    }
+}
+
+/// The state that answers a question: as of now by a quorum, or as this node has it.
+async fn state(backend: &dyn Backend, consistency: v1::Consistency) -> Result<Arc<State>, ApiError> {
+    match consistency {
+        v1::Consistency::Local => Ok(backend.local_state()),
+        v1::Consistency::Unspecified | v1::Consistency::Linearizable => backend.linearizable().await,
+    }
+}
+
 fn invalid(message: impl Into<String>) -> Status {
     ApiError::new(Reason::InvalidArgument, message).into()
 }

@@ -103,14 +103,17 @@ fn changes_carry_a_request_id() {
         "ListOperations",
         "GetLedger",
         "ListMembers",
+        "ListCertificates",
         "ListPins",
         "ListConnections",
         "ListDrills",
         "ListSpecs",
+        "CheckSpec",
         "GetDrill",
     ];
-    // Handing leadership over twice is handing it over, and a room that was moved is not any more where it shall leave.
-    let repeatable = ["TransferLeadership", "MoveRoom"];
+    // Handing leadership over twice is handing it over, a room that was moved is not any more where it shall leave, and a certificate
+    // that is installed twice is in use.
+    let repeatable = ["TransferLeadership", "MoveRoom", "InstallCertificate"];
     let files = files();
     let messages: Vec<_> = files.iter().flat_map(|file| &file.message_type).collect();
     for method in files.iter().flat_map(|file| &file.service).flat_map(|service| &service.method) {

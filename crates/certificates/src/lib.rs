@@ -6,8 +6,9 @@
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
+    IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
+use ring::rand::{SecureRandom, SystemRandom};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
@@ -59,8 +60,12 @@ impl KeyRequest {
 impl Authority {
     /// A new authority.
     pub fn new(cluster: &ClusterName) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        Self::certified(cluster, KeyPair::generate()?)
+    }
+
+    fn certified(cluster: &ClusterName, key: KeyPair) -> Result<Self, CertificateError> {
         let mut params = lasting(AUTHORITY_DAYS);
+        params.serial_number = Some(new_serial()?);
         params.distinguished_name.push(DnType::CommonName, format!("twinsite {cluster}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -72,6 +77,12 @@ impl Authority {
     pub fn from_pem(cluster: &ClusterName, certificate: &str, key: &str) -> Result<Self, CertificateError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { cluster: cluster.clone(), pem: certificate.to_owned(), issuer })
+    }
+
+    /// The same authority with a new certificate: for the same name and key, so that both accept whatever either signed.
+    pub fn renewed(&self) -> Result<Self, CertificateError> {
+        let key = KeyPair::from_pem(&self.key_pem())?;
+        Self::certified(&self.cluster, key)
     }
 
     /// The authority's certificate, in PEM.
@@ -117,6 +128,8 @@ impl Authority {
         addresses: &[IpAddr],
     ) -> Result<String, CertificateError> {
         let mut params = lasting(HOLDER_DAYS);
+        // Two certificates of one key must differ, so that one of them can be withdrawn.
+        params.serial_number = Some(new_serial()?);
         params.distinguished_name.push(DnType::CommonName, format!("{} {holder}", self.cluster));
         params.subject_alt_names = vec![
             SanType::URI(holder.uri(&self.cluster).try_into()?),
@@ -141,6 +154,14 @@ impl Authority {
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(Identity { certificate: certificate.pem(), key: key.serialize_pem() })
     }
+}
+
+/// A random serial number of 16 bytes, as RFC 5280 asks for: positive, and of one length, so that it never begins with zero.
+fn new_serial() -> Result<SerialNumber, CertificateError> {
+    let mut bytes = [0; 16];
+    SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;
+    bytes[0] = bytes[0] & 0x7f | 0x40;
+    Ok(SerialNumber::from_slice(&bytes))
 }
 
 /// From yesterday on, because the clocks of hosts differ.
@@ -191,6 +212,20 @@ mod tests {
         assert!(!is_verified(&first, &other.certificate, "meet.twinsite.internal"));
         let ada = first.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
         assert!(!is_verified(&first, &ada.certificate, "meet.twinsite.internal"), "a person is no server");
+    }
+
+    #[test]
+    fn a_renewed_authority_and_the_former_one_accept_the_same_certificates() {
+        let meet = ClusterName::new("meet").unwrap();
+        let former = Authority::new(&meet).unwrap();
+        let renewed = former.renewed().unwrap();
+        assert_ne!(former.pem(), renewed.pem());
+        for signing in [&former, &renewed] {
+            let node = signing.node(NodeId(2), &[]).unwrap();
+            for accepting in [&former, &renewed] {
+                assert!(is_verified(accepting, &node.certificate, "meet.twinsite.internal"));
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,7 @@ use crate::error::StopReason;
 use crate::status::LogIndex;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{broadcast, watch};
 use twinsite_model::{Event, NodeId, Revision, State};
 
@@ -68,7 +68,8 @@ pub(crate) struct Published {
     changes: broadcast::Sender<Arc<Change>>,
     /// One more than the index of the last applied entry; zero before the first.
     applied: watch::Sender<u64>,
-    retired: Mutex<BTreeSet<u64>>,
+    /// Ids that were members and no longer are, and the present members.
+    members: Mutex<(BTreeSet<u64>, BTreeSet<u64>)>,
     stopped: watch::Sender<Option<StopReason>>,
 }
 
@@ -78,7 +79,7 @@ impl Published {
             state: ArcSwap::from_pointee(State::default()),
             changes: broadcast::Sender::new(capacity),
             applied: watch::Sender::new(0),
-            retired: Mutex::default(),
+            members: Mutex::default(),
             stopped: watch::Sender::new(None),
         }
     }
@@ -112,14 +113,23 @@ impl Published {
         self.applied.borrow().checked_sub(1).map(LogIndex)
     }
 
-    pub(crate) fn set_retired(&self, retired: &BTreeSet<u64>) {
-        self.retired.lock().unwrap_or_else(PoisonError::into_inner).clone_from(retired);
+    pub(crate) fn set_members(&self, retired: &BTreeSet<u64>, present: BTreeSet<u64>) {
+        *self.members() = (retired.clone(), present);
+    }
+
+    fn members(&self) -> MutexGuard<'_, (BTreeSet<u64>, BTreeSet<u64>)> {
+        self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the id belonged to a node that was removed, by the membership or by the specification.
     pub(crate) fn is_retired(&self, node: NodeId) -> bool {
-        self.retired.lock().unwrap_or_else(PoisonError::into_inner).contains(&node.0)
-            || self.state.load().retired_nodes.contains(&node)
+        self.members().0.contains(&node.0) || self.state.load().retired_nodes.contains(&node)
+    }
+
+    /// Whether messages of this node are refused. One that the specification has removed takes part until the membership
+    /// follows: its vote may be needed for that, and it may have the newest log.
+    pub(crate) fn is_shut_out(&self, node: NodeId) -> bool {
+        self.is_retired(node) && !self.members().1.contains(&node.0)
     }
 
     /// Notes why the node stops; the first reason is the one that counts.

@@ -8,6 +8,7 @@ use crate::local::Local;
 use crate::log_store::LogStore;
 use crate::network::{Network, Peer};
 use crate::options::Options;
+use crate::pb;
 use crate::raft_types::{Command, CommittedLeaderId, Types};
 use crate::recovery::members_on_disk;
 use crate::state_machine::StateMachine;
@@ -320,6 +321,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.options.node
     }
 
+    /// Header with which this node speaks to a peer, for a greeting that is sent apart from the log.
+    pub fn header(&self, to: NodeId) -> pb::Header {
+        self.shared.local.header(to)
+    }
+
     /// Takes the peers' messages.
     pub fn inbound(&self) -> Inbound<RT> {
         Inbound {
@@ -328,6 +334,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             published: Arc::clone(&self.shared.published),
             turns: Arc::clone(&self.shared.turns),
             started: self.shared.started.subscribe(),
+            disk: Arc::clone(&self.shared.disk),
         }
     }
 

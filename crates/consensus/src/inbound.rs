@@ -1,6 +1,7 @@
 //! What peers ask of this node. A transport's server side hands their messages over here.
 
 use crate::changes::Published;
+use crate::disk::{self, Disk};
 use crate::local::{Local, Refused};
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
 use crate::raft_types::{Snapshot, Types};
@@ -23,6 +24,7 @@ pub struct Inbound<RT: AsyncRuntime> {
     pub(crate) published: Arc<Published>,
     pub(crate) turns: Arc<Turns<RT>>,
     pub(crate) started: watch::Receiver<bool>,
+    pub(crate) disk: Arc<dyn Disk>,
 }
 
 impl<RT: AsyncRuntime> Clone for Inbound<RT> {
@@ -33,6 +35,7 @@ impl<RT: AsyncRuntime> Clone for Inbound<RT> {
             published: Arc::clone(&self.published),
             turns: Arc::clone(&self.turns),
             started: self.started.clone(),
+            disk: Arc::clone(&self.disk),
         }
     }
 }
@@ -48,7 +51,7 @@ impl<RT: AsyncRuntime> Inbound<RT> {
     pub async fn exchange(&self, message: pb::ExchangeRequest) -> Result<pb::ExchangeResponse, Refused> {
         let from = match message.body {
             // Answered by nodes that wait for their own turn too: two that begin together must not wait in vain.
-            Some(Ask::Greeting(_)) => self.local.admit(message.header.as_ref())?,
+            Some(Ask::Greeting(_)) => self.recognize(message.header.as_ref())?,
             _ => self.admit(message.header.as_ref())?,
         };
         let answer = match message.body.ok_or(Refused::Malformed)? {
@@ -80,6 +83,9 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         let meta = wire::to_snapshot(opening.snapshot.ok_or(Refused::Malformed)?, &content)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
         let answer = installed.map_err(|_| Refused::NotTakingPart)?;
+        // A snapshot is left out if its entries are in the log and committed. The answer says that they are on the disk, and some may
+        // still be on their way there. The disk writes in order.
+        disk::write(&*self.disk, Vec::new()).await.map_err(|_| Refused::NotTakingPart)?;
         if answer.vote == vote {
             self.turns.heard_leader(from);
         }
@@ -92,14 +98,17 @@ impl<RT: AsyncRuntime> Inbound<RT> {
     /// Whether a message with this header would be looked at, and from whom it is. For a transport that wants to
     /// know before it receives the rest.
     pub fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
-        let from = self.local.admit(header)?;
-        if self.published.is_retired(from) {
-            return Err(Refused::Retired(from));
-        }
+        let from = self.recognize(header)?;
         if !*self.started.borrow() || self.published.stopped().is_some() {
             return Err(Refused::NotTakingPart);
         }
         Ok(from)
+    }
+
+    /// The sender of a message, unless it was removed.
+    fn recognize(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
+        let from = self.local.admit(header)?;
+        if self.published.is_shut_out(from) { Err(Refused::Retired(from)) } else { Ok(from) }
     }
 
     async fn append(&self, from: NodeId, append: pb::Append) -> Result<pb::Appended, Refused> {

@@ -62,7 +62,7 @@ impl StateMachine {
             Payload::Blank => None,
             Payload::Membership(membership) => {
                 core.adopt(StoredMembership::new(Some(entry.log_id), membership.clone()));
-                self.published.set_retired(&core.retired);
+                self.published.set_members(&core.retired, core.members());
                 None
             }
             Payload::Normal(command) => {
@@ -123,6 +123,10 @@ impl Core {
         let gone = self.membership.nodes().map(|(node, _)| *node);
         self.retired.extend(gone.filter(|node| !is_member(membership.membership(), node)));
         self.membership = membership;
+    }
+
+    fn members(&self) -> BTreeSet<u64> {
+        self.membership.nodes().map(|(node, _)| *node).collect()
     }
 
     fn content(&self) -> Bytes {
@@ -189,7 +193,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         core.membership = meta.last_membership.clone();
         core.retired = decoded.retired.into_iter().collect();
         core.state = state;
-        self.published.set_retired(&core.retired);
+        self.published.set_members(&core.retired, core.members());
         let state = Arc::new(core.state.clone());
         let revision = state.revision;
         self.published.publish(Change { revision, events: Vec::new(), state, skipped: true });

@@ -3,7 +3,8 @@
 use crate::breaker;
 use crate::errands;
 use crate::journal;
-use crate::notice::{Alarm, Drift};
+use crate::notice::{Alarm, Drift, Obstacle};
+use crate::placement::{self, Outlook};
 use crate::redis;
 use crate::report::OutsideView;
 use crate::rules;
@@ -11,7 +12,7 @@ use crate::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{NodeId, Outcome, UpstreamName, Verdict};
+use twinsite_model::{NodeId, Outcome, SafetyRule, UpstreamName, Verdict};
 
 /// How long a condition must last before it is an alarm: a failover in good order raises none.
 pub(crate) fn delay(view: &View<'_>) -> Duration {
@@ -44,24 +45,25 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
     alarms.extend(redis::alarm(view));
-    let fit: BTreeSet<_> = view
-        .spec
-        .nodes
-        .iter()
-        .filter(|node| rules::unfit(view, node).is_none())
-        .map(|node| node.id)
-        .collect();
     let misannounced = journal::misannounced(view).len() as u32;
     for ip in &view.spec.floating_ips {
         let owner = view.owner(&ip.name).map(|owner| owner.node);
-        if !fit.iter().any(|node| Some(*node) != owner) {
+        let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
+        if !others.any(|node| rules::unfit(view, ip, node).is_none()) {
             alarms.insert(Alarm::NoStandby { ip: ip.name.clone() });
         }
+        let obstacle = obstacle(view, ip);
+        alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
         let seen = view.spec.nodes.iter().filter_map(|node| view.heard(node.id)?.floating_ips.get(&ip.name));
         let strangers = seen.filter_map(|seen| seen.stranger);
         alarms.extend(strangers.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
         let unable = errands::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
+        let unable = view.spec.candidates(ip).filter_map(|node| {
+            let why = view.heard(node.id)?.floating_ips.get(&ip.name)?.unable.clone()?;
+            Some(Alarm::NodeUnable { ip: ip.name.clone(), node: node.id, why })
+        });
+        alarms.extend(unable);
         // A move that is under way is no alarm as long as somebody can ask for it.
         let is_stuck = view.operation(&ip.name).is_none() || errands::nobody(view, ip).is_some();
         if is_stuck && errands::pending(view, ip).is_some() {
@@ -80,6 +82,33 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         }
     }
     alarms
+}
+
+/// A specification that was applied so shortly before an owner failed is probably the reason.
+const SUSPECT: Duration = Duration::from_mins(10);
+
+/// What keeps an address that nobody answers for from being given to a node.
+fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
+    if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
+        return None;
+    }
+    let Outlook::Blocked(blocked) = placement::decide(view, ip) else { return None };
+    if !blocked.cause.dark {
+        return None;
+    }
+    let forbids = |rule| blocked.rules.iter().any(|result| result.rule == rule && !result.holds());
+    let failed = &view.state.floating_ips.get(&ip.name)?.failed_owners;
+    Some(if forbids(SafetyRule::NotPaused) {
+        Obstacle::Paused
+    } else if forbids(SafetyRule::BreakerClosed) {
+        Obstacle::Policy
+    } else if failed.lives.is_empty() {
+        Obstacle::NoCandidate
+    } else {
+        let replaced = view.state.earlier_specs.back().map(|earlier| earlier.until);
+        let is_suspect = replaced.is_some_and(|replaced| failed.last.since(replaced) < SUSPECT);
+        Obstacle::OwnersFailed { applied: is_suspect.then_some(view.state.spec_revision) }
+    })
 }
 
 /// Healthy instances that no media reaches through an address, as nodes of other sites than its owner's find it: at its own

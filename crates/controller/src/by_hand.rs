@@ -65,11 +65,12 @@ pub(crate) fn choose(
         MoveKind::Forced { .. } => OperationKind::Forced,
     };
     let mut choice = Choice { kind, target: None, refusal: forbidden(view, owner, request.kind) };
-    let urgency = Urgency { automatic: false, dark: gone };
+    let urgency = Urgency { automatic: false, dark: gone, reason: Reason::Operator };
     let mut unfit = Vec::new();
     for node in wanted {
         let ready = request.overrides.contains(&SafetyRule::TargetReady);
-        if let Some(why) = rules::unfit(view, node).filter(|_| !ready) {
+        let obstacle = if gone { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
+        if let Some(why) = obstacle.filter(|_| !ready) {
             unfit.push(why);
             continue;
         }
@@ -83,6 +84,9 @@ pub(crate) fn choose(
             return Ok(choice);
         }
         choice.target.get_or_insert(candidate);
+    }
+    if unfit.is_empty() && choice.target.is_none() {
+        unfit.push("no other node may own it there".to_owned());
     }
     choice.refusal = choice.refusal.or_else(|| {
         Some(match &choice.target {
@@ -102,7 +106,7 @@ fn wanted<'a>(
 ) -> Result<Vec<&'a NodeSpec>, OperatorRefusal> {
     let sites = view.spec.owner_sites(ip);
     let owner = owner.map(|owner| owner.node);
-    let ranked = placement::ranked(view, ip, Preference { near: None, first: None, last: owner });
+    let ranked = placement::ranked(view, ip, Preference { last: owner, ..Preference::default() });
     let others = ranked.into_iter().filter(|node| Some(node.id) != owner);
     match &request.to {
         MoveTarget::Node(id) => {

@@ -15,6 +15,7 @@ use crate::input::{CallId, Effect, Input, RoundFailed, RoundId, Ticket};
 use crate::notice::Notice;
 use crate::operator::{MoveRequest, OperatorRefusal};
 use crate::plan::{self, Plan};
+use crate::reachability;
 use crate::report::NodeReport;
 use crate::tenure::{News, Tenure};
 use crate::view::View;
@@ -93,6 +94,7 @@ impl Controller {
         self.begin_tenure(state);
         if let Some(tenure) = &mut self.tenure {
             tenure.look_at(now, state);
+            tenure.note_revision(now, state, &self.timing);
         }
         let affected = self.take(now, wall, state, input, &mut effects);
         self.decide(now, wall, state, &affected, &mut effects);
@@ -295,6 +297,7 @@ impl Controller {
             return Affected::Nothing;
         }
         self.note_attachment(now, state, node);
+        self.note_reachability(now, wall, state, &seen);
         self.propose_upkeep_of(now, wall, state, node, effects);
         if news == News::Fitness { Affected::Everything } else { Affected::Addresses(seen) }
     }
@@ -313,6 +316,34 @@ impl Controller {
                 tenure.unattached.remove(ip);
             } else if tenure.unattached.get(ip).is_none_or(|(token, _)| *token != owner.token) {
                 tenure.unattached.insert(ip.clone(), (owner.token, now));
+            }
+        }
+    }
+
+    /// Notes since when the observers of an address have got no answer.
+    fn note_reachability(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        seen: &BTreeSet<FloatingIpName>,
+    ) {
+        let Some(spec) = &state.spec else { return };
+        for ip in spec.floating_ips.iter().filter(|ip| seen.contains(&ip.name)) {
+            let (timing, index) = (&self.timing, &self.index);
+            let Some(tenure) = &self.tenure else { return };
+            let view = View { tenure, index, state, spec, timing, now, wall };
+            let owner = state.owner(&ip.name).filter(|owner| !owner.revoked);
+            let silent = owner.filter(|owner| reachability::unreached(&view, ip, owner).is_some());
+            let Some(tenure) = &mut self.tenure else { return };
+            match silent {
+                None => drop(tenure.unreached.remove(&ip.name)),
+                Some(owner)
+                    if tenure.unreached.get(&ip.name).is_none_or(|(token, _)| *token != owner.token) =>
+                {
+                    tenure.unreached.insert(ip.name.clone(), (owner.token, now));
+                }
+                Some(_) => {}
             }
         }
     }

@@ -1,6 +1,7 @@
 //! What follows from what is known now. Looked at anew after every input; what is not due yet says when it will be.
 
 use crate::alarms;
+use crate::certificates;
 use crate::controller::{Affected, Controller};
 use crate::drills;
 use crate::errands;
@@ -122,6 +123,9 @@ impl Round<'_> {
             return; // its fate is told, and then this is looked at again
         }
         let Some(view) = self.view() else { return };
+        if withdrawal::concerns(&view, &ip.name) {
+            return; // taken from its holder first, by `withdrawals`
+        }
         if let Some(operation) = view.operation(&ip.name) {
             let next = journal::next(&view, ip, operation);
             self.wake_at(next.wake);
@@ -292,7 +296,9 @@ impl Round<'_> {
             self.wake_at(Some(weighed + pause));
             return;
         }
-        let conditions = alarms::conditions(&view, self.controller.me);
+        let mut conditions = alarms::conditions(&view, self.controller.me);
+        // Apart from the others, because these forbid drills.
+        conditions.extend(certificates::alarm(&view));
         let now = self.now;
         let Some(tenure) = &mut self.controller.tenure else { return };
         tenure.weighed = Some(now);

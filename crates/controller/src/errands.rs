@@ -29,7 +29,11 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &Faults) -> Nex
     match &entry.errand {
         Some(errand) => under_way(view, &ip.name, errand, faults),
         None => match &entry.owner {
-            Some(owner) if !owner.revoked => compare(view, &ip.name, owner, entry.errands),
+            // The survivor of a forced recovery does not know which calls were made under newer tokens of the generation before.
+            // An owner of that generation is replaced soon.
+            Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
+                compare(view, &ip.name, owner, entry.errands)
+            }
             Some(_) | None => Next::default(),
         },
     }

@@ -259,8 +259,8 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<QuietReason> {
 fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
-    let ranked = placement::ranked(view, ip, Preference { near, first: None, last: owner });
-    let urgency = Urgency { automatic: true, dark: true };
+    let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
+    let urgency = Urgency { automatic: true, dark: true, reason: Reason::OwnerSilent };
     let (mut forbidden, mut why) = (Vec::new(), Vec::new());
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
@@ -269,7 +269,7 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let can_move = nobody.is_none() && !view.spec.policy.observe_only;
     why.extend(nobody);
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
-        if let Some(unfit) = rules::unfit(view, node) {
+        if let Some(unfit) = rules::absent(view, node) {
             why.push(unfit);
             continue;
         }
@@ -302,10 +302,10 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
 fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
-    let ranked = placement::ranked(view, ip, Preference { near, first: owner, last: None });
+    let ranked = placement::ranked(view, ip, Preference { near, first: owner, ..Preference::default() });
     let mut rank = 0;
     let explained = ranked.into_iter().map(|node| {
-        let unfit = rules::unfit(view, node);
+        let unfit = rules::unfit(view, ip, node);
         let own_rank = unfit.is_none().then_some(rank);
         rank += u32::from(unfit.is_none());
         CandidateExplanation { node: node.id, rank: own_rank, unfit }

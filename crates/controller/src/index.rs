@@ -48,9 +48,9 @@ impl Index {
     pub(crate) fn refresh(&mut self, state: &State) -> Changes {
         let mut changes = Changes::default();
         let Some(spec) = &state.spec else { return changes };
-        let changed = self.spec_revision != state.spec_revision;
+        let changed = self.spec_revision != state.spec_changed();
         if changed {
-            self.spec_revision = state.spec_revision;
+            self.spec_revision = state.spec_changed();
             self.nodes = spec.nodes.iter().enumerate().map(|(place, node)| (node.id, place)).collect();
             self.ips =
                 spec.floating_ips.iter().enumerate().map(|(place, ip)| (ip.name.clone(), place)).collect();

@@ -3,6 +3,7 @@
 
 use crate::errands::{self, Route};
 use crate::placement::{self, Preference};
+use crate::reachability;
 use crate::rules::{self, Urgency};
 use crate::view::View;
 use std::time::Duration;
@@ -11,6 +12,9 @@ use twinsite_model::{
     BootTime, Command, Fence, FloatingIpName, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner,
     Reason, SafetyRule, Step, StepResult,
 };
+
+/// Time that connections get to end at an owner that no stranger reaches.
+const SHORT_DRAIN: Duration = Duration::from_secs(1);
 
 /// How long the target may take to be seen with the address before the journal goes on without.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
@@ -117,7 +121,10 @@ impl Journal<'_> {
         if report.is_some_and(|view| view.drained == Some(from.token)) {
             return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
         }
-        let limit = self.since() + self.view.spec.policy.drain_timeout.0;
+        // Nobody new arrives where no stranger reaches the owner: those who are there get a moment.
+        let is_reached = self.operation.reason != Reason::Unreachable;
+        let timeout = self.view.spec.policy.drain_timeout.0;
+        let limit = self.since() + if is_reached { timeout } else { timeout.min(SHORT_DRAIN) };
         if self.view.now >= limit {
             return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
         }
@@ -184,11 +191,7 @@ impl Journal<'_> {
                 (outside.token() == self.operation.token).then_some(())
             };
             let others = self.view.spec.nodes.iter().filter(|node| node.id != target);
-            let routed = self.ip.provider.is_routed();
-            // Who may own a routed address has it itself, and reaches nobody else there.
-            let can_look = |node: &NodeSpec| {
-                !routed || self.view.spec.candidates(self.ip).all(|candidate| candidate.id != node.id)
-            };
+            let can_look = |node: &NodeSpec| reachability::can_look(self.view, self.ip, node);
             match others.into_iter().find(|node| saw(node.id).is_some()) {
                 Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
                 None if !self.view.spec.nodes.iter().any(can_look) => Ok(
@@ -234,7 +237,11 @@ impl Journal<'_> {
             return Fitness::Gone(format!("{} lives another life", node.name));
         }
         let ended = self.view.tenure.has_ended(node.id, self.operation.target_incarnation);
-        match rules::unfit(self.view, node) {
+        let draining = self.operation.current() == Some(Step::Drain);
+        // A target that would probably not serve is left while the owner still does, or if another one is better.
+        let unready = rules::unready(self.view, self.ip, node)
+            .filter(|_| draining || self.other_target(OldSite::Left).is_some_and(|(_, _, ready)| ready));
+        match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => Fitness::Fit,
             Some(_) if !self.view.settled() && !ended && self.view.tenure.report(node.id).is_none() => {
@@ -260,7 +267,7 @@ impl Journal<'_> {
             });
         }
         // Dark, and nobody anywhere else: the site that it left may be well again, and if not, nothing is lost.
-        let (target, target_incarnation) = other.or_else(|| self.other_target(OldSite::Allowed))?;
+        let (target, target_incarnation, _) = other.or_else(|| self.other_target(OldSite::Allowed))?;
         Some(Command::Retarget {
             ip: self.ip.name.clone(),
             operation: self.operation.id,
@@ -276,9 +283,9 @@ impl Journal<'_> {
         self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
     }
 
-    /// The best node that could take the address instead: one that every rule allows, or, since the address is dark
-    /// already, one that is fit at all.
-    fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation)> {
+    /// The best node that could take the address instead, and whether it is ready to: one that every rule allows, or, since the
+    /// address is dark already, one that is there at all.
+    fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation, bool)> {
         let view = self.view;
         let old = self.operation.from.as_ref();
         let leaves = self.operation.reason == Reason::SiteUnhealthy && old_site == OldSite::Left;
@@ -287,11 +294,12 @@ impl Journal<'_> {
             near: view.site_of(self.operation.target),
             first: None,
             last: old.map(|old| old.node),
+            ..Preference::default()
         };
-        let urgency = Urgency { automatic: false, dark: true };
+        let urgency = Urgency { automatic: false, dark: true, reason: self.operation.reason };
         let fit = placement::ranked(view, self.ip, preference).into_iter().filter(|node| {
             let wrong_site = leaves && Some(&node.site) == old_site;
-            rules::unfit(view, node).is_none() && !wrong_site
+            rules::absent(view, node).is_none() && !wrong_site
         });
         let candidates = fit.filter_map(|node| {
             placement::candidate(
@@ -303,9 +311,12 @@ impl Journal<'_> {
                 &self.operation.overrides,
             )
         });
-        let candidates: Vec<_> = candidates.collect();
+        let target = (self.operation.target, self.operation.target_incarnation);
+        let others = candidates.filter(|candidate| (candidate.node, candidate.incarnation) != target);
+        let candidates: Vec<_> = others.collect();
         let best = candidates.iter().find(|candidate| candidate.passes()).or_else(|| candidates.first())?;
-        Some((best.node, best.incarnation))
+        let ready = view.node(best.node).is_some_and(|node| rules::unready(view, self.ip, node).is_none());
+        Some((best.node, best.incarnation, ready))
     }
 
     /// The owner under the new token is gone in its turn: this move ends, so that the next can begin.

@@ -1,9 +1,10 @@
 //! Where the Raft leader should live: away from the owner's site, so that the owner's death needs no election.
 
+use crate::reachability::silence_limit;
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
-use twinsite_model::{BootTime, NodeId, State};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, State, Token};
 
 /// The order in which voters stand for election. Every node that has applied the same state computes the same; nothing but
 /// speed depends on that. Empty without a spec.
@@ -70,9 +71,15 @@ pub(crate) fn transfer(
     Ok(Transfer { to: best.id, why })
 }
 
-/// Every address has an owner with a fresh grant, and nothing is being moved. One that the specification does not name
-/// any more has nobody who renews.
+/// Whether every owner has a fresh grant, no address moves, and no silence is being measured: a new leader would start that again. An
+/// address that was taken out of the specification has no owner that renews.
 fn owners_are_well(view: &View<'_>) -> bool {
+    let measures = |(ip, (_, since)): (&FloatingIpName, &(Token, BootTime))| {
+        view.spec.floating_ip(ip).is_some_and(|ip| view.now < *since + silence_limit(view.timing, ip))
+    };
+    if view.tenure.unreached.iter().any(measures) {
+        return false;
+    }
     let named = view.spec.floating_ips.iter().map(|ip| &ip.name);
     named.filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?))).all(|(ip, entry)| {
         let recently = |owner: &twinsite_model::Owner| {

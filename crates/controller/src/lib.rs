@@ -6,7 +6,9 @@
 mod alarms;
 mod breaker;
 mod by_hand;
+mod certificates;
 mod controller;
+mod crash_loop;
 mod decide;
 mod drills;
 mod errands;
@@ -23,6 +25,7 @@ mod placement;
 mod plan;
 mod prediction;
 mod proposals;
+mod reachability;
 mod redis;
 pub mod report;
 mod rules;
@@ -32,6 +35,7 @@ mod verdicts;
 mod view;
 mod withdrawal;
 
+pub use certificates::{CertificateView, RENEWAL_DUE};
 pub use controller::Controller;
 pub use explain::{
     CandidateExplanation, Explanation, Forecast, MovingExplanation, OwnerExplanation, QuietReason,
@@ -40,7 +44,7 @@ pub use grantor::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
 pub use input::{CallId, Effect, Input, ProposeFailed, RoundFailed, RoundId, Ticket};
 pub use leadership::election_order;
 pub use lease::{Holder, HolderInput, HolderOutput, StopReason};
-pub use notice::{Alarm, Decision, Drift, Notice};
+pub use notice::{Alarm, Decision, Drift, Notice, Obstacle};
 pub use operator::{
     MoveKind, MoveRequest, MoveTarget, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest,
 };

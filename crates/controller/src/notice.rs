@@ -3,7 +3,7 @@
 use crate::rules::RuleResult;
 use std::time::Duration;
 use twinsite_model::{
-    FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, SiteName, Token,
+    FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,
     UpstreamName, WallTime,
 };
 
@@ -83,7 +83,14 @@ pub enum Alarm {
         /// The address.
         ip: FloatingIpName,
     },
-    /// Too many automatic failovers: from here on only by hand.
+    /// Nobody answers for an address, and the cluster does not change that by itself.
+    NotServed {
+        /// The address.
+        ip: FloatingIpName,
+        /// What it waits for.
+        obstacle: Obstacle,
+    },
+    /// Too many automatic failovers: the address leaves no living owner by itself.
     BreakerOpen {
         /// When it closes by itself.
         until: WallTime,
@@ -121,6 +128,15 @@ pub enum Alarm {
         /// The node.
         node: NodeId,
     },
+    /// A node may own an address, and could not serve it now.
+    NodeUnable {
+        /// The address.
+        ip: FloatingIpName,
+        /// The node.
+        node: NodeId,
+        /// What is missing, and what to do: one line.
+        why: String,
+    },
     /// Media that comes to an address does not reach all instances, or the wrong ones.
     MediaLost {
         /// The address.
@@ -140,23 +156,31 @@ pub enum Alarm {
         /// The node beside which it runs.
         node: NodeId,
     },
+    /// The renewal of certificates is due.
+    CertificateEnds {
+        /// Begin of the day on which the first one ends.
+        day: WallTime,
+    },
 }
 
 impl Alarm {
     /// Every name that there is.
-    pub const NAMES: [&'static str; 12] = [
+    pub const NAMES: [&'static str; 15] = [
         "redundancy-lost",
         "no-standby",
+        "not-served",
         "breaker-open",
         "not-verified",
         "drift",
         "address-conflict",
         "failover-pending",
         "provider-unable",
+        "node-unable",
         "media-lost",
         "site-unhealthy",
         "redis-missing",
         "redis-alone",
+        "certificate-ends",
     ];
 
     /// Its name in metrics, logs and messages.
@@ -164,18 +188,37 @@ impl Alarm {
         match self {
             Self::RedundancyLost { .. } => "redundancy-lost",
             Self::NoStandby { .. } => "no-standby",
+            Self::NotServed { .. } => "not-served",
             Self::BreakerOpen { .. } => "breaker-open",
             Self::NotVerified { .. } => "not-verified",
             Self::Drift { .. } => "drift",
             Self::AddressConflict { .. } => "address-conflict",
             Self::FailoverPending { .. } => "failover-pending",
             Self::ProviderUnable { .. } => "provider-unable",
+            Self::NodeUnable { .. } => "node-unable",
             Self::MediaLost { .. } => "media-lost",
             Self::SiteUnhealthy { .. } => "site-unhealthy",
             Self::RedisMissing => "redis-missing",
             Self::RedisAlone { .. } => "redis-alone",
+            Self::CertificateEnds { .. } => "certificate-ends",
         }
     }
+}
+
+/// Why an address that nobody answers for is not given to a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Obstacle {
+    /// A person paused automatic moves.
+    Paused,
+    /// The policy leaves failovers to people.
+    Policy,
+    /// No node is there that could take it.
+    NoCandidate,
+    /// Every node that was given the address did not serve it.
+    OwnersFailed {
+        /// The specification that was applied shortly before, if there is one.
+        applied: Option<Revision>,
+    },
 }
 
 /// Two of the four truths about an address that differ.

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, NodeId, OperationId, Refusal, RequestId,
-    Revision, SafetyRule, SiteName, UpstreamName,
+    CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, NodeId, OperationId,
+    Refusal, RequestId, Revision, SafetyRule, SiteName, UpstreamName,
 };
 
 /// A person's request, with what surrounds it.
@@ -60,6 +60,13 @@ pub enum OperatorAction {
     PutNode(NodeSpec),
     /// Take a node out of the specification for good.
     RetireNode(NodeId),
+    /// Withdraw a certificate before its end.
+    WithdrawCertificate {
+        /// Its serial number.
+        serial: CertificateSerial,
+        /// Reason.
+        reason: String,
+    },
     /// Make another server of the managed Redis primary.
     SwitchRedis {
         /// The node beside which it runs.
@@ -221,6 +228,16 @@ pub enum OperatorRefusal {
         /// Their names.
         Vec<&'static str>,
     ),
+    /// The server could not take over from the primary Redis without a loss.
+    #[error(
+        "the Redis beside {node} cannot become primary now: {why}; `twinsite redis show` tells when it can"
+    )]
+    RedisNotReady {
+        /// The name of its node.
+        node: String,
+        /// Reason for the refusal.
+        why: &'static str,
+    },
     /// The leader has not heard everybody yet.
     #[error("the leader is new, and has not heard everybody yet; try again in a moment")]
     LeaderYoung,
@@ -247,6 +264,7 @@ impl OperatorRefusal {
             | Self::OwnerNotHeard(_)
             | Self::RulesFailed(_)
             | Self::Unwell(_)
+            | Self::RedisNotReady { .. }
             | Self::LeaderYoung
             | Self::NotDone
             | Self::OutcomeUnknown => true,

@@ -1,37 +1,43 @@
 //! Who should own an address, and why a move should begin.
 
+use crate::crash_loop;
 use crate::grantor::ReleasedBy;
 use crate::notice::Decision;
+use crate::reachability::{self, silence_limit};
 use crate::rules::{self, RuleResult, Urgency};
 use crate::view::View;
-use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, Incarnation, NodeId, OperationKind, Owner, Reason, SafetyRule, SiteName, Verdict,
+    BootTime, Command, FailedOwners, Fault, Faults, Incarnation, NodeId, OperationKind, Owner, Reason,
+    SafetyRule, SiteName, Verdict,
 };
 
 /// For how long what does not press is left alone after a person called a move off.
 pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
+
+/// Time that a service manager takes at most to start a node again after a crash.
+const RESTART: Duration = Duration::from_secs(10);
 
 /// A reason to move, with what was seen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) reason: Reason,
     pub(crate) evidence: Vec<String>,
+    /// Whether nobody answers for the address, or soon nobody will.
+    pub(crate) dark: bool,
 }
 
 impl Cause {
-    fn new(reason: Reason, line: String) -> Self {
-        Self { reason, evidence: vec![line] }
+    /// A reason to move an address that nobody answers for.
+    fn dark(reason: Reason, line: String) -> Self {
+        Self { reason, evidence: vec![line], dark: true }
     }
 
-    /// Whether nobody answers for the address, or soon nobody will.
-    pub(crate) fn dark(&self) -> bool {
-        !matches!(
-            self.reason,
-            Reason::SiteUnhealthy | Reason::Preference | Reason::OwnerIneligible | Reason::Operator
-        )
+    /// A reason to move an address from an owner that serves.
+    fn lit(reason: Reason, line: String) -> Self {
+        Self { reason, evidence: vec![line], dark: false }
     }
 }
 
@@ -85,7 +91,7 @@ pub(crate) enum Outlook {
 }
 
 /// In which order candidates are preferred.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Preference<'a> {
     /// The site to stay at.
     pub(crate) near: Option<&'a SiteName>,
@@ -93,6 +99,8 @@ pub(crate) struct Preference<'a> {
     pub(crate) first: Option<NodeId>,
     /// The node that comes after all others.
     pub(crate) last: Option<NodeId>,
+    /// A version of the program that ends its nodes: others come first.
+    pub(crate) fatal_version: Option<&'a str>,
 }
 
 /// Decides about one address that nothing is moving.
@@ -105,16 +113,50 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> Outlook {
     if !view.settled() && !everybody_heard(view, ip) {
         return Outlook::Listen(view.settled_at());
     }
-    if !cause.dark()
+    if !cause.dark
         && let Some(at) = view.tenure.called_off.get(&ip.name)
         && view.now < *at + CALLED_OFF
     {
         return Outlook::CalledOff(*at + CALLED_OFF);
     }
+    if let Some(until) =
+        owner.filter(|_| cause.dark).and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
+    {
+        return Outlook::Listen(until);
+    }
+    let cause = match owner {
+        Some(owner) => match after_crash(view, ip, owner, cause) {
+            Ok(cause) => cause,
+            Err(until) => return Outlook::Listen(until),
+        },
+        None => cause,
+    };
     match choose(view, ip, owner, &cause) {
+        Ok(target) if becomes_ready(view, ip, &target) => Outlook::Listen(view.ready_at()),
         Ok(target) => Outlook::Move(Box::new(Move { cause, target })),
         Err((rules, unfit)) => Outlook::Blocked(Box::new(Blocked { cause, rules, unfit })),
     }
+}
+
+/// Whether no node is ready, and the best one may have started with the cluster: upstreams are not probed yet then.
+fn becomes_ready(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
+    let node = view.node(target.node);
+    view.now < view.ready_at() && node.is_some_and(|node| rules::unready(view, ip, node).is_some())
+}
+
+/// A routed address waits a while for the next life of its node after a crash: that one needs no call at the provider, which takes
+/// longer than a restart. Returns when it has waited long enough.
+fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause) -> Result<Cause, BootTime> {
+    if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
+        return Ok(cause);
+    }
+    let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
+    if life.is_some_and(|life| life > owner.incarnation) {
+        let line = format!("{} lives again after a crash", view.name(owner.node));
+        return Ok(Cause::dark(Reason::OwnerRestarted, line));
+    }
+    let until = view.tenure.grantor.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
+    until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
 }
 
 /// Whether every node that may own the address has reported, or is known to have ended: nobody waits for that one.
@@ -132,7 +174,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
         } else {
             Reason::NoOwner
         };
-        return Ok(Cause::new(reason, "nobody owns the address".to_owned()));
+        return Ok(Cause::dark(reason, "nobody owns the address".to_owned()));
     };
     let silent_at = match owner_gone(view, ip, owner) {
         Ok(cause) => return Ok(cause),
@@ -141,11 +183,16 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     if let Some(cause) = owner_ineligible(view, ip, owner) {
         return Ok(cause);
     }
-    if let Some(cause) = site_unhealthy(view, ip, owner).or_else(|| preference(view, ip, owner)) {
+    let cause = unreachable(view, ip, owner)
+        .or_else(|| site_unhealthy(view, ip, owner))
+        .or_else(|| preference(view, ip, owner));
+    if let Some(cause) = cause {
         return Ok(cause);
     }
     let attached_by = view.tenure.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
-    Err(Some(attached_by.map_or(silent_at, |limit| silent_at.min(limit))))
+    let reached_by =
+        view.tenure.unreached.get(&ip.name).map(|(_, since)| *since + silence_limit(view.timing, ip));
+    Err([Some(silent_at), attached_by, reached_by].into_iter().flatten().min())
 }
 
 /// Why the owner can no longer act, or when it will count as silent.
@@ -154,22 +201,22 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
     match view.tenure.grantor.released_by(&ip.name, owner) {
         Some(ReleasedBy::Holder) => {
             let line = format!("{name} has let go of token {}", owner.token);
-            return Ok(Cause::new(Reason::OwnerStopped, line));
+            return Ok(Cause::dark(Reason::OwnerStopped, line));
         }
         Some(ReleasedBy::Guardian) => {
             let line = format!("the guardian of {name} saw the holder of token {} end", owner.token);
-            return Ok(Cause::new(Reason::OwnerReleased, line));
+            return Ok(Cause::dark(Reason::OwnerReleased, line));
         }
         None => {}
     }
     let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
     if life.is_some_and(|life| life > owner.incarnation) {
-        return Ok(Cause::new(Reason::OwnerRestarted, format!("{name} lives a later life")));
+        return Ok(Cause::dark(Reason::OwnerRestarted, format!("{name} lives a later life")));
     }
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {
         let line = format!("no grant to {name} can be valid any more: it is silent, or hears nothing");
-        return Ok(Cause::new(Reason::OwnerSilent, line));
+        return Ok(Cause::dark(Reason::OwnerSilent, line));
     }
     Err(silent_at)
 }
@@ -186,11 +233,18 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
         node.is_some_and(|node| node.kind.may_own() && view.spec.owner_sites(ip).contains(&&node.site));
     if !eligible {
         let line = format!("the specification does not let {name} own the address");
-        return Some(Cause::new(Reason::OwnerIneligible, line));
+        return Some(Cause::lit(Reason::OwnerIneligible, line));
     }
     let (_, since) = view.tenure.unattached.get(&ip.name)?;
     (view.now >= *since + unattached_limit(view))
-        .then(|| Cause::new(Reason::OwnerIneligible, format!("{name} holds the lease and not the address")))
+        .then(|| Cause::dark(Reason::OwnerIneligible, format!("{name} holds the lease and not the address")))
+}
+
+/// Strangers have not been served for a while, though the owner lives.
+fn unreachable(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
+    let (_, since) = view.tenure.unreached.get(&ip.name).filter(|(token, _)| *token == owner.token)?;
+    let line = reachability::unreached(view, ip, owner)?;
+    (view.now >= *since + silence_limit(view.timing, ip)).then(|| Cause::lit(Reason::Unreachable, line))
 }
 
 /// Every upstream of the owner's site is bad by agreed verdict, and another site is demonstrably better.
@@ -205,7 +259,7 @@ fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option
         view.health(site).upstreams,
         view.health(better).healthy
     );
-    Some(Cause::new(Reason::SiteUnhealthy, line))
+    Some(Cause::lit(Reason::SiteUnhealthy, line))
 }
 
 /// A site that is demonstrably better than one without healthy upstreams.
@@ -236,34 +290,42 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
     });
     let mut nodes = view.spec.nodes.iter().filter(|node| node.site == *preferred && node.kind.may_own());
     let node_well = nodes.any(|node| {
-        rules::unfit(view, node).is_none()
+        rules::unfit(view, ip, node).is_none()
             && view.state.nodes.get(&node.id).is_some_and(|life| long_ago(life.since))
     });
     (well && node_well).then(|| {
-        Cause::new(Reason::Preference, format!("the preferred site {preferred} has been well for {stable}"))
+        Cause::lit(Reason::Preference, format!("the preferred site {preferred} has been well for {stable}"))
     })
 }
 
 /// Nodes that may own the address, in the order in which they are preferred: the best first.
+///
+/// What speaks against a node orders it behind the others. Whether that forbids a move is for the rules to say.
 pub(crate) fn ranked<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,
     preference: Preference<'_>,
 ) -> Vec<&'a NodeSpec> {
     let sites = view.spec.owner_sites(ip);
+    let failures = failures(view, ip);
+    let failed = |node: &&NodeSpec| has_failed(view, &failures, node);
+    let failed_sites: BTreeSet<_> = view.spec.nodes.iter().filter(failed).map(|node| &node.site).collect();
+    let version = |node: &NodeSpec| view.state.nodes.get(&node.id).map(|life| life.version.as_str());
     let rank = |node: &NodeSpec| {
         let listed = sites.iter().position(|site| **site == node.site)?;
         let away = preference.near.is_some_and(|near| *near != node.site);
-        let store = !matches!(
-            view.heard(node.id).map(|report| &report.store),
-            Some(crate::report::StoreView::Unreachable { .. })
-        );
         Some((
+            failed(&node),
+            rules::unready(view, ip, node).is_some(),
+            preference.fatal_version.is_some() && preference.fatal_version == version(node),
             preference.last == Some(node.id),
-            Reverse(preference.first == Some(node.id)),
+            view.health(&node.site).healthy < view.healthy_min(),
+            rules::lacks_store(view, node),
+            preference.first != Some(node.id),
+            // After a failure the other site is next: what was wrong may be wrong at the whole site.
+            failed_sites.contains(&node.site),
             away,
             listed,
-            Reverse(store),
             node.id,
         ))
     };
@@ -271,6 +333,28 @@ pub(crate) fn ranked<'a>(
     let mut ranked: Vec<_> = owners.filter_map(|node| Some((rank(node)?, node))).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
     ranked.into_iter().map(|(_, node)| node).collect()
+}
+
+/// The owners that failed, the present one included if it is gone and did not serve: the state notes that with the next move.
+fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return FailedOwners::default() };
+    let mut failures = entry.failed_owners.clone();
+    let gone = |owner: &&Owner| {
+        owner_gone(view, ip, owner).is_ok() && !view.state.has_served(&ip.name, owner, view.wall())
+    };
+    if let Some(owner) = entry.owner.as_ref().filter(gone)
+        && !failures.contains(owner.node, owner.incarnation)
+    {
+        failures.add(owner, owner.since.max(failures.last));
+    }
+    failures
+}
+
+/// Whether the present life of a node is among those that failed.
+fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
+    let life = view.state.nodes.get(&node.id).map(|life| life.incarnation);
+    life.is_some_and(|life| failures.contains(node.id, life))
+        && !Faults::here().has(Fault::FailedOwnersForgotten)
 }
 
 /// The best node for a move with this cause, or what the rules say about the best candidate and why the others are
@@ -290,22 +374,30 @@ fn choose(
         // A node that only lives anew gets its address back; one that was seen to end is the last choice.
         first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
         last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
+        fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
     };
     let mut unfit = Vec::new();
     let mut best = None;
     for node in ranked(view, ip, preference) {
         if (leaves && Some(&node.site) == owner_site)
             || (cause.reason == Reason::Preference && Some(&node.site) != preferred)
-            || (cause.reason == Reason::OwnerIneligible && Some(node.id) == owner_node)
+            || (matches!(cause.reason, Reason::OwnerIneligible | Reason::Unreachable)
+                && Some(node.id) == owner_node)
         {
             continue;
         }
-        if let Some(why) = rules::unfit(view, node).or_else(|| same_life(view, owner, cause.reason, node)) {
+        let obstacle = if cause.dark { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
+        let obstacle = obstacle
+            .or_else(|| same_life(view, owner, cause.reason, node))
+            .or_else(|| failed_lately(view, ip, cause, node));
+        if let Some(why) = obstacle {
             unfit.push(why);
             continue;
         }
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
-        let urgency = Urgency { automatic: true, dark: cause.dark() };
+        // An address that no stranger reaches is as good as dark.
+        let dark = cause.dark || cause.reason == Reason::Unreachable;
+        let urgency = Urgency { automatic: true, dark, reason: cause.reason };
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
         if candidate.passes() {
             return Ok(candidate);
@@ -313,6 +405,16 @@ fn choose(
         best.get_or_insert(candidate.rules);
     }
     Err((best.unwrap_or_default(), unfit))
+}
+
+/// Why a node that did not serve the address is left alone for now. All others come before it, so that an address that no node can
+/// hold is tried in rounds, with a pause between them that grows.
+fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
+    let failures = failures(view, ip);
+    let next = if cause.dark { failures.next_hold() } else { failures.next_reach() };
+    (has_failed(view, &failures, node) && view.wall() < next).then(|| {
+        format!("{} was given the address and did not serve it; it is tried again at {next}", node.name)
+    })
 }
 
 /// A life that hears nothing is no candidate for the address that it lost by that, however well it is heard.
@@ -327,6 +429,7 @@ fn kind_of(reason: Reason, same_node: bool) -> OperationKind {
         Reason::NoOwner => OperationKind::Placement,
         Reason::Recovery => OperationKind::Forced,
         Reason::Preference => OperationKind::Failback,
+        Reason::Unreachable => OperationKind::Switchover,
         // A node that gets its own address back is no failover: pause and breaker have no say.
         _ if same_node => OperationKind::Placement,
         _ => OperationKind::Failover,

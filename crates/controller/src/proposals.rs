@@ -7,6 +7,7 @@ use crate::drills;
 use crate::input::{CallId, Effect, ProposeFailed, Ticket};
 use crate::journal;
 use crate::operator::{MoveKind, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
+use crate::redis;
 use crate::tenure::{Pending, Subject};
 use crate::upkeep;
 use crate::view::View;
@@ -195,9 +196,19 @@ impl Controller {
             }
             OperatorAction::ResetBreaker => plain(Command::ResetBreaker),
             OperatorAction::ApplySpec(spec) => plain(Command::ApplySpec { spec: spec.clone() }),
-            OperatorAction::PutNode(node) => plain(Command::PutNode { node: node.clone() }),
+            OperatorAction::PutNode(node) => match apply::id_in_use(spec, node) {
+                Some(refusal) => Err(refusal.into()),
+                None => plain(Command::PutNode { node: node.clone() }),
+            },
+            OperatorAction::WithdrawCertificate { serial, reason } => {
+                plain(Command::WithdrawCertificate { serial: serial.clone(), reason: reason.clone() })
+            }
             OperatorAction::RetireNode(node) => plain(Command::RetireNode { node: *node }),
             OperatorAction::SwitchRedis { to, why } => {
+                let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
+                if !redis::may_switch(&view, *to)? {
+                    return Ok(Prepared::Known(OperatorAnswer::Unchanged { revision: state.revision }));
+                }
                 let from = state.redis.token();
                 plain(Command::Redis(RedisCommand::Begin { from, to: Some(*to), why: why.clone() }))
             }

@@ -5,6 +5,7 @@
 
 use crate::journal::Next;
 use crate::notice::Alarm;
+use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisPart, RedisServerView};
 use crate::view::View;
 use std::cmp::Reverse;
@@ -33,6 +34,26 @@ pub(crate) fn next(view: &View<'_>) -> Next {
         (Some(primary), Some(switch)) if !switch.fenced => fence(view, primary),
         (Some(primary), Some(switch)) => succeed(view, primary, switch),
     }
+}
+
+/// Whether a person's wish for another primary would change anything. Refused while the present one is well and the other one has
+/// not all that it has. Without a primary any server is better than none.
+pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
+    let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
+        return Ok(true); // the model says what is wrong with it
+    };
+    if server(view, primary.node).is_none_or(|server| server.life != primary.life) {
+        return Ok(true);
+    }
+    if primary.node == to {
+        return Ok(false);
+    }
+    let why = match server(view, to).map(|server| server.part) {
+        Some(RedisPart::Replica { linked: true }) => return Ok(true),
+        Some(_) => "it does not follow the present primary",
+        None => "it does not answer",
+    };
+    Err(OperatorRefusal::RedisNotReady { node: view.name(to), why })
 }
 
 /// What people should know of it.
@@ -205,11 +226,11 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> Next {
 
 fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {
     let after = Some(last.token);
-    if let Some(to) = switch.to
+    if let Some(to) = switch.to.filter(|to| *to != last.node)
         && let Some(target) = server(view, to)
     {
-        if matches!(target.part, RedisPart::Primary { .. }) {
-            return appoint(view, after, (to, target), None); // the last one has handed over, with all that it had
+        if matches!(target.part, RedisPart::Primary { .. }) && has_handed_over(view, last) {
+            return appoint(view, after, (to, target), None);
         }
         let limit = view.tenure.redis_since() + CHANGE_MAX;
         if view.now < limit && server(view, last.node).is_some() {
@@ -226,6 +247,16 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {
         Some(best) => appoint(view, after, best, loss(view, last, best)),
         None => Next::wait(None, "a Redis that answers"),
     }
+}
+
+/// Whether the last primary has made its replica primary, which then has all that it had. That the other server leads is no proof:
+/// its node may have been away, and not know yet that it was replaced.
+fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
+    view.tenure.redis_last_seen(last.node, last.life).is_some_and(|(at, server)| {
+        // It was a replica before it became primary, too. In a pair it was seen to lead since.
+        let has_led = last.mode == RedisMode::Paired || at >= view.tenure.redis_since();
+        has_led && matches!(server.part, RedisPart::Replica { .. })
+    })
 }
 
 /// What the next primary may not have: the last one answered before a replica had a write.

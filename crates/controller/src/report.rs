@@ -1,5 +1,6 @@
 //! What a node tells the leader: its observations, never its conclusions.
 
+use crate::certificates::CertificateView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,6 +11,8 @@ use twinsite_model::{
 
 /// The longest line of detail that is kept from a report, in characters.
 pub const DETAIL_LENGTH_MAX: usize = 160;
+/// Length of [`FloatingIpView::unable`] that is kept from a report, in characters.
+pub const UNABLE_LENGTH_MAX: usize = 400;
 /// Rooms in use that one report names at most; a node with more names them in turn.
 pub const REPORT_ROOMS_MAX: usize = 2_048;
 
@@ -61,6 +64,8 @@ pub struct NodeReport {
     pub load: LoadView,
     /// What it sees of the managed Redis.
     pub redis: RedisView,
+    /// The certificate that it uses; `None`: it does not say.
+    pub certificate: Option<CertificateView>,
 }
 
 /// What a node sees of the managed Redis.
@@ -159,8 +164,13 @@ pub struct FloatingIpView {
     pub outside: Option<OutsideView>,
     /// A host that is no node and answers for the address too, as its holder sees it.
     pub stranger: Option<HardwareAddress>,
+    /// How long ago this node last accepted a client at the address that is no node of the cluster; none: it is not known.
+    pub last_client: Option<Duration>,
     /// Which instances media that comes to it reaches, where nodes send it on and this one has asked from outside.
     pub media: Option<MediaView>,
+    /// Why this node could not serve this address now: one line with the remedy. `None`: it could, or does not know. It is
+    /// found by looking (certificates, ports, interface), so that nothing has to be tried.
+    pub unable: Option<String>,
 }
 
 /// Instances whose lost media one report names at most.
@@ -265,6 +275,7 @@ impl NodeReport {
             rooms_in_use: Vec::new(),
             load: LoadView::default(),
             redis: RedisView::default(),
+            certificate: None,
         }
     }
 }

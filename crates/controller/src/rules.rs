@@ -4,7 +4,7 @@ use crate::report::StoreView;
 use crate::view::View;
 use crate::{breaker, errands};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{OperationKind, SafetyRule};
+use twinsite_model::{Fault, Faults, Format, OperationKind, Reason, SafetyRule};
 
 /// What came of asking one rule about one move.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,8 +31,10 @@ impl RuleResult {
 pub(crate) struct Urgency {
     /// The controller's own decision, not a person's.
     pub(crate) automatic: bool,
-    /// Nobody answers for the address: where every place is equally bad, a bad place is better than none.
+    /// Nobody answers for the address. Rules of prudence then only order the candidates: a bad place is better than none.
     pub(crate) dark: bool,
+    /// Why the address moves.
+    pub(crate) reason: Reason,
 }
 
 /// Asks every rule about a move of this kind to this node.
@@ -45,14 +47,11 @@ pub(crate) fn ask(
     overrides: &[SafetyRule],
 ) -> Vec<RuleResult> {
     let answer = |rule| match rule {
-        SafetyRule::TargetHealthy => target_healthy(view, ip, target, urgency),
-        SafetyRule::TargetReachesStore => target_reaches_store(view, target),
-        SafetyRule::TargetReady => match unfit(view, target) {
-            None => (true, format!("{} is heard and ready", target.name)),
-            Some(why) => (false, why),
-        },
+        SafetyRule::TargetHealthy => target_healthy(view, target, urgency),
+        SafetyRule::TargetReachesStore => target_reaches_store(view, target, urgency),
+        SafetyRule::TargetReady => target_ready(view, ip, target, urgency),
         SafetyRule::NotPaused => not_paused(view, kind, urgency),
-        SafetyRule::BreakerClosed => breaker_closed(view, kind, urgency),
+        SafetyRule::BreakerClosed => breaker_closed(view, ip, kind, urgency),
         SafetyRule::ProviderReady => provider_ready(view, ip, urgency),
     };
     let result = |rule| {
@@ -62,34 +61,47 @@ pub(crate) fn ask(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
-fn target_healthy(
-    view: &View<'_>,
-    ip: &FloatingIpSpec,
-    target: &NodeSpec,
-    urgency: Urgency,
-) -> (bool, String) {
-    let (site, wanted) = (&target.site, view.healthy_min());
-    let healthy = view.health(site).healthy;
-    if healthy >= wanted {
-        return (true, format!("site {site} has {healthy} healthy upstreams; {wanted} are needed"));
+/// What is added to a finding that forbids nothing because the address is dark.
+const BETTER_THAN_NOBODY: &str = "; nobody answers for the address as it is";
+
+fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
+    let site = &target.site;
+    let (healthy, wanted) = (view.health(site).healthy, view.healthy_min());
+    let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
+    match healthy >= wanted {
+        true => (true, found),
+        false if urgency.dark => (true, found + BETTER_THAN_NOBODY),
+        false => (false, found),
     }
-    let nobody_better =
-        view.spec.owner_sites(ip).into_iter().all(|other| view.health(other).healthy < wanted);
-    if urgency.dark && nobody_better {
-        return (true, format!("site {site} has {healthy} healthy upstreams, and no site has more to offer"));
-    }
-    (false, format!("site {site} has {healthy} healthy upstreams; {wanted} are needed"))
 }
 
-fn target_reaches_store(view: &View<'_>, target: &NodeSpec) -> (bool, String) {
+fn target_ready(view: &View<'_>, ip: &FloatingIpSpec, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
+    if let Some(why) = absent(view, target) {
+        return (false, why);
+    }
+    match unready(view, ip, target) {
+        Some(why) if urgency.dark => (true, why + BETTER_THAN_NOBODY),
+        Some(why) => (false, why),
+        None => (true, format!("{} is heard and ready", target.name)),
+    }
+}
+
+/// Whether a node does not reach the session store although another node does.
+pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
+    let store = |node: &NodeSpec| view.heard(node.id).map(|report| &report.store);
+    matches!(store(target), Some(StoreView::Unreachable { .. }))
+        && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
+}
+
+fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
     let store = |node: &NodeSpec| view.heard(node.id).map(|report| &report.store);
     match store(target) {
         Some(StoreView::Embedded) => (true, "the session store is embedded".to_owned()),
         Some(StoreView::Reachable) => (true, format!("{} reaches the session store", target.name)),
         Some(StoreView::Unreachable { detail }) => {
-            let anybody = view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable));
-            if anybody {
-                (false, format!("{} does not reach the session store: {detail}", target.name))
+            if lacks_store(view, target) {
+                let found = format!("{} does not reach the session store: {detail}", target.name);
+                if urgency.dark { (true, found + BETTER_THAN_NOBODY) } else { (false, found) }
             } else {
                 (true, "no node reaches the session store: it is the store that is away".to_owned())
             }
@@ -98,8 +110,13 @@ fn target_reaches_store(view: &View<'_>, target: &NodeSpec) -> (bool, String) {
     }
 }
 
-/// Why a node cannot take an address now.
-pub(crate) fn unfit(view: &View<'_>, node: &NodeSpec) -> Option<String> {
+/// Why a node should not take an address now.
+pub(crate) fn unfit(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
+    absent(view, node).or_else(|| unready(view, ip, node))
+}
+
+/// Why a node cannot be given any address now.
+pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     let name = &node.name;
     if !node.kind.may_own() {
         return Some(format!("{name} may not own addresses"));
@@ -116,7 +133,19 @@ pub(crate) fn unfit(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     if report.draining {
         return Some(format!("{name} is being emptied"));
     }
-    report.not_ready.as_ref().map(|why| format!("{name} is not ready: {why}"))
+    None
+}
+
+/// Why a node that is there would probably not serve this address. It is the last choice, but a choice.
+pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
+    let (name, report) = (&node.name, view.heard(node.id)?);
+    if let Some(why) = &report.not_ready {
+        return Some(format!("{name} is not ready: {why}"));
+    }
+    if let Some(why) = report.floating_ips.get(&ip.name).and_then(|seen| seen.unable.as_ref()) {
+        return Some(format!("{name} cannot serve {}: {why}", ip.name));
+    }
+    view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
 }
 
 fn not_paused(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, String) {
@@ -125,6 +154,8 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, 
             let detail = format!("paused by {} until {}: {}", pause.by, pause.until, pause.reason);
             if !urgency.automatic || kind == OperationKind::Placement {
                 (true, format!("{detail} (which concerns automatic moves only)"))
+            } else if urgency.reason == Reason::OwnerStopped {
+                (true, format!("{detail} (but the owner let the address go in good order)"))
             } else {
                 (false, detail)
             }
@@ -133,7 +164,13 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, 
     }
 }
 
-fn breaker_closed(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, String) {
+/// Too many failovers hold back what can wait: moves away from an owner that lives, holds the address and is reached.
+fn breaker_closed(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    kind: OperationKind,
+    urgency: Urgency,
+) -> (bool, String) {
     let policy = &view.spec.policy;
     let counted = breaker::counted(view.state, policy, view.wall()) + view.tenure.failovers_under_way();
     let detail = format!(
@@ -141,7 +178,21 @@ fn breaker_closed(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bo
         policy.failover_window, policy.failovers_max
     );
     let open = counted >= policy.failovers_max as usize;
-    (!(open && urgency.automatic && kind == OperationKind::Failover), detail)
+    if !open || !urgency.automatic || !matches!(kind, OperationKind::Failover | OperationKind::Failback) {
+        return (true, detail);
+    }
+    let owner = view.owner(&ip.name);
+    // A policy of no automatic failover at all is a person's decision.
+    let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
+        || policy.failovers_max == 0
+        || Faults::here().has(Fault::LostOwnerWaitsForBreaker)
+        || urgency.reason.leaves_living_owner();
+    let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
+    if can_wait && !same_loss {
+        (false, format!("{detail}: `twinsite breaker reset` allows more"))
+    } else {
+        (true, format!("{detail}, which does not concern an owner that is gone"))
+    }
 }
 
 /// Whoever drains an address first and then finds that nobody can move it has made the outage. One that nobody answers for

@@ -45,8 +45,12 @@ pub(crate) struct Tenure {
     redis: (RedisSeen, BootTime),
     /// What was last seen of each of its servers, and when, at the earliest.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
+    /// Two revisions of the state, at least a lease apart: what a node that hears the leader must have applied.
+    revisions: [(BootTime, Revision); 2],
     /// Since when an owner that holds a lease has been seen without the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
+    /// Since when the observers of an address have got no answer, under which token.
+    pub(crate) unreached: BTreeMap<FloatingIpName, (Token, BootTime)>,
     /// Addresses whose machines a person attested to be off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
     /// Moves that a person called off: what does not press is left alone for a while.
@@ -158,7 +162,9 @@ impl Tenure {
             errands: BTreeMap::new(),
             redis: (RedisSeen::default(), now),
             redis_servers: BTreeMap::new(),
+            revisions: [(now, Revision(0)); 2],
             unattached: BTreeMap::new(),
+            unreached: BTreeMap::new(),
             attested: BTreeMap::new(),
             called_off: BTreeMap::new(),
             said: BTreeMap::new(),
@@ -186,6 +192,7 @@ impl Tenure {
             now < *at + report_freshness(timing)
                 && known.incarnation == report.incarnation
                 && known.not_ready.is_some() == report.not_ready.is_some()
+                && unable(known).eq(unable(&report))
                 && known.draining == report.draining
                 && known.store == report.store
         });
@@ -215,6 +222,21 @@ impl Tenure {
     /// All newest reports, and when they came.
     pub(crate) fn reports(&self) -> impl Iterator<Item = (BootTime, &NodeReport)> {
         self.reports.values().map(|(at, report)| (*at, report))
+    }
+
+    /// Notes the revision of the state, once in a lease.
+    pub(crate) fn note_revision(&mut self, now: BootTime, state: &State, timing: &Timing) {
+        let [_, newer] = self.revisions;
+        if now.since(newer.0) >= timing.lease {
+            self.revisions = [newer, (now, state.revision)];
+        }
+    }
+
+    /// Whether the newest report of a node lacks what was agreed a lease before it came.
+    pub(crate) fn lags(&self, node: NodeId, timing: &Timing) -> bool {
+        let [(agreed_at, agreed), _] = self.revisions;
+        self.report(node)
+            .is_some_and(|(at, report)| at >= agreed_at + timing.lease && report.applied < agreed)
     }
 
     /// Notes who owns what, and where the journals stand, so that time can be counted on this node's own clock.
@@ -406,4 +428,9 @@ impl Tenure {
 /// The point before which a room must have been touched to be forgotten.
 pub(crate) fn rooms_before(wall: WallTime, ttl: Duration) -> Option<WallTime> {
     wall.0.checked_sub(u64::try_from(ttl.as_millis()).ok()?).map(WallTime)
+}
+
+/// Addresses that a node could not serve, by its own word.
+fn unable(report: &NodeReport) -> impl Iterator<Item = &FloatingIpName> {
+    report.floating_ips.iter().filter(|(_, view)| view.unable.is_some()).map(|(ip, _)| ip)
 }

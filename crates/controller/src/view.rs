@@ -4,10 +4,14 @@ use crate::index::{Index, SiteHealth};
 use crate::report::NodeReport;
 use crate::tenure::Tenure;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
     BootTime, ClusterSpec, FloatingIpName, NodeId, Operation, Owner, SiteName, State, Timing, WallTime,
 };
+
+/// Longest time that a new leader gives nodes to probe their upstreams.
+const READY_MAX: Duration = Duration::from_secs(10);
 
 /// What a decision may look at.
 #[derive(Clone, Copy)]
@@ -28,6 +32,11 @@ impl<'a> View<'a> {
         let fresh = self.now < at + crate::report::report_freshness(self.timing);
         let life = self.state.nodes.get(&node)?.incarnation;
         (fresh && life == report.incarnation && !self.has_ended(node)).then_some(report)
+    }
+
+    /// Whether a node is heard, and has not applied what was agreed a lease before it reported: it does not hear the leader.
+    pub(crate) fn lags(&self, node: NodeId) -> bool {
+        self.heard(node).is_some() && self.tenure.lags(node, self.timing)
     }
 
     /// Whether the life that the cluster has recorded of a node was seen to end.
@@ -84,6 +93,14 @@ impl<'a> View<'a> {
     /// Whether everybody who lives has had the time to report since the election.
     pub(crate) fn settled(&self) -> bool {
         self.now >= self.settled_at()
+    }
+
+    /// When a node that started with this leader's term has had the time to probe its upstreams.
+    pub(crate) fn ready_at(&self) -> BootTime {
+        let health = &self.spec.health;
+        let probes = health.rise.max(health.fall) + 1;
+        let time = health.interval.0.saturating_mul(probes).saturating_add(health.timeout.0);
+        self.tenure.elected_at + time.min(READY_MAX)
     }
 
     /// When the owner counts as silent.

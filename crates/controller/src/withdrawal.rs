@@ -1,44 +1,89 @@
-//! Addresses that the specification does not name any more: they are taken from their owners, so that they can come
-//! back under another name or at another place. The same journal fences the owner; then the move is called off.
+//! Addresses that the specification changes or does not name any more, while a node may still answer for them. The journal of
+//! a move fences the last token. Then the specification comes into force for the address: a changed one goes to its target, and
+//! the move of one that is gone is called off.
 
 use crate::journal::{self, Next};
+use crate::placement::{self, Preference};
+use crate::rules;
 use crate::view::View;
+use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    Command, FloatingIpName, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner, Reason, Step,
-    StepResult,
+    Command, FloatingIpName, Format, Incarnation, NodeId, Operation, OperationKind, Outcome, Owner, Reason,
+    Step, StepResult,
 };
 
-/// What is said of it in the journal.
-const WHY: &str = "the specification does not name the address any more";
+/// What the specification wants of an address that is held otherwise.
+#[derive(Debug, Clone, Copy)]
+enum Wanted<'a> {
+    /// Nothing: it does not name the address.
+    Gone,
+    /// The same name at another address, or by another provider.
+    Changed(&'a FloatingIpSpec),
+}
 
-/// The addresses that somebody may still hold and that the specification does not name.
+impl Wanted<'_> {
+    const fn why(self) -> &'static str {
+        match self {
+            Self::Gone => "the specification does not name the address any more",
+            Self::Changed(_) => "the specification changes the address",
+        }
+    }
+}
+
+/// What the specification wants of an address, if its present holder is in the way of that.
+fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
+    let Some(in_force) = view.ip(ip) else { return Some(Wanted::Gone) };
+    let pending = view.state.pending_spec.as_ref()?;
+    match pending.floating_ip(ip) {
+        None => Some(Wanted::Gone),
+        Some(new) => ((new.address, new.provider) != (in_force.address, in_force.provider))
+            .then_some(Wanted::Changed(new)),
+    }
+}
+
+/// Whether an address is taken from its holder because of what the specification wants.
+pub(crate) fn concerns(view: &View<'_>, ip: &FloatingIpName) -> bool {
+    let entry = view.state.floating_ips.get(ip);
+    let in_use = entry.is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some());
+    in_use && wanted(view, ip).is_some()
+}
+
+/// The addresses that are taken from their holders.
 pub(crate) fn due<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a FloatingIpName, &'a FloatingIpState)> {
-    let index = view.index;
-    view.state.floating_ips.iter().filter(move |(ip, entry)| {
-        index.ip(ip).is_none() && (entry.owner.is_some() || entry.operation.is_some())
-    })
+    let view = *view;
+    view.state.floating_ips.iter().filter(move |(ip, _)| concerns(&view, ip))
 }
 
 /// What such an address needs now.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState) -> Next {
+    let Some(wanted) = wanted(view, ip) else { return Next::default() };
     match (&entry.operation, &entry.owner) {
-        (Some(operation), _) => end(view, ip, operation),
-        (None, Some(owner)) => begin(view, ip, owner),
+        (Some(operation), _) => end(view, ip, operation, wanted),
+        (None, Some(owner)) => begin(view, ip, owner, wanted),
         (None, None) => Next::default(),
     }
 }
 
-/// The right to renew is taken away. The move needs a target by name, which is never given the address.
-fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner) -> Next {
-    let Some((target, target_incarnation)) = stand_in(view, owner) else {
+/// The right to renew is taken away.
+fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: Wanted<'_>) -> Next {
+    let target = match wanted {
+        Wanted::Changed(new) => successor(view, new, owner).or_else(|| stand_in(view, owner)),
+        Wanted::Gone => stand_in(view, owner),
+    };
+    let Some((target, target_incarnation)) = target else {
         return Next::wait(None, "a node that lives");
+    };
+    let reason = if view.state.format >= Format::AVAILABILITY {
+        Reason::Reconfigured
+    } else {
+        Reason::OwnerIneligible
     };
     Next::propose([Command::BeginOperation {
         ip: ip.clone(),
         kind: OperationKind::Placement,
-        reason: Reason::OwnerIneligible,
-        evidence: vec![WHY.to_owned()],
+        reason,
+        evidence: vec![wanted.why().to_owned()],
         from: Some(owner.token),
         target,
         target_incarnation,
@@ -46,21 +91,35 @@ fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner) -> Next {
     }])
 }
 
+/// Who holds the address as it shall be: its present owner, if it may.
+fn successor(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<(NodeId, Incarnation)> {
+    let preference = Preference {
+        near: view.site_of(owner.node),
+        first: Some(owner.node),
+        last: None,
+        ..Preference::default()
+    };
+    let ranked = placement::ranked(view, ip, preference).into_iter();
+    let mut there = ranked.filter(|node| rules::absent(view, node).is_none());
+    there.find_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)))
+}
+
+/// A move needs a target by name. This one is never given the address.
 fn stand_in(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarnation)> {
     let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
     let living = owners.filter_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)));
     living.min_by_key(|(node, _)| (*node != owner.node, *node))
 }
 
-fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation) -> Next {
-    let id = operation.id;
-    let abort = || Command::AbortOperation { ip: ip.clone(), operation: id, detail: WHY.to_owned() };
+fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation, wanted: Wanted<'_>) -> Next {
+    let (id, why) = (operation.id, wanted.why());
+    let abort = || Command::AbortOperation { ip: ip.clone(), operation: id, detail: why.to_owned() };
     let finish = |step| Command::FinishStep {
         ip: ip.clone(),
         operation: id,
         step,
         result: StepResult::Skipped,
-        detail: WHY.to_owned(),
+        detail: why.to_owned(),
     };
     if operation.token.is_some() {
         // Its target has the address: the move ends, and the address is taken from that one.
@@ -73,8 +132,9 @@ fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation) -> Next {
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             Ok((fence, detail)) => {
-                let complete = Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail };
-                Next::propose([complete, abort()])
+                // Alone: a move that was called off before its fence was complete would begin again without end. The journal
+                // of a changed address goes on from here.
+                Next::propose([Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail }])
             }
             Err((at, what)) => Next::wait(Some(at), what),
         },

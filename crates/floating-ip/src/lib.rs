@@ -15,6 +15,8 @@ pub mod guardian;
 mod listen;
 mod loopback;
 mod netlink;
+mod ports;
+mod priority;
 mod provider;
 pub mod routed;
 
@@ -24,7 +26,8 @@ pub use loopback::{Loopback, address_is_free};
 #[doc(hidden)]
 pub use netlink::Layer;
 pub use netlink::{
-    Forwarded, ForwardingError, HostFinding, LIT_AT_MOST, Netlink, clear, examine, forward_media,
-    packets_are_not_forwarded, take_over,
+    Forwarded, ForwardingError, HostFinding, LIT_AT_MOST, Listener, Listeners, Netlink, Program, clear,
+    examine, forward_media, is_local, obstacle, packets_are_not_forwarded, take_over,
 };
+pub use priority::{Scheduling, raise_thread_priority};
 pub use provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};

@@ -8,6 +8,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpSocket};
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -39,6 +40,7 @@ const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// A listener and its task.
 pub(crate) struct Listening {
+    address: SocketAddr,
     listener: Arc<TcpListener>,
     taker: Arc<dyn Accepted>,
     task: JoinHandle<()>,
@@ -46,14 +48,25 @@ pub(crate) struct Listening {
 }
 
 impl Listening {
-    /// Listens, and gives what arrives to `taker`.
-    pub(crate) fn start(address: SocketAddr, taker: Arc<dyn Accepted>) -> Result<Self, ProviderError> {
+    /// Listens, and gives what arrives to `taker`. Connections are accepted on `runtime`: however many come, the caller's own
+    /// runtime, which holds the address, has nothing to do with them.
+    pub(crate) fn start(
+        address: SocketAddr,
+        taker: Arc<dyn Accepted>,
+        runtime: &Handle,
+    ) -> Result<Self, ProviderError> {
+        let _entered = runtime.enter();
         let listener =
             bind(address).map_err(|error| ProviderError::Refused { address, why: error.to_string() })?;
         let stop = CancellationToken::new();
         let listener = Arc::new(listener);
-        let task = tokio::spawn(accept(Arc::clone(&listener), Arc::clone(&taker), stop.clone()));
-        Ok(Self { listener, taker, task, stop: stop.drop_guard() })
+        let task = runtime.spawn(accept(Arc::clone(&listener), Arc::clone(&taker), stop.clone()));
+        Ok(Self { address, listener, taker, task, stop: stop.drop_guard() })
+    }
+
+    /// Where it listens, as it was asked to.
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
     }
 
     /// Whether the kernel still has it as a listener, and somebody accepts.
@@ -159,7 +172,7 @@ mod tests {
 
     fn start(address: SocketAddr) -> (Listening, mpsc::UnboundedReceiver<TcpStream>) {
         let (tell, told) = mpsc::unbounded_channel();
-        (Listening::start(address, Arc::new(Told(tell))).unwrap(), told)
+        (Listening::start(address, Arc::new(Told(tell)), &Handle::current()).unwrap(), told)
     }
 
     #[tokio::test]

@@ -30,7 +30,7 @@ pub enum Fencing {
 pub struct Observation {
     /// The token under which this node answers for the address.
     pub attached: Option<Token>,
-    /// Why the address could not be attached or let go lately.
+    /// Why the address could not be attached or let go lately, or one of its ports not be opened.
     pub error: Option<String>,
     /// A host that is no node and answers for the address too.
     pub stranger: Option<HardwareAddress>,
@@ -95,6 +95,10 @@ pub trait Provider: Send + Sync {
     /// Answer for the address under this token, until then at most. Repeated with every grant; cheap when nothing is
     /// to be done.
     fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>>;
+
+    /// Serve at these ports, and at no others. What is open already changes with the next [`Self::hold`], which touches neither
+    /// the address nor its other ports. Connections at a port that is closed go on to their end.
+    fn set_ports(&self, ports: &[u16]);
 
     /// Say nothing more under this token from here on, whatever its lease says and whatever else is under way.
     fn end(&self, token: Token);

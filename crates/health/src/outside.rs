@@ -11,12 +11,14 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, FloatingIpName, Incarnation, NodeId, Token};
-use twinsite_upstream::{Connector, Target};
+use twinsite_upstream::{Connector, Purpose, Target};
 
 /// While an address is silent, probes come so many times as often.
 const SILENCE_FACTOR: u32 = 4;
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The shortest pause between looks at the ports beside the one that is asked.
+const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
 /// Where every node says who it is.
 const WHO_PATH: &str = "/.well-known/twinsite";
 
@@ -65,9 +67,11 @@ pub struct OutsideProbes {
     running: Mutex<BTreeMap<FloatingIpName, Running>>,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Pace {
     address: SocketAddr,
+    /// The other ports, where it is enough that somebody accepts.
+    others: Vec<u16>,
     interval: Duration,
     timeout: Duration,
 }
@@ -93,11 +97,11 @@ impl OutsideProbes {
         &self,
         interval: Duration,
         timeout: Duration,
-        targets: Vec<(FloatingIpName, SocketAddr)>,
+        targets: Vec<(FloatingIpName, SocketAddr, Vec<u16>)>,
     ) {
         let mut running = self.running();
-        let wanted: BTreeMap<_, _> =
-            targets.into_iter().map(|(ip, address)| (ip, Pace { address, interval, timeout })).collect();
+        let pace = |(ip, address, others)| (ip, Pace { address, others, interval, timeout });
+        let wanted: BTreeMap<_, _> = targets.into_iter().map(pace).collect();
         running.retain(|ip, probe| wanted.get(ip) == Some(&probe.pace));
         self.answers.send_if_modified(|answers| {
             let outdated = answers.keys().any(|ip| !running.contains_key(ip));
@@ -111,8 +115,13 @@ impl OutsideProbes {
                 continue;
             }
             let (stop, soon) = (CancellationToken::new(), Arc::new(Notify::new()));
-            let work =
-                probe(ip.clone(), pace, Arc::clone(&self.connector), self.answers.clone(), Arc::clone(&soon));
+            let work = probe(
+                ip.clone(),
+                pace.clone(),
+                Arc::clone(&self.connector),
+                self.answers.clone(),
+                Arc::clone(&soon),
+            );
             let stopped = stop.clone();
             tokio::spawn(async move { stopped.run_until_cancelled(work).await });
             running.insert(ip, Running { pace, soon, _stop: stop.drop_guard() });
@@ -143,9 +152,17 @@ async fn probe(
     answers: watch::Sender<OutsideAnswers>,
     soon: Arc<Notify>,
 ) {
+    let (mut others_due, mut closed) = (Instant::now(), None);
     loop {
         let began = Instant::now();
-        let answer = ask(&connector, pace).await;
+        let mut answer = ask(&connector, &pace).await;
+        if matches!(answer, OutsideAnswer::Answered { .. }) {
+            if began >= others_due {
+                closed = closed_port(&connector, &pace).await;
+                others_due = began + OTHER_PORTS_PAUSE;
+            }
+            answer = closed.clone().unwrap_or(answer);
+        }
         let silent = matches!(answer, OutsideAnswer::Silent { .. });
         answers.send_if_modified(|answers| {
             let changed = answers.get(&ip) != Some(&answer);
@@ -163,7 +180,18 @@ async fn probe(
     }
 }
 
-async fn ask(connector: &Connector, pace: Pace) -> OutsideAnswer {
+/// The first of the other ports at which nobody accepts.
+async fn closed_port(connector: &Connector, pace: &Pace) -> Option<OutsideAnswer> {
+    for port in &pace.others {
+        let target = Target::in_clear(SocketAddr::new(pace.address.ip(), *port).to_string());
+        if let Err(error) = connector.connect(&target, Purpose::Requests, pace.timeout).await {
+            return Some(OutsideAnswer::Silent { detail: format!("port {port}: {error}") });
+        }
+    }
+    None
+}
+
+async fn ask(connector: &Connector, pace: &Pace) -> OutsideAnswer {
     let trace = (http::HeaderName::from_static("x-twinsite-trace"), HeaderValue::from_static("1"));
     match get(connector, &Target::in_clear(pace.address.to_string()), WHO_PATH, &[trace], pace.timeout).await
     {

@@ -3,25 +3,30 @@
 
 mod drills;
 mod errands;
+mod members;
 mod operations;
 mod redis;
 mod sessions;
 mod specification;
 
 pub use drills::DrillBlock;
+pub use members::id_in_use;
 
+use crate::certificates::WITHDRAWN_MAX;
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::event::Event;
+use crate::failures::FailedOwners;
 use crate::faults::{Fault, Faults};
 use crate::ids::{
-    DrillId, ErrandId, FloatingIpName, NodeId, OperationId, RequestId, Revision, Token, UpstreamName,
+    DrillId, ErrandId, FloatingIpName, NodeId, NodeName, OperationId, RequestId, Revision, Token,
+    UpstreamName,
 };
 use crate::operation::Step;
 use crate::spec::validate::Finding;
 use crate::spec::{ClusterSpec, HumanDuration};
 use crate::state::{
-    AHEAD_MAX, AnnouncedRecord, Drain, EVIDENCE_MAX, Format, NodeLife, Pause, Pin, REQUESTS_MAX, State,
-    Verdict, VerdictRecord,
+    AHEAD_MAX, AnnouncedRecord, Drain, EVIDENCE_MAX, FloatingIpState, Format, NodeLife, Pause, Pin,
+    REQUESTS_MAX, State, Verdict, VerdictRecord,
 };
 use crate::time::WallTime;
 use std::collections::BTreeSet;
@@ -76,6 +81,17 @@ pub enum Refusal {
     /// The id belonged to a node that is gone.
     #[error("node id {0} belonged to a node that was removed: take a new one")]
     RetiredNode(NodeId),
+    /// The id belongs to another member.
+    #[error("id {id} is {name}: give the new node an id that was never used")]
+    NodeIdInUse {
+        /// The id.
+        id: NodeId,
+        /// Name of the member that has it.
+        name: NodeName,
+    },
+    /// No more withdrawals can be kept.
+    #[error("{max} certificates are withdrawn already: found the cluster anew, with a new authority", max = WITHDRAWN_MAX)]
+    TooManyWithdrawn,
     /// No such floating IP.
     #[error("there is no floating IP `{0}`")]
     UnknownFloatingIp(FloatingIpName),
@@ -242,6 +258,7 @@ impl State {
                     return self.applied(events, Ok(effect));
                 }
                 self.revision = Revision(index);
+                self.settle_spec(self.revision);
                 if let Some(request) = &proposal.request {
                     self.remember(request.clone());
                 }
@@ -343,6 +360,9 @@ impl State {
             Command::EndDrill { drill, outcome, summary } => self.end_drill(*drill, *outcome, summary),
             Command::RotateTicketKey { secret } => Ok(self.rotate_ticket_key(now, secret)),
             Command::Redis(command) => self.drive_redis(now, by, command),
+            Command::WithdrawCertificate { serial, reason } => {
+                self.withdraw_certificate(now, by, serial, reason)
+            }
         }
     }
 
@@ -442,10 +462,13 @@ impl State {
     }
 
     fn reset_breaker(&mut self, by: &str) -> (Effect, Vec<Event>) {
-        if self.automatic_failovers.is_empty() {
+        let has_failed = |ip: &FloatingIpState| ip.failed_owners != FailedOwners::default();
+        if self.automatic_failovers.is_empty() && !self.floating_ips.values().any(has_failed) {
             return (Effect::Unchanged, Vec::new());
         }
         self.automatic_failovers.clear();
+        self.lost_lives.clear();
+        self.forget_failed_owners();
         (Effect::Done, vec![Event::BreakerReset { by: by.to_owned() }])
     }
 

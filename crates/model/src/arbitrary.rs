@@ -1,10 +1,12 @@
 //! Any proposal and any state, for property tests: what the types allow, not what makes sense.
 
+mod certificates;
 mod redis;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::errand::{Errand, ErrandEnd};
+use crate::failures::{FailedOwners, LostLife};
 use crate::ids::{
     DrillId, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
     Revision, RoomKey, Token, UpstreamName,
@@ -107,6 +109,8 @@ fn reason() -> impl Strategy<Value = Reason> {
         Reason::Preference,
         Reason::Recovery,
         Reason::OwnerStopped,
+        Reason::Reconfigured,
+        Reason::Unreachable,
     ])
 }
 
@@ -293,6 +297,8 @@ fn other_command() -> BoxedStrategy<Command> {
         errand_command(),
         drill_command(),
         redis::command().prop_map(Command::Redis),
+        (certificates::serial(), text())
+            .prop_map(|(serial, reason)| Command::WithdrawCertificate { serial, reason }),
     ]
     .boxed()
 }
@@ -421,15 +427,25 @@ fn node_life() -> impl Strategy<Value = NodeLife> {
 
 fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
     let errands = (errand_id(), of(errand()));
-    (any::<u64>(), of(owner()), of(operation()), errands).prop_map(
-        |(epoch, owner, operation, (errands, errand))| FloatingIpState {
+    (any::<u64>(), of(owner()), of(operation()), errands, failed_owners()).prop_map(
+        |(epoch, owner, operation, (errands, errand), failed_owners)| FloatingIpState {
             epoch: Epoch(epoch),
             owner,
             operation,
             errands,
             errand,
+            failed_owners,
         },
     )
+}
+
+fn failed_owners() -> impl Strategy<Value = FailedOwners> {
+    let lives = btree_map(node(), incarnation(), 0..3);
+    (lives, any::<u32>(), wall()).prop_map(|(lives, rounds, last)| FailedOwners { lives, rounds, last })
+}
+
+fn lost_life() -> impl Strategy<Value = LostLife> {
+    (incarnation(), wall()).prop_map(|(incarnation, at)| LostLife { incarnation, at })
 }
 
 fn pin() -> impl Strategy<Value = Pin> {
@@ -496,6 +512,8 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             vec_deque(ticket_key(), 0..3),
             vec_deque(earlier_spec(), 0..3),
             redis::state(),
+            (of(spec()), btree_map(node(), lost_life(), 0..3)),
+            certificates::withdrawn(),
         ),
     );
     (numbers, tables, rest).prop_map(|((numbers, spec), tables, rest)| {
@@ -506,6 +524,8 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             wall: WallTime(numbers[2]),
             spec,
             spec_revision: Revision(numbers[3]),
+            pending_spec: rest.5.5.0,
+            spec_settled: Revision(numbers[5]),
             longest: LeaseBound {
                 lease: Duration::from_nanos(numbers[5]),
                 wait: Duration::from_nanos(numbers[6]),
@@ -518,6 +538,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             moves: Epoch(numbers[4]),
             pause: rest.0,
             automatic_failovers: rest.1,
+            lost_lives: rest.5.5.1,
             history: rest.2,
             announced: tables.5,
             sessions: EmbeddedSessions { token: rest.3.0, pins: rest.3.1 },
@@ -527,6 +548,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             ticket_keys: rest.5.2,
             earlier_specs: rest.5.3,
             redis: rest.5.4,
+            withdrawn_certificates: rest.5.6,
         })
     })
 }
@@ -551,6 +573,13 @@ fn in_its_format(mut state: State) -> State {
     }
     if state.format < Format::REDIS {
         state.redis = RedisState::default();
+    }
+    if state.format < Format::AVAILABILITY {
+        state.pending_spec = None;
+        state.spec_settled = Revision(0);
+        state.lost_lives.clear();
+        state.floating_ips.values_mut().for_each(|ip| ip.failed_owners = FailedOwners::default());
+        state.withdrawn_certificates.clear();
     }
     state
 }

@@ -1,5 +1,6 @@
 //! The commands: the only way in which the replicated state changes.
 
+use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::errand::ErrandEnd;
 use crate::ids::{
@@ -315,6 +316,13 @@ pub enum Command {
         /// The secret.
         secret: TicketSecret,
     },
+    /// Withdraws a certificate before its end.
+    WithdrawCertificate {
+        /// Its serial number.
+        serial: CertificateSerial,
+        /// Reason, for those who read it later.
+        reason: String,
+    },
     /// Decides about the managed Redis.
     Redis(RedisCommand),
 }
@@ -338,6 +346,8 @@ impl Command {
             Self::BeginDrill { .. } | Self::StopDrill { .. } | Self::EndDrill { .. } => Format::DRILLS,
             Self::RotateTicketKey { .. } => Format::EDGE,
             Self::Redis(_) => Format::REDIS,
+            Self::BeginOperation { reason, .. } if reason.is_of_format_9() => Format::AVAILABILITY,
+            Self::WithdrawCertificate { .. } => Format::AVAILABILITY,
             Self::BeginOperation { overrides, .. } if overrides.contains(&SafetyRule::ProviderReady) => {
                 Format::TWO_SITES
             }

@@ -8,6 +8,7 @@
 //! [`DecodeError::Newer`]. A node that meets it must stop, for skipping or guessing would give it a state that the
 //! others do not have.
 
+mod certificate;
 mod command;
 mod drill;
 mod errand;

@@ -1,5 +1,6 @@
 //! What a command changed: the stuff of `Watch`, of logs and of the timeline of a drill.
 
+use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::errand::{Errand, ErrandEnd};
 use crate::ids::{
@@ -19,6 +20,15 @@ pub enum Event {
     SpecApplied,
     /// TLS session tickets are made with another key.
     TicketKeyRotated,
+    /// A certificate was withdrawn.
+    CertificateWithdrawn {
+        /// Its serial number.
+        serial: CertificateSerial,
+        /// Name of the person.
+        by: String,
+        /// Reason.
+        reason: String,
+    },
     /// A node was added or changed.
     NodePut(NodeId),
     /// A node is gone for good.

@@ -69,11 +69,17 @@ pub enum Fault {
     PermitFromReceipt,
     /// Permits: an endpoint is said to have stopped when it was told to.
     EndpointNotWaitedFor,
+    /// Controller: too many failovers keep an address at an owner that is gone.
+    LostOwnerWaitsForBreaker,
+    /// Controller: an owner that strangers do not reach keeps the address.
+    SilenceMovesNothing,
+    /// Controller: an owner that did not serve the address is not remembered.
+    FailedOwnersForgotten,
 }
 
 impl Fault {
     /// All of them.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 34] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -105,6 +111,9 @@ impl Fault {
         Self::RedisLifeIgnored,
         Self::PermitFromReceipt,
         Self::EndpointNotWaitedFor,
+        Self::LostOwnerWaitsForBreaker,
+        Self::SilenceMovesNothing,
+        Self::FailedOwnersForgotten,
     ];
 
     /// Those of the controller and the holder, which the simulation without consensus can notice.

@@ -5,12 +5,14 @@
 //! async; time is always given. See `OVERVIEW.md`.
 
 pub mod apply;
+pub mod certificates;
 pub mod command;
 pub mod dial;
 pub mod drill;
 pub mod encoding;
 pub mod errand;
 pub mod event;
+pub mod failures;
 mod faults;
 pub mod holder;
 pub mod ids;
@@ -26,10 +28,12 @@ pub mod time;
 pub mod timing;
 
 pub use apply::{Applied, DrillBlock, Effect, Refusal};
+pub use certificates::{CertificateSerial, Withdrawal};
 pub use command::{Command, NewVerdict, Proposal};
 pub use drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 pub use errand::{Errand, ErrandEnd};
 pub use event::Event;
+pub use failures::{FailedOwners, LostLife};
 pub use faults::{Fault, Faults};
 pub use holder::{Holder, Role};
 pub use ids::{

@@ -62,6 +62,10 @@ pub enum Reason {
     Recovery,
     /// The owner was stopped in good order, and let go itself.
     OwnerStopped,
+    /// The specification changes the address, or does not name it any more.
+    Reconfigured,
+    /// Observers of other sites do not reach the address at its owner.
+    Unreachable,
 }
 
 impl Reason {
@@ -78,7 +82,20 @@ impl Reason {
             Self::Preference => "preference",
             Self::Recovery => "recovery",
             Self::OwnerStopped => "owner-stopped",
+            Self::Reconfigured => "reconfigured",
+            Self::Unreachable => "unreachable",
         }
+    }
+
+    /// Whether the owner lives, holds the address and is reached. Such a move is a matter of prudence: the breaker holds it
+    /// back when there were too many.
+    pub const fn leaves_living_owner(self) -> bool {
+        matches!(self, Self::SiteUnhealthy | Self::Preference)
+    }
+
+    /// Whether [`Format::AVAILABILITY`](crate::state::Format::AVAILABILITY) brought it.
+    pub(crate) const fn is_of_format_9(self) -> bool {
+        matches!(self, Self::Reconfigured | Self::Unreachable)
     }
 }
 

@@ -325,6 +325,19 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             },
         ),
         (
+            "begin-operation-unreachable",
+            Command::BeginOperation {
+                ip: ip(),
+                kind: OperationKind::Switchover,
+                reason: Reason::Unreachable,
+                evidence: vec!["port 443 was silent for 9 s: sbg-1, sbg-2, wit-1".to_owned()],
+                from: Some(Token::new(1, 6)),
+                target: NodeId(3),
+                target_incarnation: Incarnation(33),
+                overrides: Vec::new(),
+            },
+        ),
+        (
             "begin-operation-provider",
             Command::BeginOperation {
                 ip: ip(),
@@ -468,6 +481,13 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 permit: Duration::from_millis(1_600),
                 loss: Some(RedisLoss { last: Some(Duration::from_millis(140)), bytes: 1_200 }),
             }),
+        ),
+        (
+            "withdraw-certificate",
+            Command::WithdrawCertificate {
+                serial: "a3f00b1".parse().unwrap(),
+                reason: "a stolen laptop".to_owned(),
+            },
         ),
         ("set-redis-mode", Command::Redis(RedisCommand::SetMode { token, mode: RedisMode::Paired })),
     ];

@@ -1,12 +1,14 @@
 //! What the cluster agrees on. Every node holds the same value at the same revision.
 
+use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::errand::Errand;
+use crate::failures::{FailedOwners, LostLife, SUCCESS_AFTER};
 use crate::ids::{
     ClusterName, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
     Revision, RoomKey, SiteName, Token, UpstreamName,
 };
-use crate::operation::Operation;
+use crate::operation::{Operation, Outcome, Reason};
 use crate::redis::RedisState;
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
@@ -54,8 +56,10 @@ impl Format {
     pub const TWO_SITES: Self = Self(7);
     /// Knows the Redis that meeting servers share, and decides which of its servers is primary.
     pub const REDIS: Self = Self(8);
-    /// The newest that this program reads and writes.
-    pub const NEWEST: Self = Self::REDIS;
+    /// Moves an address whatever the breaker says when its owner is gone, and changes addresses that are held.
+    pub const AVAILABILITY: Self = Self(9);
+    /// The newest format that this program reads and writes.
+    pub const NEWEST: Self = Self::AVAILABILITY;
 }
 
 /// The replicated state.
@@ -79,6 +83,11 @@ pub struct State {
     pub spec: Option<Arc<ClusterSpec>>,
     /// The revision at which the specification was applied.
     pub spec_revision: Revision,
+    /// The specification that was applied last, while it is not in force as a whole: a floating IP that it changes may still be
+    /// held. `spec` has that one as it was.
+    pub pending_spec: Option<Arc<ClusterSpec>>,
+    /// The revision at which a fence last let more of a pending specification come into force.
+    pub spec_settled: Revision,
     /// The longest lease that any specification so far allowed. Kept for ever: a leader that is elected, started anew
     /// or fed a snapshot after the lease was shortened must still outwait what was granted before, and there is no
     /// clock by which the cluster could agree that it is over. Read through [`State::lease_bound`].
@@ -99,6 +108,8 @@ pub struct State {
     pub pause: Option<Pause>,
     /// When the automatic failovers of the breaker's window began.
     pub automatic_failovers: VecDeque<WallTime>,
+    /// The lives of nodes that the breaker has counted, the newest of each node.
+    pub lost_lives: BTreeMap<NodeId, LostLife>,
     /// Finished operations.
     pub history: VecDeque<Operation>,
     /// What each upstream was last seen to announce.
@@ -117,6 +128,8 @@ pub struct State {
     pub earlier_specs: VecDeque<EarlierSpec>,
     /// Which server of the managed Redis is primary.
     pub redis: RedisState,
+    /// Certificates that were withdrawn before their end.
+    pub withdrawn_certificates: BTreeMap<CertificateSerial, Withdrawal>,
 }
 
 /// A specification that was in force.
@@ -219,6 +232,16 @@ pub struct FloatingIpState {
     pub errands: ErrandId,
     /// The one under way.
     pub errand: Option<Errand>,
+    /// The owners that failed since the address was last served.
+    pub failed_owners: FailedOwners,
+}
+
+impl FloatingIpState {
+    /// Whether a node may answer for the address: its newest token is not fenced.
+    pub fn may_be_held(&self) -> bool {
+        let is_fenced = |operation: &Operation| operation.fence.is_some() && operation.token.is_none();
+        self.owner.is_some() && !self.operation.as_ref().is_some_and(is_fenced)
+    }
 }
 
 /// The holder of a floating IP's newest token.
@@ -280,6 +303,8 @@ impl Default for State {
             wall: WallTime(0),
             spec: None,
             spec_revision: Revision(0),
+            pending_spec: None,
+            spec_settled: Revision(0),
             longest: LeaseBound::default(),
             nodes: BTreeMap::new(),
             retired_nodes: BTreeSet::new(),
@@ -289,6 +314,7 @@ impl Default for State {
             moves: Epoch(0),
             pause: None,
             automatic_failovers: VecDeque::new(),
+            lost_lives: BTreeMap::new(),
             history: VecDeque::new(),
             announced: BTreeMap::new(),
             sessions: EmbeddedSessions::default(),
@@ -298,6 +324,7 @@ impl Default for State {
             ticket_keys: VecDeque::new(),
             earlier_specs: VecDeque::new(),
             redis: RedisState::default(),
+            withdrawn_certificates: BTreeMap::new(),
         }
     }
 }
@@ -306,6 +333,16 @@ impl State {
     /// The name of the cluster, once it has a specification.
     pub fn cluster(&self) -> Option<&ClusterName> {
         self.spec.as_ref().map(|spec| &spec.cluster)
+    }
+
+    /// The specification that people applied last, be it in force as a whole or not.
+    pub fn wanted_spec(&self) -> Option<&Arc<ClusterSpec>> {
+        self.pending_spec.as_ref().or(self.spec.as_ref())
+    }
+
+    /// The revision at which the specification in force last changed.
+    pub fn spec_changed(&self) -> Revision {
+        self.spec_revision.max(self.spec_settled)
     }
 
     /// The longest lease that any leader may have granted, by this specification or an earlier one.
@@ -376,6 +413,21 @@ impl State {
     pub fn operation(&self, id: OperationId) -> Option<&Operation> {
         let running = self.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
         running.chain(&self.history).find(|operation| operation.id == id)
+    }
+
+    /// Whether the breaker has counted the loss of this owner already, with another address that it held.
+    pub fn is_counted(&self, owner: &Owner, reason: Reason, now: WallTime) -> bool {
+        let lost = self.lost_lives.get(&owner.node);
+        self.format >= Format::AVAILABILITY
+            && lost.is_some_and(|lost| lost.covers(owner, reason.leaves_living_owner(), now))
+    }
+
+    /// Whether the owner of an address was seen to serve it, or has had it for long.
+    pub fn has_served(&self, ip: &FloatingIpName, owner: &Owner, now: WallTime) -> bool {
+        let mut moves = self.history.iter().rev();
+        let made_by = moves.find(|made| made.token == Some(owner.token) && made.ip == *ip);
+        let outcome = made_by.and_then(|made| made.ended).map(|(_, outcome)| outcome);
+        outcome == Some(Outcome::Verified) || now.since(owner.since) >= SUCCESS_AFTER
     }
 
     /// How many automatic failovers began within this time before `now`: what the breaker counts.

@@ -18,6 +18,20 @@ pub(crate) fn send(
     password: Option<String>,
     message: &Message,
 ) -> Result<(), DeliveryError> {
+    let (server, mail) = prepare(config, password, message)?;
+    match server.send(&mail) {
+        Ok(_) => Ok(()),
+        Err(error) if error.is_permanent() => Err(DeliveryError::Refused(error.to_string())),
+        Err(error) => Err(DeliveryError::Later(error.to_string())),
+    }
+}
+
+/// Makes the mail and the way to the server, which is not called yet.
+pub(crate) fn prepare(
+    config: &MailConfig,
+    password: Option<String>,
+    message: &Message,
+) -> Result<(SmtpTransport, lettre::Message), DeliveryError> {
     let wrong = |key: &str, problem: String| DeliveryError::Config(format!("notify.mail.{key}: {problem}"));
     let mailbox = |key: &str, text: &String| {
         text.parse::<Mailbox>().map_err(|error| wrong(key, format!("`{text}`: {error}")))
@@ -32,16 +46,13 @@ pub(crate) fn send(
     }
     let text = format!("{}\n\n{}\n\nsaid by {}\n", message.title, message.text, message.node);
     let mail = mail.body(text).map_err(|error| wrong("to", error.to_string()))?;
-    let server =
-        SmtpTransport::from_url(&config.server).map_err(|error| wrong("server", error.to_string()))?;
+    let server = SmtpTransport::from_url(&config.server).map_err(|error| {
+        wrong("server", format!("{error}; write `smtps://HOST`, or `smtp://HOST:587?tls=required`"))
+    })?;
     let server = match (&config.user, password) {
         (Some(user), Some(password)) => server.credentials(Credentials::new(user.clone(), password)),
         (None, None) => server,
         _ => return Err(wrong("user", "write both `user` and `password_file`, or neither".to_owned())),
     };
-    match server.timeout(Some(WITHIN)).build().send(&mail) {
-        Ok(_) => Ok(()),
-        Err(error) if error.is_permanent() => Err(DeliveryError::Refused(error.to_string())),
-        Err(error) => Err(DeliveryError::Later(error.to_string())),
-    }
+    Ok((server.timeout(Some(WITHIN)).build(), mail))
 }

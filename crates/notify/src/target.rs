@@ -76,6 +76,21 @@ impl Target {
         }
     }
 
+    /// Whether it could be told this, as far as its configuration and its files show. Nothing is sent.
+    pub fn examine(&self, message: &Message) -> Result<(), DeliveryError> {
+        match self {
+            Self::Webhook(webhook) => web::examine(&secret(&webhook.url_file)?),
+            Self::Ntfy(topic) => {
+                topic.token_file.as_deref().map(secret).transpose()?;
+                web::examine(&secret(&topic.url_file)?)
+            }
+            Self::Mail(mail) => {
+                let password = mail.password_file.as_deref().map(secret).transpose()?;
+                mail::prepare(mail, password, message).map(drop)
+            }
+        }
+    }
+
     /// Tells it, and waits for the answer: up to half a minute.
     pub fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {

@@ -35,6 +35,19 @@ pub(crate) fn publish(url: &str, token: Option<&str>, message: &Message) -> Resu
     taken(request.send(format!("{}\n{}", message.title, message.text)))
 }
 
+/// Whether this can be an address at all.
+pub(crate) fn examine(url: &str) -> Result<(), DeliveryError> {
+    let parsed = url.parse::<ureq::http::Uri>().ok();
+    let is_web = parsed.is_some_and(|url| {
+        matches!(url.scheme_str(), Some("http" | "https")) && url.host().is_some_and(|host| !host.is_empty())
+    });
+    if is_web { Ok(()) } else { Err(no_address()) }
+}
+
+fn no_address() -> DeliveryError {
+    DeliveryError::Config("that is no address: write https://HOST/PATH".to_owned())
+}
+
 /// Tells a watcher that all is well.
 pub(crate) fn ask_for(url: &str) -> Result<(), DeliveryError> {
     taken(agent().get(url).call())
@@ -46,9 +59,7 @@ fn taken<T>(answer: Result<ureq::http::Response<T>, Error>) -> Result<(), Delive
         Err(Error::StatusCode(status @ (408 | 429 | 500..))) => Err(DeliveryError::Later(status.to_string())),
         Err(Error::StatusCode(status)) => Err(DeliveryError::Refused(format!("status {status}"))),
         // The address may be in it.
-        Err(Error::BadUri(_) | Error::RequireHttpsOnly(_) | Error::Http(_)) => {
-            Err(DeliveryError::Config("that is no address: write https://HOST/PATH".to_owned()))
-        }
+        Err(Error::BadUri(_) | Error::RequireHttpsOnly(_) | Error::Http(_)) => Err(no_address()),
         Err(error) => Err(DeliveryError::Later(error.to_string())),
     }
 }

@@ -1,48 +1,28 @@
 //! What is said at the start: how a node uses the simulator, and what to try.
 
 use crate::folder::AUTHORITY;
+use crate::ovh::TOKEN_PATH;
 use crate::{Provider, Simulator};
 use std::fmt::Write;
 use std::path::Path;
 
 pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
-    let (url, folder) = (simulator.url(), directory.display());
     let config = simulator.config();
-    let file = |name: &str| format!("\"{}\"", directory.join(name).display());
-    let (name, credentials) = match simulator.provider() {
-        Provider::Ovh if config.ovh.keys.is_empty() => {
-            ("ovh", format!("client_id = {}\nclient_secret = {}\n", file("client-id"), file("client-secret")))
-        }
-        Provider::Ovh => (
-            "ovh",
-            format!(
-                "application_key = {}\napplication_secret = {}\nconsumer_key = {}\n",
-                file("application-key"),
-                file("application-secret"),
-                file("consumer-key")
-            ),
-        ),
-        Provider::HetznerRobot => {
-            ("hetzner-robot", format!("user = {}\npassword = {}\n", file("user"), file("password")))
-        }
-    };
     let mut text = format!(
-        "The API of {} is simulated at {url}\n\n\
-         In node.toml of every node that shall use it:\n\n\
-         [provider.{name}]\n\
-         endpoint = \"{url}\"\n\
-         ca = {}\n\
-         {credentials}\n\
-         and in cluster.toml, for each [[node]], `server` with what the provider calls its server:\n\n",
+        "The API of {} is simulated at {}\n\n\
+         In node.toml of every node that should use it:\n\n\
+         {}\n\
+         and in cluster.toml, for each [[node]], `server` with the provider's name of its server:\n\n",
         simulator.provider().title(),
-        file(AUTHORITY),
+        simulator.url(),
+        node_section(simulator, directory),
     );
     for server in &config.servers {
         let by_address = server.ip.filter(|_| simulator.provider() == Provider::HetznerRobot);
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
         writeln!(text, "  server = \"{called}\"").ok(); // a string takes everything
     }
-    let command = format!("twinsite simulate-provider --directory {folder}");
+    let command = format!("twinsite simulate-provider --directory {}", directory.display());
     let address = config.addresses.first().map(|address| address.block.to_string()).unwrap_or_default();
     write!(
         text,
@@ -55,4 +35,31 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     )
     .ok();
     text
+}
+
+/// The section of `node.toml` that makes a node call this simulator. Keys that are no secret are text there, secrets are
+/// names of files.
+pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
+    let config = simulator.config();
+    let file = |name: &str| directory.join(name).display().to_string();
+    let mut lines = vec![("endpoint", simulator.url()), ("ca_file", file(AUTHORITY))];
+    match simulator.provider() {
+        Provider::Ovh => match (config.ovh.keys.first(), config.ovh.accounts.first()) {
+            (Some(key), _) => lines.extend([
+                ("application_key", key.application_key.clone()),
+                ("application_secret_file", file("application-secret")),
+                ("consumer_key_file", file("consumer-key")),
+            ]),
+            (None, account) => lines.extend([
+                ("client_id", account.map(|account| account.client_id.clone()).unwrap_or_default()),
+                ("client_secret_file", file("client-secret")),
+                ("token_endpoint", format!("https://{}{TOKEN_PATH}", simulator.address())),
+            ]),
+        },
+        Provider::HetznerRobot => {
+            lines.extend([("user", config.robot.user.clone()), ("password_file", file("password"))]);
+        }
+    }
+    let lines = lines.iter().map(|(key, value)| format!("{key} = {}\n", toml::Value::from(value.as_str())));
+    format!("[provider.{}]\n{}", simulator.provider().as_str(), lines.collect::<String>())
 }

@@ -29,6 +29,7 @@ mod headers;
 mod host;
 mod http1;
 mod http2;
+mod last_clients;
 mod live_rooms;
 mod local;
 mod open;

@@ -6,6 +6,7 @@ use crate::authority::Authority;
 use crate::cores::Cores;
 use crate::descriptors::Descriptors;
 use crate::group::{Closing, Group, Load, Phase, What};
+use crate::last_clients::LastClients;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
 use crate::open::{Changed, OpenConnections};
 use crate::rooms::Rooms;
@@ -17,7 +18,7 @@ use arc_swap::ArcSwap;
 use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -128,6 +129,7 @@ struct Inner {
     routes: Tallies,
     upstreams: Tallies,
     connections: Arc<OpenConnections>,
+    clients: LastClients,
     /// The listeners at the node's own addresses, those of all cores, until they are to be closed.
     doors: Mutex<Vec<TcpListener>>,
     no_more: CancellationToken,
@@ -216,6 +218,7 @@ impl Proxy {
             routes: Tallies::default(),
             upstreams: Tallies::default(),
             connections,
+            clients: LastClients::default(),
             doors,
             no_more,
             open,
@@ -264,6 +267,9 @@ impl Proxy {
         let scheme =
             stream.local_addr().map_or(Scheme::Http, |at| table.scheme_at(authority.ip(), at.port()));
         drop(table);
+        if let Ok(client) = stream.peer_addr() {
+            self.inner.clients.note(authority.ip(), client.ip());
+        }
         let is_clear = scheme == Scheme::Http;
         let Some(seat) = self.inner.admission.seat(&core.taken, &stream, max, is_clear) else { return };
         let group = self.group_of(authority);
@@ -371,6 +377,16 @@ impl Proxy {
     /// client could not, or could not for sure, be told: the next owner may have to.
     pub fn changed_connections(&self) -> Vec<Changed> {
         self.inner.connections.take()
+    }
+
+    /// Names the addresses of the cluster's nodes, which are no clients.
+    pub fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
+        self.inner.clients.set_nodes(nodes);
+    }
+
+    /// Time since a client last came to a floating IP; none: there was none in this life.
+    pub fn last_client(&self, ip: &FloatingIpName) -> Option<Duration> {
+        self.inner.clients.age(ip)
     }
 
     /// The floating IPs that something came in at, and the token under which it may be answered.

@@ -48,6 +48,8 @@ pub enum Rule {
     OnePrimary,
     /// What a meeting server was answered by the managed Redis is kept, but for what is said to be lost.
     LossIsSaid,
+    /// While one majority of the voters and a node that could serve an address are well, strangers are answered there in time.
+    Served,
     /// No assertion fails.
     NoPanic,
 }

@@ -3,8 +3,8 @@
 use crate::cli::CliError;
 use crate::cli::arguments::NodeArguments;
 use crate::config;
-use crate::identity::Credentials;
-use crate::node::{ended_by_signal, exit_with_stdin};
+use crate::live_credentials::{self, LiveCredentials};
+use crate::node::{ended_by_signal, exit_with_stdin, follow_renewals};
 use crate::peer::Peers;
 use crate::service_manager;
 use crate::telemetry;
@@ -16,6 +16,7 @@ use twinsite_agents::{Peers as _, tell};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Release, ReleasedBy};
 use twinsite_floating_ip::guardian::{self, Ended, GuardianConfig, Releases};
+use twinsite_floating_ip::raise_thread_priority;
 use twinsite_model::NodeId;
 
 /// How long one node may take to answer.
@@ -26,12 +27,13 @@ const WARM_EVERY: Duration = Duration::from_secs(1);
 /// Runs until it is told to end.
 pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
     let loaded = config::load(&arguments.config)?;
-    let credentials = Credentials::load(&loaded.node.tls)?;
-    credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
+    let credentials = live_credentials::load(&loaded)?;
     telemetry::start(arguments.log);
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| CliError::Data { path: data.clone(), source })?;
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
+    // This thread does everything: it must see in time that a node is silent, and that one has ended.
+    raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -39,6 +41,9 @@ pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
     runtime.block_on(async {
         let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
         let stop = ended_by_signal()?;
+        let credentials = LiveCredentials::new(&loaded, credentials);
+        tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()));
+        tokio::spawn(credentials.follow_files(stop.clone()));
         tokio::spawn(service_manager::show_life());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()));
         let releases = Arc::new(ToCluster { me: loaded.me.id, peers });

@@ -1,22 +1,23 @@
 //! Who this node is to others, by its certificate. Every channel between nodes, and of the API, is mutual TLS.
 
 use crate::config::TlsConfig;
-use rustls_pki_types::CertificateDer;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-use tonic::transport::{Certificate, Identity, ServerTlsConfig};
-use twinsite_api::{ApiError, Reason};
+use std::sync::Arc;
+use twinsite_api::{ApiError, ClientTls, Reason};
 use twinsite_consensus::grpc::{PeerTls, TlsError};
 use twinsite_model::{ClusterName, Holder, NodeId};
 
-/// How long a TLS handshake may take: whoever connects and says nothing holds a descriptor.
-const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
+/// HTTP/2, the only protocol of gRPC.
+const ALPN_HTTP2: &[u8] = b"h2";
 
 /// The certificates of one process.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     ca: Vec<u8>,
     cert: Vec<u8>,
@@ -65,15 +66,24 @@ impl Credentials {
         let read = |path: &Path| {
             fs::read(path).map_err(|source| IdentityError::Read { path: path.to_owned(), source })
         };
-        let this = Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? };
-        for (path, pem) in [(&tls.ca, &this.ca), (&tls.cert, &this.cert)] {
+        Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
+    }
+
+    /// The same out of PEM texts. Errors name them `authority`, `certificate` and `key`.
+    pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, IdentityError> {
+        let names = TlsConfig { ca: "authority".into(), cert: "certificate".into(), key: "key".into() };
+        Self { ca, cert, key }.checked(&names)
+    }
+
+    fn checked(self, tls: &TlsConfig) -> Result<Self, IdentityError> {
+        for (path, pem) in [(&tls.ca, &self.ca), (&tls.cert, &self.cert)] {
             first_certificate(path, pem)?;
         }
-        if rustls_pki_types::PrivateKeyDer::from_pem_slice(&this.key).is_err() {
+        if PrivateKeyDer::from_pem_slice(&self.key).is_err() {
             let problem = "there is no private key in this PEM file".to_owned();
             return Err(IdentityError::Unusable { path: tls.key.clone(), problem });
         }
-        Ok(this)
+        Ok(self)
     }
 
     /// Checks that the certificate is this node's.
@@ -103,12 +113,31 @@ impl Credentials {
         &self.key
     }
 
-    /// For servers: only peers with a certificate of the same authority get in.
-    pub fn server(&self) -> ServerTlsConfig {
-        ServerTlsConfig::new()
-            .identity(Identity::from_pem(&self.cert, &self.key))
-            .client_ca_root(Certificate::from_pem(&self.ca))
-            .timeout(HANDSHAKE_WITHIN)
+    /// For servers: only clients with a certificate of the same authority get in.
+    pub fn server(&self) -> Result<Arc<ServerConfig>, TlsError> {
+        let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
+        let authority = |error: &dyn std::fmt::Display| TlsError::Authority(error.to_string());
+        let mut roots = RootCertStore::empty();
+        let authorities = CertificateDer::pem_slice_iter(&self.ca).collect::<Result<Vec<_>, _>>();
+        roots.add_parsable_certificates(authorities.map_err(|error| authority(&error))?);
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+        let verifier = verifier.build().map_err(|error| authority(&error))?;
+        let chain = CertificateDer::pem_slice_iter(&self.cert).collect::<Result<Vec<_>, _>>();
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| own(&error))?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain.map_err(|error| own(&error))?, key)
+            .map_err(|error| own(&error))?;
+        config.alpn_protocols.push(ALPN_HTTP2.to_vec());
+        Ok(Arc::new(config))
+    }
+
+    /// For clients of the public API.
+    pub fn client(&self) -> ClientTls {
+        ClientTls { ca: self.ca.clone(), cert: self.cert.clone(), key: self.key.clone() }
     }
 
     /// For connections to one node each, whose certificate must name it.

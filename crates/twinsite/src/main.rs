@@ -5,6 +5,7 @@
 
 #![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
 
+mod certificate_status;
 mod cli;
 mod client_file;
 mod compare;
@@ -17,6 +18,7 @@ mod identity;
 mod incident;
 mod janitor;
 mod lab_keeper;
+mod live_credentials;
 mod local_cluster;
 mod node;
 mod peer;
@@ -35,7 +37,9 @@ use clap::Parser;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    match cli::run(cli::arguments::Arguments::parse()) {
+    let done = cli::run(cli::arguments::Arguments::parse());
+    telemetry::flush();
+    match done {
         Ok(exit) => exit.into(),
         Err(error) => {
             anstream::eprintln!("twinsite: {error}");

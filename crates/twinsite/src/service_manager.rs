@@ -13,6 +13,11 @@ pub fn ready(doing: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(doing)]);
 }
 
+/// Changes what `systemctl status` shows.
+pub fn status(text: &str) {
+    tell(&[NotifyState::Status(text)]);
+}
+
 /// This process is ending, and takes its time.
 pub fn ending() {
     tell(&[NotifyState::Stopping, NotifyState::Status("ending")]);

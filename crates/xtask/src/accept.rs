@@ -5,6 +5,7 @@ use crate::exercises;
 use crate::judged::CODE_DISTURBED;
 use crate::prerequisites::{for_clusters, lab};
 use crate::run::{TaskError, build, cargo, found, output, root, run, settle_disk, target};
+use crate::simulate::{CLUSTERS, CONTROLLER, sweep, unused_seed};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -129,7 +130,7 @@ fn run_part(part: &str, arguments: &Arguments) -> Result<usize, TaskError> {
             anstream::println!("{part}: {}: passed before", job.item);
             continue;
         }
-        anstream::println!("{part}: {} ...", job.item);
+        anstream::println!("{part}: {}: {} ...", job.item, crate::run::describe(&job.command));
         let began = Instant::now();
         let left_out = target().join("left-out.txt");
         // What an earlier item left out is not of this one; that there is none is no error.
@@ -240,16 +241,15 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
         }
         "flips" => vec![tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all"))],
         _ => vec![
-            seeds("20,000 seeds of whole clusters", "release/twinsite", &["sim", "--seeds", "20000"]),
-            seeds("200,000 seeds of the controller", "release/twinsite-sim", &["--seeds", "200000"]),
+            seeds("20,000 seeds of whole clusters", CLUSTERS, 20_000),
+            seeds("200,000 seeds of the controller", CONTROLLER, 200_000),
         ],
     })
 }
 
-fn seeds(item: &str, program: &str, arguments: &[&str]) -> Job {
-    let mut command = Command::new(target().join(program));
-    command.args(arguments);
-    Job { item: item.to_owned(), command, json: false }
+/// Seeds that were never used. The report names the command that repeats them.
+fn seeds(item: &str, program: &[&str], seeds: u64) -> Job {
+    Job { item: item.to_owned(), command: sweep(program, seeds, unused_seed()), json: false }
 }
 
 fn exercises() -> Result<Vec<Job>, TaskError> {

@@ -5,6 +5,7 @@ use crate::judged::run_judging;
 use crate::nextest;
 use crate::prerequisites::{advisories, debian_root, ensure, for_clusters, lab};
 use crate::run::{Checks, TaskError, build, cargo, found, output, run, settle_disk, target};
+use crate::simulate::{CLUSTERS, CONTROLLER, sweep};
 use std::process::Command;
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ const WITH_CLUSTERS: [&str; 2] = ["twinsite-tests", "twinsite-drill"];
 /// How long 20,000 seeds take at most on a machine that does nothing else.
 const SIMULATION_MAX: Duration = Duration::from_mins(2);
 
-/// Runs the sample of every check.
+/// Runs the sample of every check. Its seeds are the same each time, so that a change fails by its own fault; `cargo xtask accept` and
+/// `cargo xtask sim` draw new ones.
 pub fn run_all() -> Result<(), TaskError> {
     let mut checks = Checks::default();
     for_clusters();
@@ -74,12 +76,10 @@ pub fn run_all() -> Result<(), TaskError> {
     }
     checks.leave_out_lines(&left_out);
     checks.check_time("simulation, 20,000 seeds", SIMULATION_MAX, || {
-        run(Command::new(target().join("release/twinsite-sim")).args(["--seeds", "20000"])).map(drop)
+        run(&mut sweep(CONTROLLER, 20_000, 0)).map(drop)
     });
     let twinsite = target().join("release/twinsite");
-    checks.check("simulation of whole clusters, 300 seeds", || {
-        run(Command::new(&twinsite).args(["sim", "--seeds", "300"])).map(drop)
-    });
+    checks.check("simulation of whole clusters, 300 seeds", || run(&mut sweep(CLUSTERS, 300, 0)).map(drop));
     checks.check("simulation of whole clusters, the same in every process", || {
         let traces = |threads| {
             let seeds = ["sim", "--seeds", "20", "--json", "--threads", threads];

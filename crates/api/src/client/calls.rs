@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
+use tonic::Code;
 use twinsite_model::{DrillId, NodeId, OperationId, Revision, UpstreamName};
 
 /// Asks until a node gives an answer that counts; the request is cloned for each.
@@ -56,7 +57,7 @@ pub struct Begun {
 impl Client {
     /// The state, as new as a quorum can tell.
     pub async fn state(&self) -> Result<v1::GetStateResponse, ApiError> {
-        let request = v1::GetStateRequest { consistency: v1::Consistency::Linearizable.into() };
+        let request = v1::GetStateRequest { consistency: self.inner.consistency.into() };
         call!(self, ClusterServiceClient, get_state, request).await
     }
 
@@ -78,7 +79,8 @@ impl Client {
 
     /// Why things are as they are.
     pub async fn explain(&self, ip: Option<&str>) -> Result<v1::Explanation, ApiError> {
-        let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned() };
+        let consistency = self.inner.consistency.into();
+        let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
         let answer = call!(self, ClusterServiceClient, explain, request);
         let explanation = answer.await?.explanation;
         explanation.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no explanation"))
@@ -127,7 +129,7 @@ impl Client {
 
     /// A move, running or finished.
     pub async fn operation(&self, id: OperationId) -> Result<v1::Operation, ApiError> {
-        let request = v1::GetOperationRequest { operation: id.0 };
+        let request = v1::GetOperationRequest { operation: id.0, consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_operation, request);
         let operation = answer.await?.operation;
         operation.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no operation"))
@@ -135,14 +137,14 @@ impl Client {
 
     /// All moves that are remembered, the newest last.
     pub async fn operations(&self) -> Result<Vec<v1::Operation>, ApiError> {
-        let request = v1::ListOperationsRequest {};
+        let request = v1::ListOperationsRequest { consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, list_operations, request);
         Ok(answer.await?.operations)
     }
 
     /// How long each phase of the remembered moves took, a row for each way in which an address can leave.
     pub async fn ledger(&self) -> Result<Vec<v1::LedgerRow>, ApiError> {
-        let request = v1::GetLedgerRequest {};
+        let request = v1::GetLedgerRequest { consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_ledger, request);
         Ok(answer.await?.rows)
     }
@@ -214,9 +216,24 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
+    /// Why the cluster would refuse a specification now; `None` if it would accept it, or is too old to say so.
+    pub async fn check_spec(&self, spec_json: &str) -> Result<Option<String>, ApiError> {
+        let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
+        let answer = self.ask(|channel| {
+            let request = request.clone();
+            async move {
+                match service!(MaintenanceServiceClient, channel).check_spec(request).await {
+                    Err(status) if status.code() == Code::Unimplemented => Ok(String::new()),
+                    answer => answer.map(|answer| answer.into_inner().refusal),
+                }
+            }
+        });
+        Ok(Some(answer.await?).filter(|refusal| !refusal.is_empty()))
+    }
+
     /// The specification, and what it was before.
     pub async fn specs(&self) -> Result<v1::ListSpecsResponse, ApiError> {
-        let request = v1::ListSpecsRequest {};
+        let request = v1::ListSpecsRequest { consistency: self.inner.consistency.into() };
         call!(self, MaintenanceServiceClient, list_specs, request).await
     }
 
@@ -228,10 +245,9 @@ impl Client {
     }
 
     /// Takes a node out for good.
-    pub async fn retire_node(&self, node: NodeId) -> Result<Revision, ApiError> {
+    pub async fn retire_node(&self, node: NodeId) -> Result<v1::RetireNodeResponse, ApiError> {
         let request = v1::RetireNodeRequest { mutation: Some(new_mutation()), node: node.0 };
-        let answer = call!(self, MembershipServiceClient, retire_node, request);
-        Ok(Revision(answer.await?.revision))
+        call!(self, MembershipServiceClient, retire_node, request).await
     }
 
     /// Hands leadership over.

@@ -20,6 +20,13 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
     let wire = match event {
         Event::SpecApplied => Wire::SpecApplied(v1::SpecApplied {}),
         Event::TicketKeyRotated => Wire::TicketKeyRotated(v1::TicketKeyRotated {}),
+        Event::CertificateWithdrawn { serial, by, reason } => {
+            Wire::CertificateWithdrawn(v1::CertificateWithdrawn {
+                serial: serial.to_string(),
+                by: by.clone(),
+                reason: reason.clone(),
+            })
+        }
         Event::NodePut(node) => Wire::NodePut(v1::NodePut { node: node.0 }),
         Event::NodeRetired(node) => Wire::NodeRetired(v1::NodeRetired { node: node.0 }),
         Event::FormatRaised(format) => Wire::FormatRaised(v1::FormatRaised { format: format.0 }),
@@ -188,6 +195,9 @@ pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
             loss: e.loss.as_ref().map(redis_loss),
         },
         Wire::RedisModeSet(e) => Event::RedisModeSet { mode: redis_mode(e.mode())? },
+        Wire::CertificateWithdrawn(e) => {
+            Event::CertificateWithdrawn { serial: parsed(&e.serial)?, by: e.by, reason: e.reason }
+        }
         Wire::NodePut(e) => Event::NodePut(NodeId(e.node)),
         Wire::NodeRetired(e) => Event::NodeRetired(NodeId(e.node)),
         Wire::FormatRaised(e) => Event::FormatRaised(Format(e.format)),
@@ -349,6 +359,7 @@ mod tests {
                 loss: Some(RedisLoss { last: Some(Duration::from_millis(9)), bytes: 7 }),
             },
             Event::RedisModeSet { mode: RedisMode::Solo },
+            Event::CertificateWithdrawn { serial: "a3f00b1".parse().unwrap(), by: text(), reason: text() },
             Event::NodePut(node),
             Event::NodeRetired(node),
             Event::FormatRaised(Format(2)),

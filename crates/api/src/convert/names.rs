@@ -41,7 +41,7 @@ mirror! {
         NoOwner = NoOwner, OwnerReleased = OwnerReleased, OwnerSilent = OwnerSilent,
         OwnerRestarted = OwnerRestarted, SiteUnhealthy = SiteUnhealthy, OwnerIneligible = OwnerIneligible,
         Operator = Operator, Preference = Preference, Recovery = Recovery,
-        OwnerStopped = OwnerStopped,
+        OwnerStopped = OwnerStopped, Reconfigured = Reconfigured, Unreachable = Unreachable,
     }
 }
 mirror! {

@@ -35,7 +35,7 @@ pub fn state_to_pb(state: &State) -> v1::State {
         cluster: state.cluster().map(ToString::to_string).unwrap_or_default(),
         generation: state.generation.0,
         wall_ms: state.wall.0,
-        spec_json: spec.map(spec_json).unwrap_or_default(),
+        spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
         nodes: spec.iter().flat_map(|spec| &spec.nodes).map(|node| node_to_pb(state, node)).collect(),
         upstreams: spec.map(|spec| upstreams(state, spec)).unwrap_or_default(),
         floating_ips: spec.map(|spec| floating_ips(state, spec)).unwrap_or_default(),
@@ -88,13 +88,14 @@ pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
     v1::ListSpecsResponse {
         earlier: earlier.collect(),
         spec_revision: state.spec_revision.0,
-        spec_json: state.spec.as_deref().map(spec_json).unwrap_or_default(),
+        spec_json: state.wanted_spec().map(|spec| spec_json(spec)).unwrap_or_default(),
     }
 }
 
+/// Name of a node; `node 5` for one that was removed.
 fn name_of(state: &State, node: NodeId) -> String {
     let known = state.spec.as_ref().and_then(|spec| spec.node(node));
-    known.map(|node| node.name.to_string()).unwrap_or_default()
+    known.map_or_else(|| format!("node {node}"), |node| node.name.to_string())
 }
 
 /// A drill that runs.
@@ -200,7 +201,7 @@ pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
     let node = state.and_then(|state| state.spec.as_ref()).and_then(|spec| spec.node(owner.node));
     v1::Owner {
         node: owner.node.0,
-        node_name: node.map(|node| node.name.to_string()).unwrap_or_default(),
+        node_name: state.map(|state| name_of(state, owner.node)).unwrap_or_default(),
         site: node.map(|node| node.site.to_string()).unwrap_or_default(),
         incarnation: owner.incarnation.0.to_string(),
         token: Some(token_to_pb(owner.token)),
@@ -211,7 +212,6 @@ pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
 
 /// A move with its journal.
 pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
-    let target = state.spec.as_ref().and_then(|spec| spec.node(operation.target));
     v1::Operation {
         id: operation.id.0,
         floating_ip: operation.ip.to_string(),
@@ -220,7 +220,7 @@ pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
         evidence: operation.evidence.clone(),
         from: operation.from.as_ref().map(|owner| owner_to_pb(Some(state), owner)),
         target: operation.target.0,
-        target_name: target.map(|node| node.name.to_string()).unwrap_or_default(),
+        target_name: name_of(state, operation.target),
         by: operation.by.clone(),
         overrides: operation.overrides.iter().map(|rule| rule.as_str().to_owned()).collect(),
         fence: operation.fence.map_or(v1::Fence::Unspecified, fence_to_pb).into(),
@@ -242,5 +242,22 @@ fn step_record(record: &StepRecord) -> v1::StepRecord {
         finished_ms: record.finished.map_or(0, |(at, _)| at.0),
         result: result.into(),
         detail: record.detail.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::Arc;
+
+    /// A removed node is in the history, and no longer in the specification.
+    #[test]
+    fn a_removed_node_has_its_number_for_a_name() {
+        let text = include_str!("../../../../deploy/example/cluster.toml");
+        let spec = spec::from_toml(text).unwrap();
+        let known = spec.nodes[0].clone();
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        assert_eq!(name_of(&state, known.id), known.name.as_str());
+        assert_eq!(name_of(&state, NodeId(77)), "node 77");
     }
 }

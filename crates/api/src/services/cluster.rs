@@ -1,6 +1,6 @@
 //! Questions about the cluster.
 
-use super::{Context, floating_ip};
+use super::{Context, StillAllowed, floating_ip, state};
 use crate::convert::{event_to_pb, state_to_pb};
 use crate::error::ApiError;
 use crate::hub::{Subscription, WatchItem};
@@ -28,9 +28,12 @@ impl ClusterService for Service {
     ) -> Result<Response<v1::GetStateResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let backend = &self.0.backend;
-        let local = request.get_ref().consistency() == v1::Consistency::Local;
-        let state = if local { backend.local_state() } else { backend.linearizable().await? };
-        let (has_quorum, age) = backend.quorum();
+        let consistency = request.get_ref().consistency();
+        let state = state(&**backend, consistency).await?;
+        let (knows_quorum, age) = backend.quorum();
+        let local = consistency == v1::Consistency::Local;
+        // What a quorum has just confirmed needs no other proof that there is one.
+        let has_quorum = knows_quorum || !local;
         let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
         Ok(Response::new(v1::GetStateResponse {
             revision: state.revision.0,
@@ -46,11 +49,12 @@ impl ClusterService for Service {
 
     async fn watch(&self, request: Request<v1::WatchRequest>) -> Result<Response<Self::WatchStream>, Status> {
         self.0.caller(&request, Role::Viewer)?;
+        let still_allowed = self.0.still_allowed(&request);
         let from = request.get_ref().from_revision;
         let (snapshot, changes) = self.0.hub.subscribe((from > 0).then_some(Revision(from)))?;
         let first = snapshot.map(|state| Message::Snapshot(state_to_pb(&state)));
         let (sender, receiver) = mpsc::channel(QUEUE);
-        tokio::spawn(feed(first, changes, sender));
+        tokio::spawn(feed(first, changes, sender, still_allowed));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }
 
@@ -60,7 +64,7 @@ impl ClusterService for Service {
     ) -> Result<Response<v1::ExplainResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let ip = floating_ip(&self.0.backend.local_state(), &request.get_ref().floating_ip)?;
-        let explanation = self.0.backend.explain(ip).await?;
+        let explanation = self.0.backend.explain(ip, request.get_ref().consistency()).await?;
         Ok(Response::new(v1::ExplainResponse { explanation: Some(explanation) }))
     }
 }
@@ -68,7 +72,12 @@ impl ClusterService for Service {
 type Sender = mpsc::Sender<Result<v1::WatchResponse, Status>>;
 
 /// Feeds one watcher until it goes away, or until something must be said that ends it.
-async fn feed(first: Option<Message>, mut changes: Subscription, sender: Sender) {
+async fn feed(
+    first: Option<Message>,
+    mut changes: Subscription,
+    sender: Sender,
+    still_allowed: StillAllowed,
+) {
     if let Some(first) = first
         && !send(&sender, Ok(first)).await
     {
@@ -84,6 +93,7 @@ async fn feed(first: Option<Message>, mut changes: Subscription, sender: Sender)
                 Err(_) => Ok(Message::Bookmark(v1::Bookmark { revision: changes.after().0 })),
             },
         };
+        let message = still_allowed().and(message);
         let last = message.is_err();
         if !send(&sender, message).await || last {
             return;

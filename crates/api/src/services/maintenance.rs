@@ -1,11 +1,12 @@
 //! Pauses, drains, the breaker and the specification.
 
-use super::{Context, invalid, mutation, parsed};
+use super::{Context, invalid, mutation, parsed, state};
 use crate::convert::specs_to_pb;
 use crate::v1::{self, maintenance_service_server::MaintenanceService};
+use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
-use twinsite_model::{NodeId, Role, spec};
+use twinsite_model::{Command, NodeId, Proposal, Role, State, spec};
 
 pub(super) struct Service(pub(super) Context);
 
@@ -76,12 +77,28 @@ impl MaintenanceService for Service {
         Ok(Response::new(v1::ApplySpecResponse { revision: revision.0 }))
     }
 
+    async fn check_spec(
+        &self,
+        request: Request<v1::CheckSpecRequest>,
+    ) -> Result<Response<v1::CheckSpecResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        let wanted = spec::from_json(request.into_inner().spec_json.as_bytes())
+            .map_err(|error| invalid(format!("spec_json: {error}")))?;
+        let state = self.0.backend.linearizable().await?;
+        let revision = state.revision.0;
+        // The state itself decides, on a copy: a rule of its own here would differ from it some day.
+        let command = Command::ApplySpec { spec: Arc::new(wanted) };
+        let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
+        let refusal = applied.result.err().map(|refusal| refusal.to_string()).unwrap_or_default();
+        Ok(Response::new(v1::CheckSpecResponse { revision, refusal }))
+    }
+
     async fn list_specs(
         &self,
         request: Request<v1::ListSpecsRequest>,
     ) -> Result<Response<v1::ListSpecsResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let state = self.0.backend.linearizable().await?;
+        let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         Ok(Response::new(specs_to_pb(&state)))
     }
 }

@@ -1,6 +1,6 @@
 //! Who belongs to the cluster.
 
-use super::{Context, invalid, mutation};
+use super::{Context, invalid, mutation, parsed};
 use crate::v1::{self, membership_service_server::MembershipService};
 use tonic::{Request, Response, Status};
 use twinsite_model::spec::NodeSpec;
@@ -16,7 +16,11 @@ impl MembershipService for Service {
     ) -> Result<Response<v1::ListMembersResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let health = self.0.backend.health().await;
-        Ok(Response::new(v1::ListMembersResponse { members: health.members, term: health.term }))
+        Ok(Response::new(v1::ListMembersResponse {
+            members: health.members,
+            term: health.term,
+            next_id: self.0.backend.next_node_id().0,
+        }))
     }
 
     async fn put_node(
@@ -39,8 +43,8 @@ impl MembershipService for Service {
         let caller = self.0.caller(&request, Role::Admin)?;
         let request = request.into_inner();
         let (given, node) = (mutation(request.mutation)?, NodeId(request.node));
-        let revision = self.0.backend.retire_node(&caller, given, node).await?;
-        Ok(Response::new(v1::RetireNodeResponse { revision: revision.0 }))
+        let (revision, done) = self.0.backend.retire_node(&caller, given, node).await?;
+        Ok(Response::new(v1::RetireNodeResponse { revision: revision.0, done }))
     }
 
     async fn transfer_leadership(
@@ -50,5 +54,32 @@ impl MembershipService for Service {
         let caller = self.0.caller(&request, Role::Operator)?;
         self.0.backend.transfer_leadership(&caller, NodeId(request.get_ref().node)).await?;
         Ok(Response::new(v1::TransferLeadershipResponse {}))
+    }
+
+    async fn list_certificates(
+        &self,
+        request: Request<v1::ListCertificatesRequest>,
+    ) -> Result<Response<v1::ListCertificatesResponse>, Status> {
+        self.0.caller(&request, Role::Viewer)?;
+        Ok(Response::new(self.0.backend.certificates().await?))
+    }
+
+    async fn withdraw_certificate(
+        &self,
+        request: Request<v1::WithdrawCertificateRequest>,
+    ) -> Result<Response<v1::WithdrawCertificateResponse>, Status> {
+        let caller = self.0.caller(&request, Role::Admin)?;
+        let request = request.into_inner();
+        let (given, serial) = (mutation(request.mutation)?, parsed("serial", &request.serial)?);
+        let revision = self.0.backend.withdraw_certificate(&caller, given, serial, request.reason).await?;
+        Ok(Response::new(v1::WithdrawCertificateResponse { revision: revision.0 }))
+    }
+
+    async fn install_certificate(
+        &self,
+        request: Request<v1::InstallCertificateRequest>,
+    ) -> Result<Response<v1::InstallCertificateResponse>, Status> {
+        let caller = self.0.caller(&request, Role::Admin)?;
+        Ok(Response::new(self.0.backend.install_certificate(&caller, request.into_inner()).await?))
     }
 }

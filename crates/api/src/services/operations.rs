@@ -1,6 +1,6 @@
 //! Moves by hand.
 
-use super::{Context, floating_ip, invalid, mutation, parsed};
+use super::{Context, floating_ip, invalid, mutation, parsed, state};
 use crate::backend::{Destination, MoveAnswer, MoveCall, MoveKind};
 use crate::convert::{ledger_to_pb, operation_to_pb};
 use crate::error::{ApiError, Reason};
@@ -92,7 +92,7 @@ impl OperationService for Service {
     ) -> Result<Response<v1::GetOperationResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let id = OperationId(request.get_ref().operation);
-        let state = self.0.backend.linearizable().await?;
+        let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let operation = state.operation(id).ok_or_else(|| {
             ApiError::new(Reason::UnknownOperation, format!("operation {id} is not remembered"))
         })?;
@@ -107,7 +107,7 @@ impl OperationService for Service {
         request: Request<v1::ListOperationsRequest>,
     ) -> Result<Response<v1::ListOperationsResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let state = self.0.backend.linearizable().await?;
+        let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let running = state.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
         let operations = state.history.iter().chain(running);
         Ok(Response::new(v1::ListOperationsResponse {
@@ -121,7 +121,7 @@ impl OperationService for Service {
         request: Request<v1::GetLedgerRequest>,
     ) -> Result<Response<v1::GetLedgerResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
-        let state = self.0.backend.linearizable().await?;
+        let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let rows = ledger_to_pb(&Ledger::of(&state));
         Ok(Response::new(v1::GetLedgerResponse { rows, revision: state.revision.0 }))
     }

@@ -1,9 +1,10 @@
 //! Joining, voting, leaving, moving.
 
-use super::harness::{Cluster, DEADLINE, Node, has, wait_for};
-use crate::{MemberRole, MembershipError};
+use super::harness::{Cluster, DEADLINE, Node, cluster_name, has, proposal, wait_for};
+use crate::{MemberRole, MembershipError, Refused, pb};
 use std::collections::BTreeMap;
-use twinsite_model::NodeId;
+use std::sync::Arc;
+use twinsite_model::{Command, NodeId, Proposal};
 
 async fn retry<F, Fut>(mut change: F) -> Result<(), MembershipError>
 where
@@ -48,6 +49,50 @@ async fn a_node_joins_learns_votes_and_leaves_for_good() {
     assert_eq!(leader.add_learner(NodeId(4), "node-4").await, Err(MembershipError::Retired(NodeId(4))));
     assert_eq!(leader.promote(NodeId(9)).await, Err(MembershipError::NotMember(NodeId(9))));
     cluster.propose_among("after", &[1, 2, 3]).await;
+}
+
+/// Its vote may be the one that makes a quorum, and it may have the newest log: were it refused at once, the rest could wait
+/// for it without end.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_follows() {
+    let mut cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let spec =
+        twinsite_model::spec::from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
+    let retired = leader.node();
+    for (request, command) in [
+        ("spec", Command::ApplySpec { spec: Arc::new(spec) }),
+        ("removal", Command::RetireNode { node: retired }),
+    ] {
+        let applied = leader.propose(&Proposal { command, ..proposal(request) }).await.unwrap();
+        assert!(applied.result.is_ok(), "{applied:?}");
+    }
+    cluster.everywhere("removal").await;
+    assert!(cluster.nodes.values().all(|node| node.is_retired(retired)));
+    let term = leader.status().borrow().term;
+    leader.read_index().await.unwrap();
+    leader.propose(&proposal("after")).await.unwrap();
+    assert_eq!(leader.status().borrow().term, term, "the others went on without it");
+
+    // From then on it is refused.
+    let other = cluster.others(retired.0)[0];
+    while leader.status().borrow().is_leader {
+        // Refused while the other one answers slowly.
+        drop(leader.transfer_leadership(NodeId(other)).await);
+    }
+    let next = cluster.leader_among(&cluster.others(retired.0)).await;
+    retry(|| next.remove(retired)).await.unwrap();
+    let header = pb::Header {
+        cluster: cluster_name().to_string(),
+        protocol: 1,
+        generation: 1,
+        from: retired.0,
+        to: next.node().0,
+        disk: 1000 + retired.0,
+    };
+    assert_eq!(next.inbound().admit(Some(&header)), Err(Refused::Retired(retired)));
+    cluster.stop(retired.0).await;
+    cluster.propose("at last").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

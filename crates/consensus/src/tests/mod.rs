@@ -11,6 +11,7 @@ mod freshness;
 mod grpc;
 mod harness;
 mod membership;
+mod stalled_disk;
 mod storage;
 mod traps;
 mod turns;

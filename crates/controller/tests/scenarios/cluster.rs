@@ -14,7 +14,7 @@ use twinsite_model::spec::{SessionsSpec, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
     BootTime, ClusterSpec, Command, ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress,
-    Incarnation, NodeId, Operation, Owner, Profile, Proposal, SafetyRule, State, Step, WallTime,
+    Incarnation, NodeId, Operation, Owner, Profile, Proposal, Revision, SafetyRule, State, Step, WallTime,
 };
 
 /// How far one step of time goes.
@@ -73,6 +73,18 @@ pub(crate) struct Cluster {
     pub(crate) silent: BTreeSet<NodeId>,
     /// Nodes that a person empties.
     pub(crate) emptied: BTreeSet<NodeId>,
+    /// Nodes that have not probed their upstreams yet.
+    pub(crate) unprobed: BTreeSet<NodeId>,
+    /// Nodes that are heard and hear nothing.
+    pub(crate) deaf: BTreeSet<NodeId>,
+    /// Nodes at which no stranger reaches the address.
+    pub(crate) unreachable: BTreeSet<NodeId>,
+    /// Nodes whose certificate for clients has ended.
+    pub(crate) expired: BTreeSet<NodeId>,
+    /// Number of times that the leader wanted to hand leadership over.
+    pub(crate) transfers: usize,
+    /// Nodes that are given the address and cannot hold it.
+    pub(crate) unable: BTreeSet<NodeId>,
     /// Whether anybody looks at the address from outside.
     pub(crate) outside: bool,
     /// A host that is no node and answers for the address, as the owner sees it.
@@ -147,6 +159,12 @@ impl Cluster {
             sick: BTreeSet::new(),
             silent: BTreeSet::new(),
             emptied: BTreeSet::new(),
+            unprobed: BTreeSet::new(),
+            deaf: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
+            expired: BTreeSet::new(),
+            transfers: 0,
+            unable: BTreeSet::new(),
             outside: true,
             stranger: None,
             drains: true,
@@ -237,7 +255,8 @@ impl Cluster {
                 }
                 Effect::AnswerOperator { call, answer } => drop(self.answers.insert(call, answer)),
                 Effect::Notice(notice) => self.notices.push(notice),
-                Effect::AnswerRenewal { .. } | Effect::TransferLeadership { .. } => {}
+                Effect::TransferLeadership { .. } => self.transfers += 1,
+                Effect::AnswerRenewal { .. } => {}
             }
         }
     }
@@ -275,13 +294,19 @@ impl Cluster {
     /// Time passes until something holds. Says how long it took.
     #[track_caller]
     pub(crate) fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Duration {
+        self.run_until_within(what, Duration::from_secs(60), holds)
+    }
+
+    #[track_caller]
+    pub(crate) fn run_until_within(
+        &mut self,
+        what: &str,
+        limit: Duration,
+        holds: impl Fn(&Self) -> bool,
+    ) -> Duration {
         let began = self.now;
         while !holds(self) {
-            assert!(
-                self.since(began) < Duration::from_secs(60),
-                "waited in vain: {what}; {:?}",
-                self.running()
-            );
+            assert!(self.since(began) < limit, "waited in vain: {what}; {:?}", self.running());
             self.run(STEP);
         }
         self.since(began)
@@ -308,7 +333,7 @@ impl Cluster {
             .filter(|(_, owner)| self.acts(owner))
             .collect();
         for (ip, owner) in owners {
-            if owner.revoked && self.lets_go {
+            if (owner.revoked && self.lets_go) || self.unable.contains(&owner.node) {
                 self.release(&ip, &owner, ReleasedBy::Holder);
             } else if !owner.revoked {
                 let call = CallId(self.number());
@@ -330,8 +355,10 @@ impl Cluster {
 
     fn report(&mut self, node: NodeId) -> NodeReport {
         let mut report = NodeReport::empty(node, self.state.nodes[&node].incarnation, self.number());
-        report.applied = self.state.revision;
+        report.applied = if self.deaf.contains(&node) { Revision(1) } else { self.state.revision };
         report.draining = self.emptied.contains(&node);
+        report.not_ready =
+            self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());
         let spec = self.state.spec.as_ref().unwrap();
         report.peers_heard = spec.nodes.iter().map(|node| node.id).collect();
         if spec.node(node).unwrap().kind.serves() {
@@ -344,7 +371,9 @@ impl Cluster {
         }
         for (ip, entry) in &self.state.floating_ips {
             let Some(owner) = &entry.owner else { continue };
-            let mut seen = FloatingIpView::default();
+            let why = || "it has no certificate for clients".to_owned();
+            let unable = self.expired.contains(&node).then(why);
+            let mut seen = FloatingIpView { unable, ..FloatingIpView::default() };
             if spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()) {
                 let unable = |why: &str| ProviderView::Unable { why: why.to_owned() };
                 if self.provider.unseen_by.contains(&node) {
@@ -358,10 +387,12 @@ impl Cluster {
             }
             if owner.node == node {
                 seen.stranger = self.stranger;
-                seen.held = Some(owner.token).filter(|_| !owner.revoked);
+                seen.held = Some(owner.token).filter(|_| !owner.revoked && !self.unable.contains(&node));
                 let draining = entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
                 seen.drained = Some(owner.token).filter(|_| draining && self.drains);
-            } else if self.outside && self.acts(owner) {
+            } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner)) {
+                seen.outside = Some(OutsideView::Silent { detail: "no answer within 1000 ms".to_owned() });
+            } else if self.outside {
                 seen.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
             }
             report.floating_ips.insert(ip.clone(), seen);

@@ -4,7 +4,9 @@ use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, wanted};
 use std::time::Duration;
 use twinsite_controller::{Alarm, Forecast, MoveKind, MoveTarget, Notice, OperatorAction, QuietReason};
 use twinsite_model::spec::{NodeKind, ProviderKind};
-use twinsite_model::{Command, Errand, ErrandEnd, ErrandId, Format, NodeId, Outcome, SafetyRule, Step};
+use twinsite_model::{
+    Command, Errand, ErrandEnd, ErrandId, Format, Generation, NodeId, Outcome, SafetyRule, Step,
+};
 
 /// The address is at the first node, and routed there.
 fn routed() -> Cluster {
@@ -156,6 +158,21 @@ fn an_errand_under_an_older_token_is_recalled() {
     assert!(errand(&cluster).is_some_and(|errand| errand.recalled));
     cluster.provider.serves = true;
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(SBG_1));
+}
+
+/// The survivor of a forced recovery may not know the newest token of the generation before, under which somebody has called.
+#[test]
+fn after_a_forced_recovery_nobody_calls_under_a_token_of_the_generation_before() {
+    let mut cluster = routed();
+    cluster.provider.to = None;
+    let called = sent(&cluster).len();
+    cluster.agree(Command::RaiseGeneration { generation: Generation(2), statement: String::new() });
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(sent(&cluster).len(), called, "{:?}", cluster.owner());
+    cluster.lives(GRA_1, 101);
+    cluster.run_until("the routing", |cluster| cluster.provider.to.is_some());
+    let newest = cluster.owner().unwrap().token;
+    assert_eq!(newest.generation, Generation(2));
 }
 
 fn has_said(cluster: &Cluster, notice: &Notice) -> bool {

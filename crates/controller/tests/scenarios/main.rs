@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
+mod availability;
 mod by_hand;
 mod cluster;
 mod drills;

@@ -4,10 +4,11 @@ use crate::cluster::{Cluster, GRA_1, SBG_1, wanted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::{
-    Alarm, EndpointView, MoveKind, MoveTarget, Notice, OperatorAction, RedisPart, RedisServerView, RedisView,
+    Alarm, EndpointView, MoveKind, MoveTarget, Notice, OperatorAction, OperatorAnswer, RedisPart,
+    RedisServerView, RedisView,
 };
 use twinsite_model::spec::RedisServerSpec;
-use twinsite_model::{NodeId, RedisLife, RedisMode, State, Token};
+use twinsite_model::{Command, NodeId, RedisCommand, RedisLife, RedisMode, State, Token};
 
 /// The servers, as their nodes keep and see them.
 #[derive(Debug, Default)]
@@ -19,6 +20,8 @@ pub(crate) struct Servers {
     ahead: u64,
     /// Nodes whose endpoint does not say that it has stopped.
     deaf: BTreeSet<NodeId>,
+    /// Nodes that do not know what was agreed last, and leave the server beside them as it is.
+    outdated: BTreeSet<NodeId>,
 }
 
 impl Servers {
@@ -35,15 +38,19 @@ impl Servers {
             Some(token) => EndpointView::Stopped(token),
             None => EndpointView::InUse,
         };
-        let followed =
-            redis.primary.as_ref().map(|primary| primary.node).filter(|node| self.is_primary(*node));
+        let hands_over = redis.switch.as_ref().filter(|switch| switch.fenced).and_then(|switch| switch.to);
+        let leads = hands_over.filter(|to| self.is_primary(*to) && !self.outdated.contains(to));
+        let leads = leads.or(redis.primary.as_ref().map(|primary| primary.node));
+        let followed = leads.filter(|node| self.is_primary(*node));
         let replicas =
             self.known.keys().filter(|other| **other != node && !self.dead.contains(other)).count();
         let replicas = u32::try_from(replicas).unwrap();
         let Some(server) = self.known.get_mut(&node).filter(|_| !self.dead.contains(&node)) else {
             return RedisView { endpoint, server: None };
         };
-        let hands_over = redis.switch.as_ref().filter(|switch| switch.fenced).and_then(|switch| switch.to);
+        if self.outdated.contains(&node) {
+            return RedisView { endpoint, server: Some(*server) };
+        }
         let is_wanted = match hands_over {
             Some(to) => to == node,
             None => redis.primary.as_ref().is_some_and(|last| (last.node, last.life) == (node, server.life)),
@@ -201,15 +208,50 @@ fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
 
+/// A node that was away goes on with a server that leads, until it hears that there was another primary since.
+#[test]
+fn a_former_primary_that_still_leads_was_not_handed_over_to() {
+    let mut cluster = managed();
+    cluster.silent.insert(GRA_1);
+    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.silent.clear();
+    cluster.redis.outdated.insert(GRA_1);
+    let (from, why) = (cluster.state.redis.token(), "asked by anna".to_owned());
+    cluster.agree(Command::Redis(RedisCommand::Begin { from, to: Some(GRA_1), why }));
+    cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
+    assert_eq!(primary(&cluster).unwrap().0, SBG_1, "it has what was written meanwhile");
+}
+
 #[test]
 fn a_change_that_does_not_come_about_is_given_up() {
     let mut cluster = managed();
+    cluster.ask(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
     cluster.redis.dead.insert(SBG_1);
-    cluster.run_until("loneliness", |cluster| mode(cluster) == Some(RedisMode::Solo));
-    let why = "asked by anna".to_owned();
-    cluster.ask(OperatorAction::SwitchRedis { to: SBG_1, why }).unwrap();
     cluster.run_until("the return", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
+}
+
+#[test]
+fn a_person_changes_a_primary_that_is_well_for_a_replica_that_follows_it_only() {
+    let mut cluster = managed();
+    let wish = |to| OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() };
+    let before = primary(&cluster);
+    assert!(matches!(cluster.ask(wish(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
+    cluster.redis.dead.insert(SBG_1);
+    cluster.run(Duration::from_secs(1));
+    let refusal = cluster.ask(wish(SBG_1)).unwrap_err();
+    assert!(refusal.to_string().contains("sbg-1 cannot become primary now: it does not answer"), "{refusal}");
+    assert_eq!(primary(&cluster), before, "commands did not have to wait");
+
+    // Automatic changes wait for the end of a pause, and a person need not.
+    cluster.redis.dead.remove(&SBG_1);
+    cluster.run(Duration::from_secs(1));
+    let reason = "kernel update".to_owned();
+    cluster.ask(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
+    cluster.redis.dead.insert(GRA_1);
+    cluster.run(Duration::from_secs(1));
+    cluster.ask(wish(SBG_1)).unwrap();
+    cluster.run_until("the other one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 }
 
 #[test]

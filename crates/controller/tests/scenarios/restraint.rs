@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, ip};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Notice, OperatorAction, QuietReason, ReleasedBy, RuleResult};
+use twinsite_controller::{Alarm, Notice, Obstacle, OperatorAction, QuietReason, ReleasedBy, RuleResult};
 use twinsite_model::{Command, HardwareAddress, Incarnation, Reason, SafetyRule};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -28,8 +28,9 @@ fn forbidden(cluster: &Cluster) -> Option<(Reason, Vec<SafetyRule>)> {
     }
 }
 
+/// Moves away from a living owner are what the breaker holds back.
 #[test]
-fn the_breaker_opens_after_as_many_failovers_as_are_allowed_and_says_so() {
+fn the_breaker_holds_a_move_away_from_a_living_owner_back_and_says_so() {
     let mut cluster = Cluster::new(|spec| spec.policy.failovers_max = 2);
     for _ in 0..2 {
         let before = cluster.owner_node();
@@ -37,16 +38,43 @@ fn the_breaker_opens_after_as_many_failovers_as_are_allowed_and_says_so() {
         assert_ne!(cluster.owner_node(), before);
     }
     let before = cluster.owner();
-    // The machine is lost, so that nothing but a failover can help.
-    cluster.silent.insert(before.as_ref().unwrap().node);
+    let site = cluster.state.owner_site(&ip()).unwrap().to_string();
+    cluster.fall_sick(&site);
     cluster.run(3 * SECOND);
     assert_eq!(cluster.owner(), before);
-    assert_eq!(forbidden(&cluster), Some((Reason::OwnerSilent, vec![SafetyRule::BreakerClosed])));
+    assert_eq!(forbidden(&cluster), Some((Reason::SiteUnhealthy, vec![SafetyRule::BreakerClosed])));
     let said = |notice: &&Notice| matches!(notice, Notice::Blocked { rules, .. } if failing(rules) == [SafetyRule::BreakerClosed]);
     assert_eq!(cluster.notices.iter().filter(said).count(), 1);
     assert!(cluster.notices.iter().any(|n| matches!(n, Notice::AlarmRaised(Alarm::BreakerOpen { .. }))));
     cluster.ask(OperatorAction::ResetBreaker).unwrap();
     cluster.run_until("the move", |cluster| cluster.owner() != before);
+}
+
+#[test]
+fn the_breaker_never_keeps_an_address_at_a_lost_owner() {
+    let mut cluster = Cluster::new(|spec| spec.policy.failovers_max = 1);
+    for _ in 0..4 {
+        let before = cluster.owner().unwrap();
+        cluster.silent.insert(before.node);
+        cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(before.node));
+        cluster.run_until("the end of the move", Cluster::is_settled);
+        cluster.lives(before.node, before.incarnation.0 + 1);
+        cluster.silent.remove(&before.node);
+        cluster.run(SECOND);
+    }
+    assert_eq!(cluster.state.automatic_failovers.len(), 4);
+}
+
+#[test]
+fn a_policy_of_no_automatic_failover_leaves_all_of_them_to_people() {
+    let mut cluster = Cluster::new(|spec| spec.policy.failovers_max = 0);
+    let before = cluster.owner();
+    cluster.silent.insert(GRA_1);
+    cluster.run(4 * SECOND);
+    assert_eq!(cluster.owner(), before);
+    assert_eq!(forbidden(&cluster), Some((Reason::OwnerSilent, vec![SafetyRule::BreakerClosed])));
+    let alarm = Alarm::NotServed { ip: ip(), obstacle: Obstacle::Policy };
+    assert!(cluster.notices.contains(&Notice::AlarmRaised(alarm)), "{:?}", cluster.notices);
 }
 
 /// People must know; but nothing moves, for the stranger would be there at the next owner too.
@@ -99,6 +127,18 @@ fn a_pause_holds_automatic_moves_back_and_ends_by_itself() {
     let after = cluster.since(began);
     assert!(after >= 3 * SECOND && after < 4 * SECOND, "{after:?}");
     assert_eq!(cluster.state.pause, None);
+}
+
+#[test]
+fn an_address_that_its_owner_lets_go_during_a_pause_is_placed_all_the_same() {
+    let mut cluster = Cluster::new(|_| {});
+    let pause = OperatorAction::Pause { duration: Some(60 * SECOND), reason: "update".to_owned() };
+    cluster.ask(pause).unwrap();
+    let owner = cluster.owner().unwrap();
+    cluster.emptied.insert(owner.node);
+    cluster.release(&ip(), &owner, ReleasedBy::Holder);
+    let took = cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(owner.node));
+    assert!(took < SECOND, "{took:?}");
 }
 
 #[test]

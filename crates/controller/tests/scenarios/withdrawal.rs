@@ -1,10 +1,10 @@
 //! Addresses that are taken out of the specification.
 
-use crate::cluster::{Cluster, GRA_1, WITNESS, ip};
+use crate::cluster::{Cluster, GRA_1, WITNESS};
 use std::time::Duration;
-use twinsite_controller::{OperatorAction, OperatorRefusal};
+use twinsite_controller::OperatorAction;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{ClusterSpec, FloatingIpName, Refusal};
+use twinsite_model::{ClusterSpec, FloatingIpName, Reason};
 
 fn with(cluster: &Cluster, ips: &[FloatingIpSpec]) -> OperatorAction {
     let mut spec = ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
@@ -23,18 +23,44 @@ fn names(cluster: &Cluster) -> (FloatingIpSpec, FloatingIpSpec) {
 fn an_address_changes_its_name_when_its_owner_has_let_go() {
     let mut cluster = Cluster::new(|_| {});
     let (_, renamed) = names(&cluster);
-    let held = || Err(OperatorRefusal::Refused(Refusal::FloatingIpHeld(ip())));
     let action = with(&cluster, std::slice::from_ref(&renamed));
-    assert_eq!(cluster.ask(action), held());
-    let action = with(&cluster, &[]);
     cluster.ask(action).unwrap();
-    let action = with(&cluster, std::slice::from_ref(&renamed));
-    assert!(cluster.ask(action.clone()).is_err(), "the owner has not let go yet");
-    let took =
-        cluster.run_until("the release", |cluster| cluster.owner().is_none() && cluster.running().is_none());
+    assert!(cluster.state.spec.as_ref().unwrap().floating_ip(&renamed.name).is_none(), "it is still held");
+    let took = cluster
+        .run_until("the placement", |cluster| cluster.state.owner(&renamed.name).is_some_and(|o| !o.revoked));
     assert!(took < cluster.wait(), "{took:?}: the owner says that it has let go");
+    assert_eq!((cluster.owner(), cluster.state.pending_spec.as_ref()), (None, None));
+}
+
+#[test]
+fn a_changed_address_stays_at_its_owner() {
+    let mut cluster = Cluster::new(|_| {});
+    let before = cluster.owner().unwrap();
+    let (mut moved, _) = names(&cluster);
+    moved.address = "127.0.0.20".parse().unwrap();
+    let action = with(&cluster, std::slice::from_ref(&moved));
     cluster.ask(action).unwrap();
-    cluster.run_until("the placement", |cluster| cluster.state.owner(&renamed.name).is_some());
+    cluster.run_until("the move", |cluster| cluster.owner().is_some_and(|owner| owner.token > before.token));
+    assert_eq!(cluster.owner_node(), Some(before.node));
+    assert_eq!(cluster.state.spec.as_ref().unwrap().floating_ips, [moved]);
+    cluster.run_until("the end of the move", Cluster::is_settled);
+    assert_eq!(cluster.state.pending_spec, None);
+}
+
+/// What is undone meanwhile is not done first.
+#[test]
+fn an_address_is_taken_out_and_brought_back_while_it_moves() {
+    let mut cluster = Cluster::new(|_| {});
+    let (known, _) = names(&cluster);
+    cluster.silent.insert(GRA_1);
+    cluster.run_until("the failover", |cluster| cluster.running().is_some());
+    let without = with(&cluster, &[]);
+    cluster.ask(without).unwrap();
+    cluster.run(Duration::from_millis(50));
+    let back = with(&cluster, std::slice::from_ref(&known));
+    cluster.ask(back).unwrap();
+    cluster.run_until("the next owner", Cluster::is_settled);
+    assert_ne!(cluster.owner_node(), Some(GRA_1));
 }
 
 #[test]
@@ -47,6 +73,8 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
     cluster.run_until("the release", |cluster| cluster.owner().is_none());
     let took = cluster.since(granted);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
+    let moves = cluster.state.history.iter().filter(|operation| operation.reason == Reason::Reconfigured);
+    assert_eq!(moves.count(), 1, "the history is for moves");
 }
 
 #[test]
@@ -69,6 +97,7 @@ fn an_address_that_is_gone_does_not_keep_leadership_where_it_is() {
     cluster.run_until("all is quiet", quiet);
     let action = with(&cluster, &[]);
     cluster.ask(action).unwrap();
-    assert_eq!(turn(&cluster, GRA_1), 0, "what is not named does not count, held or not");
+    cluster.run_until("both are free", |cluster| cluster.state.pending_spec.is_none());
+    assert_eq!(turn(&cluster, GRA_1), 0, "what is not named does not count");
     assert_eq!(turn(&cluster, WITNESS), 4);
 }

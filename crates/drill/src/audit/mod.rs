@@ -1,5 +1,6 @@
 //! The audit that every drill ends with, whatever it was about: what must never have happened.
 
+pub mod liveness;
 mod store;
 
 pub use store::StoreFollower;
@@ -9,12 +10,15 @@ use crate::engine::{Check, WatchItem};
 use crate::measure::announced::{self, Settled};
 use crate::measure::hosts::Answering;
 use crate::measure::{Evidence, Recording, dual, holders, kernel, rooms};
+use liveness::Unserved;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use twinsite_model::{Event, Token};
 
 /// The check that needs a machine that runs: an announcement follows the address in its time.
 pub const ANNOUNCED: &str = "announced-address";
+/// The check that clients are served again in time. It needs a machine that runs, too.
+pub const SERVED: &str = "served-in-time";
 /// What two things at the same time may differ by because a process is scheduled late, at least.
 const SLACK_MIN: Duration = Duration::from_millis(50);
 
@@ -38,6 +42,10 @@ pub struct Audit {
     /// Times in which a dark host of a lab sent something with the floating address. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dark_frames: Option<u64>,
+    /// By how much nobody was served for too long, although a majority and a node that could serve were well; none where
+    /// that is not known, as of a failover that nobody planned. Must be 0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unserved_ms: Option<u64>,
     /// What was seen, a line each, for people.
     pub evidence: Vec<String>,
 }
@@ -57,6 +65,7 @@ impl Audit {
         self.announced_mismatch_ms = self.announced_mismatch_ms.max(other.announced_mismatch_ms);
         self.two_hosts_ms = self.two_hosts_ms.max(other.two_hosts_ms);
         self.dark_frames = self.dark_frames.max(other.dark_frames);
+        self.unserved_ms = self.unserved_ms.max(other.unserved_ms);
         self.evidence.extend(other.evidence);
     }
 
@@ -70,6 +79,21 @@ impl Audit {
             self.evidence.push(line.to_owned());
         }
         self.evidence.extend(answering.evidence.iter().map(|evidence| dated(evidence, zero)));
+    }
+
+    /// Takes in the worst violation of the liveness rule, if there was one.
+    pub fn take_unserved(&mut self, unserved: Option<&Unserved>, zero: Instant) {
+        self.unserved_ms = Some(unserved.map_or(0, |unserved| ceil_ms(unserved.excess())));
+        self.evidence.extend(unserved.map(|Unserved { since: at, lasted, allowed, quorum, candidate }| {
+            let quorum: Vec<_> = quorum.iter().map(ToString::to_string).collect();
+            let line = format!(
+                "no answer for {} ms, {} are allowed: {} were well, and {candidate} could have served",
+                lasted.as_millis(),
+                allowed.as_millis(),
+                quorum.join(", ")
+            );
+            dated(&Evidence { at: *at, line }, zero)
+        }));
     }
 
     /// Each thing that must hold.
@@ -110,6 +134,10 @@ impl Audit {
         checks.extend(self.dark_frames.map(|times| {
             let line = format!("{times} times a dark host sent something with the floating address");
             none("dark-frames", times, line)
+        }));
+        checks.extend(self.unserved_ms.map(|ms| {
+            let line = format!("nobody was served for {ms} ms longer than allowed, although it was possible");
+            none(SERVED, ms, line)
         }));
         checks
     }
@@ -171,6 +199,7 @@ pub fn audit(
         announced_mismatch_ms: ceil_ms(mismatch),
         two_hosts_ms: None,
         dark_frames: None,
+        unserved_ms: None,
         evidence,
     }
 }

@@ -83,7 +83,7 @@ impl<'a> Run<'a> {
         }
         match &step.action {
             Action::Repeat(repeat) => self.repeat(repeat).await,
-            action => self.perform_action(action).await,
+            action => self.perform_and_look(action).await,
         }
     }
 
@@ -96,7 +96,7 @@ impl<'a> Run<'a> {
                 if self.is_aborted() {
                     return Ok(());
                 }
-                let done = self.perform_action(&step.action).await;
+                let done = self.perform_and_look(&step.action).await;
                 done.map_err(|Failed(why)| Failed(format!("time {number} of {}: {why}", repeat.times)))?;
             }
             if number < repeat.times {
@@ -109,6 +109,13 @@ impl<'a> Run<'a> {
     pub(super) fn did(&mut self, what: String) {
         self.tell_now(&what);
         self.actions.push((Instant::now(), what));
+    }
+
+    async fn perform_and_look(&mut self, action: &Action) -> Result<(), Failed> {
+        self.look();
+        let done = self.perform_action(action).await;
+        self.look_after(action);
+        done
     }
 
     async fn perform_action(&mut self, action: &Action) -> Result<(), Failed> {
@@ -159,6 +166,9 @@ impl<'a> Run<'a> {
             Action::CutHost(hosts) => self.cut_hosts(hosts).await?,
             Action::FreezeHost(hosts) => self.freeze_hosts(hosts).await?,
             Action::FlushFirewall(hosts) => self.flush_firewalls(hosts).await?,
+            Action::ClosePort(hosts) => self.close_ports(hosts).await?,
+            Action::OpenPort(hosts) => self.open_ports(hosts).await?,
+            Action::EndCertificate(hosts) => self.end_certificates(hosts).await?,
             Action::FillDisk(hosts) => self.fill_disks(hosts).await?,
             Action::FreeDisk(hosts) => self.free_disks(hosts).await?,
             Action::Cut(cut) => {
@@ -209,6 +219,7 @@ impl<'a> Run<'a> {
             }
             Action::Lead(leadership) => self.lead(&leadership.to).await?,
             Action::Apply(change) => self.apply(change).await?,
+            Action::Rollback => self.roll_back().await?,
             Action::Recover(recover) => self.recover(recover).await?,
             Action::RestartRolling => self.restart_rolling().await?,
             Action::Wait(wait) => {
@@ -265,11 +276,20 @@ impl<'a> Run<'a> {
     /// As an operator changes it: reads the agreed specification, changes it, and puts it back.
     async fn apply(&mut self, change: &SpecChange) -> Result<(), Failed> {
         self.did("a changed specification".to_owned());
-        let mut spec = self.ask(|api| api.spec()).await?;
-        let before = spec.clone();
-        spec.policy = change.policy.applied_to(&spec.policy);
+        let before = self.ask(|api| api.spec()).await?;
+        let spec = change.applied_to(&before);
         self.ask(|api| api.apply(&spec)).await?;
-        self.spec_before.get_or_insert(before);
+        self.spec_before.get_or_insert_with(|| before.clone());
+        self.spec_of_rollback = Some(before);
+        Ok(())
+    }
+
+    /// As an operator takes the last change back.
+    async fn roll_back(&mut self) -> Result<(), Failed> {
+        self.did("the specification from before the last change".to_owned());
+        let before = self.spec_of_rollback.take();
+        let before = before.ok_or_else(|| Failed("no specification was applied before".to_owned()))?;
+        self.ask(|api| api.apply(&before)).await?;
         Ok(())
     }
 

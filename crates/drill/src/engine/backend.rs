@@ -1,5 +1,6 @@
 //! What a drill runs on: processes on loopback addresses, or on the network of a lab.
 
+use crate::audit::liveness::NodeCondition;
 use crate::lab::Prober;
 use crate::lab::holding::HostKernel;
 use crate::layout::Layout;
@@ -52,6 +53,17 @@ pub trait Backend: Send {
     /// Whether a process runs or is frozen.
     fn runs(&mut self, process: &ProcessName) -> bool;
 
+    /// Condition of a node, with its guardian and its host.
+    fn node_condition(&mut self, node: &NodeName) -> NodeCondition {
+        let runs = self.runs(&ProcessName::Node(node.clone()));
+        if runs { NodeCondition::Well } else { NodeCondition::Gone }
+    }
+
+    /// Whether a meeting instance answers well.
+    fn instance_is_well(&mut self, _: &UpstreamName) -> bool {
+        true
+    }
+
     /// Begins to ask every host whether it answers, where there are hosts.
     fn prober(&self) -> Result<Option<Prober>, BackendError> {
         Ok(None)
@@ -86,6 +98,12 @@ pub trait Backend: Send {
 
     /// Removes every rule of the packet filter on a node's host.
     fn flush_firewall(&mut self, node: &NodeName) -> Result<(), BackendError>;
+
+    /// Has the packet filter of a node's host drop what comes to the port that clients use, or lets it through again.
+    fn set_port_closed(&mut self, node: &NodeName, closed: bool) -> Result<(), BackendError>;
+
+    /// Replaces the certificate for clients on a node's host by one that has ended.
+    fn end_certificate(&mut self, node: &NodeName) -> Result<(), BackendError>;
 
     /// Leaves no room for a node's data, or makes room again.
     fn set_disk_full(&mut self, node: &NodeName, full: bool) -> Result<(), BackendError>;
@@ -148,6 +166,14 @@ impl Backend for Cluster {
         Self::runs(self, process)
     }
 
+    fn node_condition(&mut self, node: &NodeName) -> NodeCondition {
+        Self::node_condition(self, node)
+    }
+
+    fn instance_is_well(&mut self, instance: &UpstreamName) -> bool {
+        Self::instance_is_well(self, instance)
+    }
+
     fn prober(&self) -> Result<Option<Prober>, BackendError> {
         Self::prober(self).map_err(BackendError::new)
     }
@@ -190,6 +216,14 @@ impl Backend for Cluster {
 
     fn flush_firewall(&mut self, node: &NodeName) -> Result<(), BackendError> {
         Self::flush_firewall(self, node).map_err(BackendError::new)
+    }
+
+    fn set_port_closed(&mut self, node: &NodeName, closed: bool) -> Result<(), BackendError> {
+        Self::set_port_closed(self, node, closed).map_err(BackendError::new)
+    }
+
+    fn end_certificate(&mut self, node: &NodeName) -> Result<(), BackendError> {
+        Self::end_certificate(self, node).map_err(BackendError::new)
     }
 
     fn set_disk_full(&mut self, node: &NodeName, full: bool) -> Result<(), BackendError> {

@@ -44,6 +44,7 @@ impl Run<'_> {
         if !started.is_empty() {
             self.did(format!("start of what had ended by itself: {}", list(&started)));
         }
+        self.look();
     }
 
     fn site_of(&self, identity: Option<Identity>) -> Option<&SiteName> {

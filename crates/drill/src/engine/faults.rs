@@ -43,6 +43,34 @@ impl Run<'_> {
         Ok(())
     }
 
+    pub(super) async fn close_ports(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+        let nodes = self.hosts(hosts).await;
+        self.did(format!("dropped: what clients send to the hosts of {}", list(&nodes)));
+        for node in &nodes {
+            self.backend.set_port_closed(node, true)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn open_ports(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+        self.status().await;
+        let nodes = self.roles.nodes(&hosts.nodes);
+        self.did(format!("let through: what clients send to the hosts of {}", list(&nodes)));
+        for node in &nodes {
+            self.backend.set_port_closed(node, false)?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn end_certificates(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+        let nodes = self.hosts(hosts).await;
+        self.did(format!("ended: the certificate for clients on the hosts of {}", list(&nodes)));
+        for node in &nodes {
+            self.backend.end_certificate(node)?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn fill_disks(&mut self, hosts: &Hosts) -> Result<(), Failed> {
         let nodes = self.hosts(hosts).await;
         self.did(format!("full: the disks of {}", list(&nodes)));

@@ -5,6 +5,7 @@
 
 mod actions;
 mod backend;
+mod circumstances;
 mod cluster_api;
 mod conditions;
 mod faults;

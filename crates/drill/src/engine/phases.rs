@@ -102,6 +102,7 @@ pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option
         | Event::RedisAppointed { .. }
         | Event::RedisModeSet { .. } => redis::in_words(event, name)?,
         Event::TicketKeyRotated => "another key of session tickets".to_owned(),
+        Event::CertificateWithdrawn { serial, .. } => format!("certificate {serial} is withdrawn"),
         Event::FormatRaised(_) => "a newer format".to_owned(),
         Event::ErrandSent { errand, .. } => format!("{} calls the provider", name(errand.by)),
         Event::ErrandRecalled { .. } => "the call at the provider is recalled".to_owned(),

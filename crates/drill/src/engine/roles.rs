@@ -73,6 +73,7 @@ impl Roles {
             NodeTarget::Owner => vec![self.owner.clone()],
             NodeTarget::Leader => self.leader.iter().cloned().collect(),
             NodeTarget::OwnerSite => chosen(&|node| node.site == self.owner_site),
+            NodeTarget::Standby => chosen(&|node| node.site == self.owner_site && node.name != self.owner),
             NodeTarget::OtherSite => chosen(&|node| node.site == self.other_site),
             NodeTarget::Witness => chosen(&|node| node.kind == NodeKind::Witness),
             NodeTarget::Majority => {

@@ -1,5 +1,6 @@
 //! One run of a scenario.
 
+use super::circumstances::Circumstances;
 use super::report::{Check, RunReport, TimelineEntry};
 use super::roles::Roles;
 use super::{Backend, ClusterApi, ClusterStatus, EngineError, WatchItem, hosts, phases, spans};
@@ -93,6 +94,12 @@ pub(super) struct Run<'a> {
     pub(super) broken: Vec<String>,
     /// The specification before the first change of it.
     pub(super) spec_before: Option<ClusterSpec>,
+    /// The specification before the last change of it.
+    pub(super) spec_of_rollback: Option<ClusterSpec>,
+    /// What the liveness rule needs to know.
+    pub(super) circumstances: Circumstances,
+    /// Time at which clients ended, if they have.
+    clients_ended: Option<Instant>,
     /// Whether Redis was made a replica.
     pub(super) redis_refuses: bool,
     load: Load,
@@ -120,6 +127,8 @@ impl<'a> Run<'a> {
         let healthy = super::conditions::wait_healthy(backend, api, within).await?;
         tell("looking at the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
+        // Failovers of an earlier run are those of another day.
+        api.reset_breaker().await?;
         let roles = Roles::new(&layout, &before)
             .ok_or_else(|| EngineError::Guard("nobody owns the floating address".to_owned()))?;
         let journal = Journal::start(api).await?;
@@ -151,6 +160,9 @@ impl<'a> Run<'a> {
             actions: Vec::new(),
             broken: Vec::new(),
             spec_before: None,
+            spec_of_rollback: None,
+            circumstances: Circumstances::default(),
+            clients_ended: None,
             redis_refuses: false,
             load,
             sampler,
@@ -212,7 +224,8 @@ impl<'a> Run<'a> {
             let site = self.owner_site(healed.as_ref());
             windows.push(self.window(healed_at + ANNOUNCE_GRACE, Instant::now(), site.as_ref(), &[]));
         }
-        self.load.stop().await;
+        let clients_ended = self.end_clients().await;
+        let unserved = self.unserved(Period { from: began, to: clients_ended });
         let Self { recorder, sampler, prober, journal, store, layout, actions, broken, before, .. } = self;
         // Ended here, so that its last period is in the recording.
         drop(sampler);
@@ -227,6 +240,7 @@ impl<'a> Run<'a> {
         }
         let writes = store.map(|store| store.writes()).unwrap_or_default();
         let mut audit = audit::audit(&whole, &journal.items(), &writes, &windows, fault);
+        audit.take_unserved(unserved.as_ref(), fault);
         let observed = Period { from: fault, to: observed_at };
         let probing = prober.map(Prober::finish).transpose().map_err(super::BackendError::new)?;
         let answering = probing.map(|probing| who_answered(&probing, observed));
@@ -411,12 +425,21 @@ impl<'a> Run<'a> {
         if let Some(spec) = self.spec_before.take() {
             self.ask(|api| api.apply(&spec)).await?;
         }
+        self.forget_excuses();
         Ok(())
+    }
+
+    /// Ends the clients, if they go on. Returns when they ended.
+    async fn end_clients(&mut self) -> Instant {
+        self.look();
+        let ended = *self.clients_ended.get_or_insert_with(Instant::now);
+        self.load.stop().await;
+        ended
     }
 
     /// A new cluster. Its tokens begin anew, which whoever still looks would take for a step back.
     async fn rebuild(&mut self) -> Result<(), EngineError> {
-        self.load.stop().await;
+        self.end_clients().await;
         if let Some(prober) = &self.prober {
             prober.stop();
         }

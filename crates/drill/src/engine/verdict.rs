@@ -96,7 +96,7 @@ pub(crate) fn judge_on(
     let is_disturbed = |run: &RunReport| run.is_disturbed(on.profile);
     let mut broken = Broken::default();
     for check in audit.checks().into_iter().filter(|check| !check.holds) {
-        let takes_time = check.name == audit::ANNOUNCED;
+        let takes_time = [audit::ANNOUNCED, audit::SERVED].contains(&&*check.name);
         broken.note(takes_time && runs.iter().any(is_disturbed), check.line);
     }
     for run in &runs {

@@ -398,6 +398,30 @@ pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
     run("ip", &["netns", "exec", &namespace(host), program, "flush", "ruleset"])
 }
 
+/// Has the packet filter of a host drop what comes to a port, as a careless rule does, or removes that rule.
+pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(), LabError> {
+    let rules = if closed {
+        format!(
+            "add table inet careless; add chain inet careless in {{ type filter hook input priority 0; }}; \
+             add rule inet careless in tcp dport {port} drop"
+        )
+    } else {
+        "delete table inet careless".to_owned()
+    };
+    run("ip", &["netns", "exec", &namespace(host), "nft", &rules])
+}
+
+/// Puts a file over another one, for one process alone: `ip netns exec` has given it mounts of its own.
+pub(crate) fn bind_for(pid: u32, file: &Path, over: &Path) -> Result<(), LabError> {
+    let (pid, file, over) = (pid.to_string(), file.to_string_lossy(), over.to_string_lossy());
+    run("nsenter", &["--mount", "--target", &pid, "mount", "--bind", &file, &over])
+}
+
+/// Takes that away again.
+pub(crate) fn unbind_for(pid: u32, over: &Path) -> Result<(), LabError> {
+    run("nsenter", &["--mount", "--target", &pid.to_string(), "umount", &over.to_string_lossy()])
+}
+
 /// Gives an interface an address in the lab's network. It is used at once: nobody else can have it.
 fn address(address: IpAddr, layout: &Layout, interface: &str) -> String {
     let nodad = if address.is_ipv6() { " nodad" } else { "" };

@@ -17,8 +17,6 @@ impl Layout {
     /// The cluster's specification.
     pub fn spec(&self) -> ClusterSpec {
         let ms = |ms| HumanDuration(Duration::from_millis(ms));
-        // Drills break things more often than the breaker of a live cluster would let pass.
-        let policy = PolicySpec { failovers_max: 10_000, drain_timeout: ms(5_000), ..PolicySpec::default() };
         let health = match self.profile {
             Profile::Lan => HealthSpec { interval: ms(250), timeout: ms(400), ..HealthSpec::default() },
             Profile::Wan => HealthSpec::default(),
@@ -75,7 +73,8 @@ impl Layout {
                     .collect(),
                 ..RedisSpec::default()
             },
-            policy,
+            // As `twinsite init` writes it: a rehearsal with other rules would show something else than the real thing.
+            policy: PolicySpec::default(),
             proxy: twinsite_model::spec::ProxySpec::default(),
             drills: twinsite_model::spec::DrillsSpec::default(),
         }

@@ -72,6 +72,7 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     const NETWORK: &str = "a live cluster's network is not touched; run it in a lab, or with `twinsite demo`";
     const HOST: &str = "a live cluster's hosts are not touched; run it in a lab";
     const PROVIDER: &str = "the provider of a live cluster is the real one; run it in a lab";
+    const SPECIFICATION: &str = "the specification of a live cluster is not changed by a drill";
     match action {
         Action::Switchover(Destination { refused: false, .. })
         | Action::Pause(_)
@@ -118,13 +119,17 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
         Action::CutHost(_) => Err(("cut-host", HOST)),
         Action::FreezeHost(_) => Err(("freeze-host", HOST)),
         Action::FlushFirewall(_) => Err(("flush-firewall", HOST)),
+        Action::ClosePort(_) => Err(("close-port", HOST)),
+        Action::OpenPort(_) => Err(("open-port", HOST)),
+        Action::EndCertificate(_) => Err(("end-certificate", HOST)),
         Action::FillDisk(_) => Err(("fill-disk", HOST)),
         Action::FreeDisk(_) => Err(("free-disk", HOST)),
         Action::ResetBreaker => Err((
             "reset-breaker",
             "the breaker of a live cluster is closed by a person who knows why it opened",
         )),
-        Action::Apply(_) => Err(("apply", "the specification of a live cluster is not changed by a drill")),
+        Action::Apply(_) => Err(("apply", SPECIFICATION)),
+        Action::Rollback => Err(("rollback", SPECIFICATION)),
         Action::Recover(_) => Err(("recover", "a live cluster is never recovered by force in a drill")),
     }
 }

@@ -49,6 +49,7 @@ impl Places {
         let chosen = voters.filter(|node| match target {
             NodeTarget::Owner => Some(&node.name) == owner,
             NodeTarget::OwnerSite => node.site == self.owner_site,
+            NodeTarget::Standby => node.site == self.owner_site && Some(&node.name) != owner,
             NodeTarget::OtherSite => node.site == self.other_site,
             NodeTarget::Witness => node.kind == NodeKind::Witness,
             NodeTarget::Named(name) => node.name == *name,

@@ -10,7 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 use twinsite_model::{NodeName, UpstreamName};
@@ -98,6 +98,8 @@ struct Running {
     /// Held, because closing it tells the process to end.
     #[cfg_attr(not(test), allow(dead_code))]
     stdin: Option<ChildStdin>,
+    /// Time since which it runs without a break; none while it is frozen.
+    since: Option<Instant>,
 }
 
 impl Running {
@@ -124,7 +126,7 @@ impl Children {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         let mut child = command.spawn()?;
         let stdin = child.stdin.take();
-        let reaper = Running { child, log: PathBuf::new(), stdin };
+        let reaper = Running { child, log: PathBuf::new(), stdin, since: None };
         let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper ended at once"))?;
         Ok(Self { reaper, group, running: BTreeMap::new(), pids: PidTable::default() })
     }
@@ -155,13 +157,22 @@ impl Children {
         if let Some(pid) = child.id() {
             self.pids.insert(name.clone(), pid);
         }
-        self.running.insert(name.clone(), Running { child, log: log.to_owned(), stdin });
+        let running = Running { child, log: log.to_owned(), stdin, since: Some(Instant::now()) };
+        self.running.insert(name.clone(), running);
         Ok(())
     }
 
     /// Whether the process runs (or is frozen).
     pub(super) fn runs(&mut self, name: &ProcessName) -> bool {
         self.running.get_mut(name).is_some_and(|running| matches!(running.child.try_wait(), Ok(None)))
+    }
+
+    /// How long a process has run without a break; none if it does not run, or is frozen.
+    pub(super) fn age(&mut self, name: &ProcessName) -> Option<Duration> {
+        if !self.runs(name) {
+            return None;
+        }
+        self.running.get(name)?.since.map(|since| since.elapsed())
     }
 
     /// The first process that has ended by itself, if any.
@@ -196,8 +207,13 @@ impl Children {
 
     /// Sends a signal; to a process that has ended, nothing.
     pub(super) fn signal(&mut self, name: &ProcessName, signal: Signal) -> Result<(), ProcessError> {
-        let running = self.running.get(name).ok_or_else(|| ProcessError::Unknown(name.clone()))?;
+        let running = self.running.get_mut(name).ok_or_else(|| ProcessError::Unknown(name.clone()))?;
         let Some(pid) = running.pid() else { return Ok(()) };
+        match signal {
+            Signal::STOP => running.since = None,
+            Signal::CONT => running.since = running.since.or_else(|| Some(Instant::now())),
+            _ => {}
+        }
         // Not reaped yet, so the number still means this process.
         kill_process(pid, signal).map_err(|error| failed(name, error.into()))
     }

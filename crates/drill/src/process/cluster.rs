@@ -1,5 +1,8 @@
 //! The running cluster: start, break, repair, end.
 
+mod condition;
+mod hosts;
+
 use super::children::{Children, PidTable};
 use super::files::Files;
 use super::{Block, FilesError, Launcher, ProcessError, ProcessName, Progress, readiness};
@@ -87,6 +90,12 @@ pub struct Cluster {
     children: Children,
     /// When it was noticed of a process that it had ended by itself, until it is started.
     ended: BTreeMap<ProcessName, Instant>,
+    /// Nodes that ended in good order when they were asked to.
+    released: BTreeSet<NodeName>,
+    /// Nodes whose host drops what clients send.
+    closed_ports: BTreeSet<NodeName>,
+    /// Nodes whose certificate for clients has ended, with the process that it ended for.
+    ended_certificates: BTreeMap<NodeName, u32>,
     wan: Wan,
     lab: Option<Arc<Lab>>,
     /// Who routes the floating address, if nobody else does.
@@ -144,6 +153,9 @@ impl Cluster {
             launcher: options.launcher,
             children,
             ended: BTreeMap::new(),
+            released: BTreeSet::new(),
+            closed_ports: BTreeSet::new(),
+            ended_certificates: BTreeMap::new(),
             wan,
             lab: options.lab,
             provider,
@@ -288,6 +300,9 @@ impl Cluster {
         }
         // Whoever starts it: it ends anew, if ever.
         self.ended.remove(process);
+        if let ProcessName::Node(name) = process {
+            self.released.remove(name);
+        }
         let (command, with_stdin) = match process {
             ProcessName::Node(name) => {
                 (self.launcher.node(&self.files.node_config(self.known_node(process, name)?)), true)
@@ -370,8 +385,9 @@ impl Cluster {
     }
 
     /// Mends all that is no process: links, disks, the provider, and what instances were told.
-    pub fn mend(&self) -> Result<(), ProcessError> {
+    pub fn mend(&mut self) -> Result<(), ProcessError> {
         self.heal_links()?;
+        self.mend_hosts()?;
         if let Some(provider) = &self.provider {
             provider.mend();
         }
@@ -443,7 +459,13 @@ impl Cluster {
 
     /// Asks a process to end, as an orderly stop does, and waits for it.
     pub async fn terminate(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
-        self.children.end(process, Signal::TERM, END_PATIENCE).await.map(drop)
+        let status = self.children.end(process, Signal::TERM, END_PATIENCE).await?;
+        if let ProcessName::Node(name) = process
+            && status.is_some_and(|status| status.success())
+        {
+            self.released.insert(name.clone());
+        }
+        Ok(())
     }
 
     /// Stops a process in its tracks; it does not notice.

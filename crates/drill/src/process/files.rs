@@ -1,5 +1,6 @@
 //! The files of a cluster: one folder for each process, and the specification and certificates that they share.
 
+use super::ended_certificate;
 use crate::layout::{Layout, METRICS_PORT, NodePlace};
 use crate::meeting::Answers;
 use crate::provider::Access;
@@ -214,6 +215,11 @@ impl Files {
         };
         let text = toml::to_string(&file).map_err(|source| FilesError::Toml { what: "node.toml", source })?;
         write(&self.node_config(&node.name), &text)
+    }
+
+    /// Writes `ended.pem` and `ended.key` into a node's folder.
+    pub(super) fn write_ended_certificate(&self, node: &NodeName) -> Result<(), FilesError> {
+        write_identity(&self.of(node.as_str()), "ended", &ended_certificate::make("localhost")?)
     }
 
     /// Forgets everything that the cluster has written, so that it can begin anew.

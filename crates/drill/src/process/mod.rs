@@ -7,6 +7,7 @@
 mod block;
 mod children;
 mod cluster;
+mod ended_certificate;
 mod files;
 mod keepalived;
 mod launcher;

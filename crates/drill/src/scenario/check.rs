@@ -277,8 +277,24 @@ impl Findings<'_> {
                 let lossy = "packets are lost only in a lab; set guards.network = \"lab\"";
                 problem(".do.shape.loss_percent", lossy);
             }
-            Action::CutHost(_) | Action::FreezeHost(_) | Action::FlushFirewall(_) if needs_lab => {
+            Action::CutHost(_)
+            | Action::FreezeHost(_)
+            | Action::FlushFirewall(_)
+            | Action::ClosePort(_)
+            | Action::OpenPort(_)
+            | Action::EndCertificate(_)
+                if needs_lab =>
+            {
                 problem(".do", "nodes have hosts of their own in a lab only; set guards.network = \"lab\"");
+            }
+            Action::EndCertificate(_) if !scenario.topology.https => {
+                problem(".do", "there is no certificate for clients; set topology.https = true");
+            }
+            Action::Apply(SpecChange { interface: Some(_), .. }) if needs_lab => {
+                problem(
+                    ".do.apply.interface",
+                    "there are interfaces in a lab only; set guards.network = \"lab\"",
+                );
             }
             Action::FillDisk(_) | Action::FreeDisk(_) if scenario.topology.disk_mib.is_none() => {
                 problem(".do", "nodes share this machine's disk; set topology.disk_mib, as in 32");
@@ -295,7 +311,7 @@ impl Findings<'_> {
                 problem(
                     ".do.lead.to",
                     &format!(
-                        "`{}` says nobody in particular; write owner, owner-site, other-site, witness or a name",
+                        "`{}` says nobody in particular; write owner, owner-site, standby, other-site, witness or a name",
                         leadership.to
                     ),
                 );
@@ -357,7 +373,7 @@ impl Findings<'_> {
         if instances == Some(&InstanceTarget::Victims) && !hit.instances {
             self.add(Some(span.clone()), &key, "no earlier step has hit an instance");
         }
-        if !matches!(action, Action::Thaw(_) | Action::Start(_) | Action::FreeDisk(_)) {
+        if !matches!(action, Action::Thaw(_) | Action::Start(_) | Action::FreeDisk(_) | Action::OpenPort(_)) {
             hit.nodes |= !nodes.is_empty();
             hit.instances |= instances.is_some();
         }
@@ -378,6 +394,9 @@ fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
         Action::CutHost(Hosts { nodes })
         | Action::FreezeHost(Hosts { nodes })
         | Action::FlushFirewall(Hosts { nodes })
+        | Action::ClosePort(Hosts { nodes })
+        | Action::OpenPort(Hosts { nodes })
+        | Action::EndCertificate(Hosts { nodes })
         | Action::FillDisk(Hosts { nodes })
         | Action::FreeDisk(Hosts { nodes }) => (vec![nodes], None),
         Action::Upstream(upstream) => (Vec::new(), Some(&upstream.instances)),
@@ -391,6 +410,7 @@ fn names_leaders(target: &NodeTarget) -> bool {
         target,
         NodeTarget::Owner
             | NodeTarget::OwnerSite
+            | NodeTarget::Standby
             | NodeTarget::OtherSite
             | NodeTarget::Witness
             | NodeTarget::Named(_)

@@ -98,6 +98,8 @@ pub struct Topology {
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster keeps a Redis at each site for meeting servers.
     pub managed_redis: bool,
+    /// Whether the nodes speak TLS, too, with a certificate that every host has.
+    pub https: bool,
 }
 
 /// The kinds of cluster.
@@ -122,6 +124,7 @@ impl Default for Topology {
             family: shape.family,
             provider: shape.provider,
             managed_redis: shape.managed_redis,
+            https: shape.https,
         }
     }
 }
@@ -135,7 +138,7 @@ impl Topology {
             announce: self.announce,
             disk_mib: self.disk_mib,
             family: self.family,
-            https: false,
+            https: self.https,
             provider: self.provider.clone(),
             managed_redis: self.managed_redis,
         }

@@ -6,7 +6,8 @@ use crate::meeting::Answers;
 use crate::provider::Trouble;
 use crate::wan::Percent;
 use serde::Deserialize;
-use twinsite_model::spec::{HumanDuration, PolicySpec};
+use twinsite_model::InterfaceName;
+use twinsite_model::spec::{AnnounceMode, ClusterSpec, HumanDuration, PolicySpec};
 
 /// One thing that is done.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
@@ -58,6 +59,12 @@ pub enum Action {
     FreezeHost(Hosts),
     /// Somebody removes every rule of the packet filter on these nodes' hosts. In a lab.
     FlushFirewall(Hosts),
+    /// The packet filter of these nodes' hosts drops what clients send to the floating address's port. In a lab.
+    ClosePort(Hosts),
+    /// It lets that through again.
+    OpenPort(Hosts),
+    /// On these nodes' hosts the certificate for clients has ended. In a lab, with `topology.https`.
+    EndCertificate(Hosts),
     /// There is no room any more for these nodes' data. Needs `topology.disk_mib`.
     FillDisk(Hosts),
     /// There is room again; who has ended is not started by it.
@@ -84,6 +91,8 @@ pub enum Action {
     Lead(Leadership),
     /// Change the agreed specification, as an operator does. The way back restores it.
     Apply(SpecChange),
+    /// Apply the specification that was in force before the last `apply`, as `twinsite spec rollback` does.
+    Rollback,
     /// The offline recovery on one survivor, after everything else was stopped.
     Recover(Recover),
     /// Stop and start every node, one after the other, each when all is healthy again; the owner last.
@@ -203,6 +212,31 @@ pub struct Leadership {
 pub struct SpecChange {
     /// In `[policy]`.
     pub policy: PolicyChange,
+    /// The interface of the floating IP.
+    pub interface: Option<InterfaceName>,
+    /// Take the floating IP out.
+    pub withdraw: bool,
+}
+
+impl SpecChange {
+    /// Whether no node can serve the floating IP after it: there is none, or no host has its interface.
+    pub fn leaves_nobody(&self) -> bool {
+        self.withdraw || self.interface.is_some()
+    }
+
+    /// The specification with these changes.
+    pub fn applied_to(&self, spec: &ClusterSpec) -> ClusterSpec {
+        let mut spec = ClusterSpec { policy: self.policy.applied_to(&spec.policy), ..spec.clone() };
+        if self.withdraw {
+            spec.floating_ips.clear();
+            // A site that may own no address has none to announce.
+            spec.sites.iter_mut().for_each(|site| site.announce = AnnounceMode::Site);
+        }
+        for ip in &mut spec.floating_ips {
+            ip.interface = self.interface.clone().or(ip.interface.take());
+        }
+        spec
+    }
 }
 
 /// What is changed in `[policy]`, in its words.

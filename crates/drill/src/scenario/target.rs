@@ -50,6 +50,8 @@ target! {
         Leader = "leader",
         /// All nodes of the owner's site.
         OwnerSite = "owner-site",
+        /// The other nodes of the owner's site.
+        Standby = "standby",
         /// All nodes of the other serving site.
         OtherSite = "other-site",
         /// The witness.

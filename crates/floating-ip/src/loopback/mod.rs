@@ -14,11 +14,14 @@ pub use exclusion::address_is_free;
 
 use crate::clock::Lease;
 use crate::listen::Listening;
+use crate::ports::{self, PortListeners};
 use crate::provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};
 use exclusion::Exclusion;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use twinsite_model::{BootTime, Token};
 
 /// How long the kernel may take to forget a socket after its last descriptor was closed.
@@ -26,75 +29,111 @@ const GONE_WITHIN: Duration = Duration::from_millis(200);
 
 /// One floating IP on loopback, with its ports.
 pub struct Loopback {
-    addresses: Vec<SocketAddr>,
+    ip: IpAddr,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
+    /// Where connections are accepted.
+    runtime: Handle,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// What is to be served.
+    addresses: Vec<SocketAddr>,
     lease: Option<Lease>,
-    /// Held as long as anything may still answer; given up last.
-    exclusions: Vec<Exclusion>,
-    listening: Vec<Listening>,
+    /// Held as long as anything may still answer, at a port that was closed meanwhile too; given up last.
+    exclusions: BTreeMap<SocketAddr, Exclusion>,
+    listening: PortListeners,
+    /// Where something has listened and has not been read back as gone.
+    opened: BTreeSet<SocketAddr>,
     error: Option<String>,
 }
 
+impl State {
+    /// Takes the names of all addresses that have none yet. After an error those of before are still held.
+    fn exclude_others(&mut self) -> Result<(), ProviderError> {
+        for address in &self.addresses {
+            if !self.exclusions.contains_key(address) {
+                self.exclusions.insert(*address, Exclusion::take(*address)?);
+            }
+        }
+        Ok(())
+    }
+}
+
 impl Loopback {
-    /// An address that nobody holds yet. `accepted` makes a taker of connections for each new lease.
+    /// An address that nobody holds yet. `accepted` makes a taker of connections for a lease. Connections are accepted on
+    /// the runtime in which this is called.
     pub fn new(
         ip: IpAddr,
         ports: &[u16],
         accepted: impl Fn(Lease) -> Arc<dyn Accepted> + Send + Sync + 'static,
     ) -> Self {
-        let addresses = ports.iter().map(|port| SocketAddr::new(ip, *port)).collect();
-        Self { addresses, accepted: Arc::new(accepted), state: Mutex::default() }
+        let state = State { addresses: ports::at(ip, ports), ..State::default() };
+        Self { ip, accepted: Arc::new(accepted), runtime: Handle::current(), state: Mutex::new(state) }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn attach(&self, token: Token, until: BootTime) -> Result<(), ProviderError> {
+    /// Gives the listeners that are to be stopped: their ports are not wanted any more.
+    fn attach(&self, token: Token, until: BootTime) -> Result<Vec<Listening>, ProviderError> {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.extend(until);
             if !state.listening.is_empty() {
-                return Ok(());
+                return self.follow_ports(&mut state);
             }
         }
         let result = self.listen(&mut state, token, until);
         state.error = result.as_ref().err().map(ToString::to_string);
-        result
+        result.map(|()| Vec::new())
+    }
+
+    /// Opens the ports that are missing while the others serve; gives the listeners that are not wanted any more.
+    fn follow_ports(&self, state: &mut State) -> Result<Vec<Listening>, ProviderError> {
+        if state.listening.are_at(&state.addresses) {
+            state.listening.note(None);
+            return Ok(Vec::new());
+        }
+        let excluded = state.exclude_others();
+        let State { addresses, lease: Some(lease), exclusions, listening, opened, .. } = state else {
+            return Ok(Vec::new());
+        };
+        let ours: Vec<_> =
+            addresses.iter().copied().filter(|address| exclusions.contains_key(address)).collect();
+        listening.open(&ours, &(self.accepted)(lease.clone()), &self.runtime)?;
+        opened.extend(listening.addresses());
+        if let Err(error) = excluded {
+            listening.note(Some(error));
+        }
+        Ok(listening.take_others(addresses))
     }
 
     fn listen(&self, state: &mut State, token: Token, until: BootTime) -> Result<(), ProviderError> {
-        if state.exclusions.is_empty() {
-            state.exclusions =
-                self.addresses.iter().map(|address| Exclusion::take(*address)).collect::<Result<_, _>>()?;
-        }
         let lease = Lease::new(token, until);
         let taker = (self.accepted)(lease.clone());
-        let listening = self.addresses.iter().map(|address| Listening::start(*address, Arc::clone(&taker)));
-        match listening.collect::<Result<Vec<_>, _>>() {
-            Ok(listening) => {
-                state.listening = listening;
-                state.lease = Some(lease);
-                Ok(())
-            }
-            Err(error) => {
-                state.exclusions.clear();
-                Err(error)
-            }
+        let mut listening = PortListeners::default();
+        let opened =
+            state.exclude_others().and_then(|()| listening.open(&state.addresses, &taker, &self.runtime));
+        if opened.is_ok() {
+            state.opened.extend(listening.addresses());
+            state.listening = listening;
+            state.lease = Some(lease);
+        } else if state.opened.is_empty() {
+            state.exclusions.clear();
         }
+        opened
     }
 
     /// Waits until the kernel shows none of the listeners, which dropping them has already closed.
     async fn gone(&self) -> Result<(), ProviderError> {
         let deadline = tokio::time::Instant::now() + GONE_WITHIN;
+        let opened = self.state().opened.clone();
         loop {
             let mut left = None;
-            for address in &self.addresses {
+            for address in &opened {
                 // What cannot be told is not known to be gone.
                 let listens = kernel::any_listener(*address)
                     .map_err(|error| ProviderError::Refused { address: *address, why: error.to_string() })?;
@@ -104,7 +143,10 @@ impl Loopback {
                 }
             }
             match left {
-                None => return Ok(()),
+                None => {
+                    self.state().opened.clear();
+                    return Ok(());
+                }
                 Some(address) if tokio::time::Instant::now() >= deadline => {
                     return Err(ProviderError::StillThere(*address));
                 }
@@ -120,7 +162,18 @@ impl Provider for Loopback {
     }
 
     fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>> {
-        Box::pin(async move { self.attach(token, until) })
+        Box::pin(async move {
+            for unwanted in self.attach(token, until)? {
+                let address = unwanted.address();
+                unwanted.stop().await;
+                self.state().opened.remove(&address);
+            }
+            Ok(())
+        })
+    }
+
+    fn set_ports(&self, ports: &[u16]) {
+        self.state().addresses = ports::at(self.ip, ports);
     }
 
     fn end(&self, token: Token) {
@@ -137,7 +190,7 @@ impl Provider for Loopback {
 
     fn close(&self) -> Work<'_, ()> {
         Box::pin(async move {
-            let listening = std::mem::take(&mut self.state().listening);
+            let listening = self.state().listening.take_all();
             for listening in listening {
                 listening.stop().await;
             }
@@ -161,10 +214,9 @@ impl Provider for Loopback {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let listens = !state.listening.is_empty()
-            && state.listening.iter().all(Listening::is_listening)
-            && self.addresses.iter().all(|address| exclusion::is_taken(*address));
+        let listens = state.listening.are_listening() && state.listening.addresses().all(exclusion::is_taken);
         let attached = state.lease.as_ref().filter(|lease| listens && lease.holds()).map(Lease::token);
-        Observation { attached, error: state.error.clone(), stranger: None }
+        let error = state.error.clone().or_else(|| state.listening.error());
+        Observation { attached, error, stranger: None }
     }
 }

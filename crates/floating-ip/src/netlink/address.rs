@@ -29,6 +29,14 @@ pub(super) struct Interface {
     pub(super) is_up: bool,
 }
 
+/// An address as an interface of this host has it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Assignment {
+    interface: String,
+    /// Length of the prefix that says which network it is in.
+    prefix: u8,
+}
+
 /// One address on one interface.
 pub(super) struct Address {
     line: Line,
@@ -94,11 +102,37 @@ impl Address {
     /// Takes it away and reads back that no interface of this host has it.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.remove()?;
-        if self.is_there()? {
-            let problem = "it is on another interface of this host already: remove it there";
-            return Err(io::Error::new(io::ErrorKind::AddrInUse, problem));
+        match self.assignments()?.first() {
+            Some(left) => Err(io::Error::new(io::ErrorKind::AddrInUse, self.configured(left))),
+            None => Ok(()),
         }
-        Ok(())
+    }
+
+    /// What to do about an address that the network configuration of this host has put there. `None`: it hasn't.
+    ///
+    /// This program assigns one host, without a network. Any other assignment is somebody else's, and stays when this
+    /// program takes its own away.
+    pub(super) fn foreign(&mut self) -> io::Result<Option<String>> {
+        let (whole, own) = (self.whole(), self.interface.clone());
+        let foreign = |assigned: &Assignment| assigned.prefix != whole || assigned.interface != own;
+        Ok(self
+            .assignments()?
+            .iter()
+            .find(|assigned| foreign(assigned))
+            .map(|assigned| self.configured(assigned)))
+    }
+
+    fn configured(&self, Assignment { interface, prefix }: &Assignment) -> String {
+        let place = if *interface == self.interface {
+            format!("the network configuration of this host has put it on `{interface}`")
+        } else {
+            "it is on another interface of this host already".to_owned()
+        };
+        let ip = self.ip;
+        format!(
+            "{place}: remove it there (`ip address del {ip}/{prefix} dev {interface}`), and take it out of the \
+             network configuration"
+        )
     }
 
     /// The address.
@@ -108,19 +142,48 @@ impl Address {
 
     /// Whether it is on any interface of this host.
     pub(super) fn is_there(&mut self) -> io::Result<bool> {
+        Ok(!self.found()?.is_empty())
+    }
+
+    /// Where this host has it.
+    fn assignments(&mut self) -> io::Result<Vec<Assignment>> {
+        let found = self.found()?.into_iter();
+        found
+            .map(|found| {
+                let interface = self.name_of(found.header.index)?;
+                Ok(Assignment { interface, prefix: found.header.prefix_len })
+            })
+            .collect()
+    }
+
+    fn found(&mut self) -> io::Result<Vec<AddressMessage>> {
         let mut question = AddressMessage::default();
         question.header.family = self.family();
         let answers = self.line.list(RouteNetlinkMessage::GetAddress(question))?;
-        let mut addresses = answers.into_iter().filter_map(|answer| match answer {
+        let is_it = |attribute: &AddressAttribute| match attribute {
+            AddressAttribute::Address(address) | AddressAttribute::Local(address) => *address == self.ip,
+            _ => false,
+        };
+        let found = answers.into_iter().filter_map(|answer| match answer {
             RouteNetlinkMessage::NewAddress(address) => Some(address),
             _ => None,
         });
-        Ok(addresses.any(|found| {
-            found.attributes.iter().any(|attribute| match attribute {
-                AddressAttribute::Address(address) | AddressAttribute::Local(address) => *address == self.ip,
-                _ => false,
-            })
-        }))
+        Ok(found.filter(|found| found.attributes.iter().any(is_it)).collect())
+    }
+
+    fn name_of(&mut self, index: u32) -> io::Result<String> {
+        let mut question = LinkMessage::default();
+        question.header.index = index;
+        let answers = self.line.get(RouteNetlinkMessage::GetLink(question))?;
+        let mut attributes = answers.into_iter().flat_map(|answer| match answer {
+            RouteNetlinkMessage::NewLink(link) => link.attributes,
+            _ => Vec::new(),
+        });
+        let name = attributes.find_map(|attribute| match attribute {
+            LinkAttribute::IfName(name) => Some(name),
+            _ => None,
+        });
+        name.ok_or_else(|| io::Error::from(Errno::NODEV))
     }
 
     /// Whether packets to it are this host's own. An IPv6 address is there a moment before: its route is a piece of work
@@ -128,7 +191,7 @@ impl Address {
     pub(super) fn is_delivered_here(&mut self) -> io::Result<bool> {
         let mut question = RouteMessage::default();
         question.header.address_family = self.family();
-        question.header.destination_prefix_length = if self.ip.is_ipv4() { 32 } else { 128 };
+        question.header.destination_prefix_length = self.whole();
         question.attributes.push(RouteAttribute::Destination(RouteAddress::from(self.ip)));
         let answers = match self.line.get(RouteNetlinkMessage::GetRoute(question)) {
             Err(error) if is(&error, Errno::NETUNREACH) || is(&error, Errno::HOSTUNREACH) => {
@@ -147,12 +210,17 @@ impl Address {
         let mut message = AddressMessage::default();
         message.header = AddressHeader {
             family: self.family(),
-            prefix_len: if self.ip.is_ipv4() { 32 } else { 128 },
+            prefix_len: self.whole(),
             index: self.interface()?.index,
             ..AddressHeader::default()
         };
         message.attributes = vec![AddressAttribute::Local(self.ip), AddressAttribute::Address(self.ip)];
         Ok(message)
+    }
+
+    /// Length of the prefix that is one host.
+    const fn whole(&self) -> u8 {
+        if self.ip.is_ipv4() { 32 } else { 128 }
     }
 
     fn family(&self) -> AddressFamily {

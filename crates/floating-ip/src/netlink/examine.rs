@@ -26,6 +26,29 @@ pub struct HostFinding {
     pub what: String,
 }
 
+/// Why this host could not put the address on the interface now: one line with the remedy. Nothing is sent or changed, so
+/// it may be asked at any time. `None`: it could.
+pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
+    let look = || {
+        let mut address = Address::open(ip, interface.as_str())?;
+        let found = address.interface()?;
+        if found.is_up { address.foreign() } else { Ok(Some(is_down(interface))) }
+    };
+    look().unwrap_or_else(|error| Some(not_seen(interface, &error)))
+}
+
+fn is_down(interface: &InterfaceName) -> String {
+    format!("the interface `{interface}` is down: `ip link set {interface} up`")
+}
+
+fn not_seen(interface: &InterfaceName, error: &io::Error) -> String {
+    if is(error, Errno::NODEV) {
+        format!("this host has no interface `{interface}`; `ip link` lists what it has")
+    } else {
+        format!("the interface `{interface}` cannot be looked at: {error}")
+    }
+}
+
 /// Looks whether this host could hold the address on the interface.
 pub fn examine(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding> {
     let mut findings = Vec::new();
@@ -39,29 +62,25 @@ pub fn examine(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding> {
                 findings.push(HostFinding { forbids: false, what });
             }
             if !state.is_up {
-                let what = format!("the interface `{interface}` is down: `ip link set {interface} up`");
-                findings.push(HostFinding { forbids: true, what });
+                findings.push(HostFinding { forbids: true, what: is_down(interface) });
             }
             if !state.hardware {
                 let what =
                     format!("the interface `{interface}` has no Ethernet address: nobody can be told there");
                 findings.push(HostFinding { forbids: false, what });
             }
-            if state.has_address {
+            if let Some(what) = state.foreign {
+                // A node can't take it away, and so doesn't start.
+                let what = format!("{ip} is on this host now: {what}");
+                findings.push(HostFinding { forbids: true, what });
+            } else if state.has_address {
                 let what = format!(
                     "{ip} is on this host now: if no twinsite holds it here, take it out of the network configuration"
                 );
                 findings.push(HostFinding { forbids: false, what });
             }
         }
-        Err(error) if is(&error, Errno::NODEV) => {
-            let what = format!("this host has no interface `{interface}`; `ip link` lists what it has");
-            findings.push(HostFinding { forbids: true, what });
-        }
-        Err(error) => {
-            let what = format!("the interface `{interface}` cannot be looked at: {error}");
-            findings.push(HostFinding { forbids: true, what });
-        }
+        Err(error) => findings.push(HostFinding { forbids: true, what: not_seen(interface, &error) }),
     }
     findings.extend(capabilities().into_iter().map(|what| HostFinding { forbids: false, what }));
     findings.extend(virtual_machine().map(|what| HostFinding { forbids: false, what }));
@@ -72,6 +91,8 @@ struct State {
     is_up: bool,
     hardware: bool,
     has_address: bool,
+    /// What to do about an assignment by the host's own network configuration.
+    foreign: Option<String>,
     /// By another host than this one.
     answered_by: Option<HardwareAddress>,
 }
@@ -80,11 +101,11 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let mut address = Address::open(ip, interface)?;
     let found = address.interface()?;
     let hardware = found.hardware.filter(|hardware| *hardware != [0; 6]);
-    let has_address = address.is_there()?;
+    let (has_address, foreign) = (address.is_there()?, address.foreign()?);
     let asked = hardware.filter(|_| found.is_up && !has_address);
     // Without the right to ask nothing is known; that it is missing is said below.
     let answered_by = asked.and_then(|hardware| who_has(ip, interface, found.index, hardware).ok()?);
-    Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, answered_by })
+    Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, foreign, answered_by })
 }
 
 /// What this process may not do and a node must.
@@ -126,6 +147,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_obstacle_is_said_with_its_remedy() {
+        let (ip, lo) = ("192.0.2.7".parse().unwrap(), InterfaceName::new("lo").unwrap());
+        let missing = obstacle(ip, &InterfaceName::new("nothing7").unwrap()).unwrap();
+        assert!(missing.contains("`ip link` lists"), "{missing}");
+        assert_eq!(obstacle(ip, &lo), None);
+        let configured = obstacle("127.0.0.1".parse().unwrap(), &lo).unwrap();
+        assert!(configured.contains("the network configuration of this host"), "{configured}");
+    }
+
+    #[test]
     fn what_forbids_it_is_said_and_what_does_not_too() {
         let ip = "192.0.2.7".parse().unwrap();
         let missing = examine(ip, &InterfaceName::new("nothing7").unwrap());
@@ -133,6 +164,8 @@ mod tests {
         let loopback = examine("127.0.0.1".parse().unwrap(), &InterfaceName::new("lo").unwrap());
         let said =
             |part: &str| loopback.iter().any(|finding| finding.what.contains(part) && !finding.forbids);
-        assert!(said("no Ethernet address") && said("127.0.0.1 is on this host"), "{loopback:?}");
+        assert!(said("no Ethernet address"), "{loopback:?}");
+        let configured = loopback.iter().find(|finding| finding.forbids).unwrap();
+        assert!(configured.what.contains("`ip address del 127.0.0.1/8 dev lo`"), "{loopback:?}");
     }
 }

@@ -13,6 +13,7 @@ use super::orphans;
 use super::presence::Presence;
 use crate::clock::Lease;
 use crate::connection::Connection;
+use crate::priority::raise_thread_priority;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -204,6 +205,7 @@ impl Drop for Ended {
 impl Worker {
     fn run(mut self, orders: &Receiver<Order>) {
         let _ended = Ended(Arc::clone(&self.shared));
+        raise_thread_priority();
         loop {
             let due = self.holding.as_ref().map(|holding| holding.lit_at + LIT_EVERY);
             let order = match due {

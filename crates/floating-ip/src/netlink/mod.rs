@@ -25,6 +25,7 @@ mod forwarding;
 mod forwarding_rules;
 mod keeper;
 mod layers;
+mod listeners;
 mod nftables;
 mod orphans;
 mod presence;
@@ -32,14 +33,16 @@ mod rules;
 mod socket;
 mod tickle;
 
-pub use examine::{HostFinding, examine};
+pub use examine::{HostFinding, examine, obstacle};
 pub use forwarding::{Forwarded, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use keeper::LIT_AT_MOST;
 pub use layers::Layer;
+pub use listeners::{Listener, Listeners, Program};
 
 use crate::clock::Lease;
 use crate::connection::Connection;
-use crate::listen::{Deaf, Listening};
+use crate::listen::Deaf;
+use crate::ports::{self, PortListeners};
 use crate::provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};
 use address::Address;
 use keeper::{Earlier, Keeper, Place};
@@ -48,26 +51,30 @@ use rustix::io::Errno;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::runtime::Handle;
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
 /// One floating IP on an interface, with its ports.
 pub struct Netlink {
     place: Place,
     layers: Layers,
-    addresses: Vec<SocketAddr>,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
+    /// Where connections are accepted.
+    runtime: Handle,
     earlier: Earlier,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// What is to be served.
+    addresses: Vec<SocketAddr>,
     /// None while the place could not be taken over: it is tried again with every grant.
     keeper: Option<Arc<Keeper>>,
     /// Why not.
     not_taken: Option<String>,
     lease: Option<Lease>,
-    listening: Vec<Listening>,
+    listening: PortListeners,
     /// What listened before, until the address is dark or held anew.
     deaf: Vec<Deaf>,
 }
@@ -75,8 +82,10 @@ struct State {
 impl Netlink {
     /// An address that nobody holds here yet. Nothing is done before it is held: another holder of this process may
     /// only just be letting it go. Then whatever an earlier life has left of it is made dark and taken away first.
-    /// `accepted` makes a taker of connections for each new lease; `earlier` knows the connections that were open under
+    /// `accepted` makes a taker of connections for a lease; `earlier` knows the connections that were open under
     /// earlier tokens than one, whose clients are told when the address is light under that one (`tickle.rs`).
+    ///
+    /// Connections are accepted on the runtime in which this is called.
     ///
     /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` to tell the network, and
     /// `CAP_NET_BIND_SERVICE` for ports below 1024.
@@ -91,10 +100,10 @@ impl Netlink {
         Self {
             place: place(name, ip, interface),
             layers: Layers::ALL,
-            addresses: ports.iter().map(|port| SocketAddr::new(ip, *port)).collect(),
             accepted: Arc::new(accepted),
+            runtime: Handle::current(),
             earlier: Arc::new(earlier),
-            state: Mutex::default(),
+            state: Mutex::new(State { addresses: ports::at(ip, ports), ..State::default() }),
         }
     }
 
@@ -146,6 +155,7 @@ impl Netlink {
     async fn attach(&self, token: Token, until: BootTime) -> Result<(), ProviderError> {
         let keeper = self.keeper()?;
         if self.extend(token, until) {
+            self.follow_ports().await?;
             return keeper.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
         }
         // What listens under another lease would serve under that one.
@@ -166,17 +176,38 @@ impl Netlink {
         lit
     }
 
+    /// Opens the ports that are missing and closes those that are not wanted any more, while the others serve.
+    async fn follow_ports(&self) -> Result<(), ProviderError> {
+        let unwanted = {
+            let mut state = self.state();
+            if state.listening.are_at(&state.addresses) {
+                state.listening.note(None);
+                return Ok(());
+            }
+            let State { addresses, lease: Some(lease), listening, .. } = &mut *state else { return Ok(()) };
+            listening.open(addresses, &(self.accepted)(lease.clone()), &self.runtime)?;
+            listening.take_others(addresses)
+        };
+        for listening in unwanted {
+            listening.stop().await;
+        }
+        Ok(())
+    }
+
     async fn light(&self, keeper: &Keeper, lease: Lease) -> Result<(), ProviderError> {
         keeper.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
         // Before it is light: who comes first finds somebody who listens, and is not refused.
         let taker = (self.accepted)(lease.clone());
-        let listening = self.addresses.iter().map(|address| Listening::start(*address, Arc::clone(&taker)));
-        self.state().listening = listening.collect::<Result<_, _>>()?;
+        {
+            let mut state = self.state();
+            let State { addresses, listening, .. } = &mut *state;
+            listening.open(addresses, &taker, &self.runtime)?;
+        }
         keeper.light(lease).await.map_err(|error| self.refused(&error))
     }
 
     async fn stop_listening(&self) {
-        let listening = std::mem::take(&mut self.state().listening);
+        let listening = self.state().listening.take_all();
         for listening in listening {
             let deaf = listening.fall_silent().await;
             self.state().deaf.push(deaf);
@@ -195,6 +226,10 @@ impl Provider for Netlink {
 
     fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>> {
         Box::pin(self.attach(token, until))
+    }
+
+    fn set_ports(&self, ports: &[u16]) {
+        self.state().addresses = ports::at(self.place.address, ports);
     }
 
     fn end(&self, token: Token) {
@@ -245,13 +280,14 @@ impl Provider for Netlink {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let listens = !state.listening.is_empty() && state.listening.iter().all(Listening::is_listening);
-        let answers = listens && state.keeper.as_ref().is_some_and(|keeper| keeper.is_lit());
+        let is_lit = state.keeper.as_ref().is_some_and(|keeper| keeper.is_lit());
+        let answers = state.listening.are_listening() && is_lit;
         let error =
             state.keeper.as_ref().and_then(|keeper| keeper.error()).or_else(|| state.not_taken.clone());
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
         let stranger = state.keeper.as_ref().and_then(|keeper| keeper.stranger());
+        let error = error.or_else(|| state.listening.error());
         Observation { attached, error, stranger }
     }
 }
@@ -321,6 +357,11 @@ pub(crate) fn is_there(ip: IpAddr) -> Result<(), ProviderError> {
         Ok(false) => Err(ProviderError::Absent(ip)),
         Err(error) => Err(ProviderError::Refused { address: SocketAddr::new(ip, 0), why: error.to_string() }),
     }
+}
+
+/// Whether this host has an address of its own, so that a program can listen there.
+pub fn is_local(ip: IpAddr) -> io::Result<bool> {
+    Address::open(ip, "lo")?.is_delivered_here()
 }
 
 fn place(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> Place {

@@ -8,13 +8,15 @@
 //! The address is on an interface already (the network configuration of the host), or is put on one and left there.
 
 use crate::clock::Lease;
-use crate::listen::Listening;
 use crate::netlink;
+use crate::ports::{self, PortListeners};
 use crate::provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
@@ -56,11 +58,17 @@ struct State {
     ip: FloatingIpName,
     address: IpAddr,
     interface: Option<InterfaceName>,
+    /// What is to be served.
+    addresses: Mutex<Vec<SocketAddr>>,
+    /// Told when that has changed.
+    ports_changed: Notify,
     admission: AtomicU8,
     /// The right to say that it is held here.
     lease: Mutex<Option<Lease>>,
     /// Why it cannot be served; nothing is known before the first look.
     trouble: Mutex<Option<String>>,
+    /// Why one of its ports is not open while others are.
+    closed_port: Mutex<Option<String>>,
 }
 
 impl State {
@@ -70,6 +78,14 @@ impl State {
 
     fn trouble(&self) -> MutexGuard<'_, Option<String>> {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn closed_port(&self) -> MutexGuard<'_, Option<String>> {
+        self.closed_port.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Says it when something goes wrong, or is well again.
@@ -105,7 +121,6 @@ pub fn examine_routed(address: IpAddr, interface: Option<&InterfaceName>) -> Res
 /// One routed address on this host, with its ports.
 pub struct Everywhere {
     state: Arc<State>,
-    first: SocketAddr,
     _stop: DropGuard,
 }
 
@@ -124,26 +139,26 @@ impl Everywhere {
             ip: ip.clone(),
             address,
             interface,
+            addresses: Mutex::new(ports::at(address, ports)),
+            ports_changed: Notify::new(),
             admission: AtomicU8::new(Admission::Closed as u8),
             lease: Mutex::default(),
             trouble: Mutex::new(Some("it is only being looked for".to_owned())),
+            closed_port: Mutex::default(),
         });
         let taker = accepted(Serving(Arc::clone(&state)));
-        let addresses: Vec<_> = ports.iter().map(|port| SocketAddr::new(address, *port)).collect();
-        let first = addresses.first().copied().unwrap_or_else(|| SocketAddr::new(address, 0));
         let stop = CancellationToken::new();
-        let doors = Doors { state: Arc::clone(&state), addresses, taker, listening: Vec::new() };
+        let doors = Doors { state: Arc::clone(&state), taker, listening: PortListeners::default() };
         tokio::spawn(doors.keep(admission, stop.clone()));
-        Self { state, first, _stop: stop.drop_guard() }
+        Self { state, _stop: stop.drop_guard() }
     }
 }
 
 /// The listeners.
 struct Doors {
     state: Arc<State>,
-    addresses: Vec<SocketAddr>,
     taker: Arc<dyn Accepted>,
-    listening: Vec<Listening>,
+    listening: PortListeners,
 }
 
 impl Doors {
@@ -165,6 +180,7 @@ impl Doors {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => break,
+                () = self.state.ports_changed.notified() => {}
                 () = sleep(LOOK_EVERY) => {}
             }
         }
@@ -173,25 +189,27 @@ impl Doors {
     }
 
     fn are_open(&self) -> bool {
-        self.listening.len() == self.addresses.len() && self.listening.iter().all(Listening::is_listening)
+        self.listening.are_at(&self.state.addresses())
     }
 
+    /// Opens what is missing and closes what is not wanted any more, while the others serve.
     async fn open(&mut self) -> Result<(), ProviderError> {
         let state = Arc::clone(&self.state);
         // It asks the kernel, which may take a moment.
         let there = tokio::task::spawn_blocking(move || state.be_there()).await;
         there.unwrap_or(Ok(()))?; // the process is ending
-        if !self.are_open() {
-            self.close().await;
-            let listening =
-                self.addresses.iter().map(|address| Listening::start(*address, Arc::clone(&self.taker)));
-            self.listening = listening.collect::<Result<_, _>>()?;
+        let addresses = self.state.addresses().clone();
+        let opened = self.listening.open(&addresses, &self.taker, &Handle::current());
+        *self.state.closed_port() = self.listening.error();
+        opened?;
+        for unwanted in self.listening.take_others(&addresses) {
+            unwanted.stop().await;
         }
         Ok(())
     }
 
     async fn close(&mut self) {
-        for listening in std::mem::take(&mut self.listening) {
+        for listening in self.listening.take_all() {
             listening.stop().await;
         }
     }
@@ -212,8 +230,17 @@ impl Provider for Everywhere {
                 None => *lease = Some(Lease::new(token, until)),
             }
         }
-        let held = trouble.map_or(Ok(()), |why| Err(ProviderError::Refused { address: self.first, why }));
+        let first = self.state.addresses().first().copied();
+        let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
+        let held = trouble.map_or(Ok(()), |why| Err(ProviderError::Refused { address, why }));
         Box::pin(std::future::ready(held))
+    }
+
+    fn set_ports(&self, ports: &[u16]) {
+        let addresses = ports::at(self.state.address, ports);
+        if std::mem::replace(&mut *self.state.addresses(), addresses.clone()) != addresses {
+            self.state.ports_changed.notify_one();
+        }
     }
 
     fn end(&self, token: Token) {
@@ -243,7 +270,8 @@ impl Provider for Everywhere {
     fn observe(&self) -> Observation {
         let error = self.state.trouble().clone();
         let held = self.state.lease().as_ref().filter(|lease| lease.holds()).map(Lease::token);
-        Observation { attached: held.filter(|_| error.is_none()), error, stranger: None }
+        let attached = held.filter(|_| error.is_none());
+        Observation { attached, error: error.or_else(|| self.state.closed_port().clone()), stranger: None }
     }
 }
 

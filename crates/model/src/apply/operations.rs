@@ -4,9 +4,10 @@
 use super::{Effect, Handled, Refusal};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
+use crate::failures::{FailedOwners, LostLife};
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
-use crate::state::{EVIDENCE_MAX, FloatingIpState, HISTORY_MAX, Owner, State};
+use crate::state::{EVIDENCE_MAX, FloatingIpState, Format, HISTORY_MAX, Owner, State};
 use crate::time::WallTime;
 
 /// Beginnings of automatic failovers that are remembered at most, whatever the window.
@@ -111,11 +112,18 @@ impl State {
         if current != *from {
             return Err(Refusal::OwnerChanged { given: *from, current });
         }
+        let left = entry.owner.clone();
         // An owner that was stopped in good order did not fail: a rolling upgrade must not open the breaker.
         let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
-        let counts = failed && proposal.is_by_controller();
-        if counts {
+        let is_counted = left.as_ref().is_some_and(|owner| self.is_counted(owner, *reason, now));
+        let counts = failed && proposal.is_by_controller() && !is_counted;
+        // Whoever holds back the replacement of an owner that is gone makes an outage.
+        if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
             self.room_for_a_failover()?;
+        }
+        let left = left.filter(|_| self.format >= Format::AVAILABILITY);
+        if let Some(owner) = &left {
+            self.note_failure(ip, owner, *reason, proposal)?;
         }
         let entry = self.floating_ip_mut(ip)?;
         if let Some(owner) = &mut entry.owner {
@@ -155,6 +163,9 @@ impl State {
             }
             self.automatic_failovers.push_back(now);
         }
+        if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
+            self.lost_lives.insert(owner.node, LostLife { incarnation: owner.incarnation, at: now });
+        }
         let began = Event::OperationBegan {
             ip: ip.clone(),
             operation: id,
@@ -165,6 +176,27 @@ impl State {
         };
         let started = Event::StepStarted { ip: ip.clone(), operation: id, step: next };
         Ok((Effect::Began(id), vec![began, started]))
+    }
+
+    /// Remembers an owner that did not serve, so that the address goes elsewhere next. A person's move begins anew.
+    fn note_failure(
+        &mut self,
+        ip: &FloatingIpName,
+        owner: &Owner,
+        reason: Reason,
+        proposal: &Proposal,
+    ) -> Result<(), Refusal> {
+        let now = self.wall;
+        let served = self.has_served(ip, owner, now);
+        let failed = &mut self.floating_ip_mut(ip)?.failed_owners;
+        if served || !proposal.is_by_controller() {
+            *failed = FailedOwners::default();
+        }
+        let by_choice = matches!(reason, Reason::Reconfigured | Reason::Preference);
+        if proposal.is_by_controller() && !by_choice && (!served || reason == Reason::Unreachable) {
+            failed.add(owner, now);
+        }
+        Ok(())
     }
 
     /// The controller looks at the breaker before it decides; but what it decided in an earlier term may be in the log

@@ -3,6 +3,7 @@
 use super::{Handled, Refusal, upstream_names};
 use crate::apply::Effect;
 use crate::event::Event;
+use crate::failures::FailedOwners;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
 use crate::spec::{ClusterSpec, FloatingIpSpec, NodeSpec, to_json, validate};
@@ -20,10 +21,10 @@ impl State {
         if let Some(retired) = spec.nodes.iter().find(|node| self.retired_nodes.contains(&node.id)) {
             return Err(Refusal::RetiredNode(retired.id));
         }
-        if self.spec.as_ref() == Some(spec) {
+        if self.wanted_spec() == Some(spec) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        if let Some(known) = self.spec.clone() {
+        if let Some(known) = self.wanted_spec().cloned() {
             // An old file must not take nodes out by leaving them out.
             if let Some(missing) = known.nodes.iter().find(|node| spec.node(node.id).is_none()) {
                 return Err(Refusal::NodeMissing(missing.id));
@@ -31,7 +32,10 @@ impl State {
             for node in &spec.nodes {
                 keeps_its_vote(&known, node)?;
             }
-            self.floating_ips_may_change(&known, spec)?;
+            self.ids_keep_their_machines(&known, spec)?;
+            if self.format < Format::AVAILABILITY {
+                self.floating_ips_may_change(&known, spec)?;
+            }
             if let Some(primary) = self.redis.primary.as_ref().map(|primary| primary.node)
                 && known.redis_server(primary).is_some()
                 && spec.redis_server(primary).is_none()
@@ -41,13 +45,15 @@ impl State {
             }
         }
         self.remember_spec(by);
-        self.install_spec(revision, Arc::clone(spec));
+        // What failed may have failed by what is changed now.
+        self.forget_failed_owners();
+        self.adopt_spec(revision, Arc::clone(spec));
         Ok((Effect::Done, vec![Event::SpecApplied]))
     }
 
     /// Keeps the specification in force among the earlier ones, for whoever wants it back.
     fn remember_spec(&mut self, replaced_by: &str) {
-        let Some(spec) = self.spec.clone().filter(|_| self.format >= Format::EDGE) else { return };
+        let Some(spec) = self.wanted_spec().cloned().filter(|_| self.format >= Format::EDGE) else { return };
         let (revision, until) = (self.spec_revision, self.wall);
         self.earlier_specs.push_back(EarlierSpec {
             revision,
@@ -74,13 +80,76 @@ impl State {
         (Effect::Done, vec![Event::TicketKeyRotated])
     }
 
-    /// Puts a specification in force and forgets what it no longer names.
-    fn install_spec(&mut self, revision: Revision, spec: Arc<ClusterSpec>) {
+    /// Puts a specification in force, as far as nobody may still answer for an address that it changes.
+    fn adopt_spec(&mut self, revision: Revision, wanted: Arc<ClusterSpec>) {
+        let in_force = self.in_force_now(&wanted);
+        self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
+        self.install_spec(in_force.map_or(wanted, Arc::new));
+        self.spec_revision = revision;
+    }
+
+    /// Puts more of a pending specification in force, once a fence allows it.
+    pub(super) fn settle_spec(&mut self, revision: Revision) {
+        let Some(wanted) = self.pending_spec.clone() else { return };
+        let in_force = self.in_force_now(&wanted);
+        if in_force.as_ref() == self.spec.as_deref() {
+            return;
+        }
+        if in_force.is_none() {
+            self.pending_spec = None;
+        }
+        self.install_spec(in_force.map_or(wanted, Arc::new));
+        self.spec_settled = revision;
+    }
+
+    /// What can be in force of a specification now; none: all of it.
+    ///
+    /// An address that may be held stays as its holder has it until the last token is fenced. An address that comes new waits
+    /// while it may be held under another name: its own entry has no owner, so it would be assigned at once.
+    fn in_force_now(&self, wanted: &ClusterSpec) -> Option<ClusterSpec> {
+        let known = self.spec.as_ref().filter(|_| self.format >= Format::AVAILABILITY)?;
+        let held: Vec<_> =
+            self.floating_ips.iter().filter(|(_, ip)| ip.may_be_held()).map(|(name, _)| name).collect();
+        let kept: Vec<_> = held
+            .iter()
+            .filter_map(|name| known.floating_ip(name))
+            .filter(|old| wanted.floating_ip(&old.name).is_none_or(|new| !is_same_place(old, new)))
+            .collect();
+        // Taken out under an earlier format, and not fenced yet: nothing says which address it was.
+        let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
+        let waits = |ip: &&FloatingIpSpec| {
+            let comes = known.floating_ip(&ip.name).is_none_or(|old| !is_same_place(old, ip));
+            comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
+        };
+        let mut spec = wanted.clone();
+        spec.floating_ips = wanted
+            .floating_ips
+            .iter()
+            .filter_map(|ip| match kept.iter().find(|old| old.name == ip.name) {
+                Some(old) => Some(FloatingIpSpec::clone(old)),
+                None => (!waits(&ip)).then(|| ip.clone()),
+            })
+            .collect();
+        let left_out = kept.into_iter().filter(|old| wanted.floating_ip(&old.name).is_none());
+        spec.floating_ips.extend(left_out.cloned());
+        (spec != *wanted).then_some(spec)
+    }
+
+    /// Makes every node a candidate again for every address.
+    pub(super) fn forget_failed_owners(&mut self) {
+        for ip in self.floating_ips.values_mut() {
+            ip.failed_owners = FailedOwners::default();
+        }
+    }
+
+    /// Replaces the specification in force, and forgets what the new one does not name.
+    fn install_spec(&mut self, spec: Arc<ClusterSpec>) {
         let upstreams = upstream_names(&spec);
         self.verdicts.retain(|name, _| upstreams.contains(name));
         self.drains.retain(|name, _| upstreams.contains(name));
         self.announced.retain(|name, _| upstreams.contains(name));
         self.nodes.retain(|id, _| spec.node(*id).is_some());
+        self.lost_lives.retain(|id, _| spec.node(*id).is_some());
         self.sessions.pins.retain(|_, pin| upstreams.contains(&pin.upstream));
         for ip in &spec.floating_ips {
             // The epoch of a name outlives its removal and return, so entries are never taken away.
@@ -93,7 +162,6 @@ impl State {
         // The former one counts too: it may be of a time when this was not kept.
         self.longest = self.lease_bound().or(LeaseBound::of(&spec.timing()));
         self.spec = Some(spec);
-        self.spec_revision = revision;
     }
 
     /// An address is known to the journal by its name. If it came under another name, or a name came to stand for
@@ -126,7 +194,8 @@ impl State {
         if self.retired_nodes.contains(&node.id) {
             return Err(Refusal::RetiredNode(node.id));
         }
-        let known = self.spec.clone().ok_or(Refusal::NoSpec)?;
+        let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
+        self.id_is_free(&known, node)?;
         let mut spec = ClusterSpec::clone(&known);
         match spec.nodes.iter_mut().find(|known| known.id == node.id) {
             Some(known) if known == node => return Ok((Effect::Unchanged, Vec::new())),
@@ -135,7 +204,7 @@ impl State {
         }
         keeps_its_vote(&known, node)?;
         usable(&known, &spec)?;
-        self.install_spec(revision, Arc::new(spec));
+        self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))
     }
 
@@ -145,7 +214,7 @@ impl State {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
-        let known = self.spec.clone().ok_or(Refusal::NoSpec)?;
+        let known = self.wanted_spec().cloned().ok_or(Refusal::NoSpec)?;
         let mut spec = ClusterSpec::clone(&known);
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
@@ -155,9 +224,14 @@ impl State {
             usable(&known, &rest)?;
         }
         self.retired_nodes.insert(node);
-        self.install_spec(revision, Arc::new(spec));
+        self.adopt_spec(revision, Arc::new(spec));
         Ok((Effect::Done, vec![Event::NodeRetired(node)]))
     }
+}
+
+/// Whether a floating IP is the same address, moved in the same way. Its ports may differ: a holder opens and closes them.
+fn is_same_place(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
+    one.address == other.address && one.provider == other.provider
 }
 
 /// Whether a floating IP is served in the same place and way.

@@ -1,7 +1,9 @@
 //! Unit and property tests of `State::apply`.
 
+mod availability;
 mod drills;
 mod journal;
+mod members;
 mod properties;
 mod records;
 mod redis;

@@ -5,7 +5,7 @@ use super::fields::{
     required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
 };
 use super::wire::log_proposal::Command as Wire;
-use super::{DecodeError, redis, spec, wire};
+use super::{DecodeError, certificate, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
 use crate::errand::ErrandEnd;
@@ -150,6 +150,7 @@ pub(super) fn write(command: &Command) -> Wire {
             Wire::RotateTicketKey(wire::RotateTicketKey { secret: secret.expose().to_vec() })
         }
         Command::Redis(command) => redis::write_command(command),
+        Command::WithdrawCertificate { serial, reason } => certificate::write_command(serial, reason),
         Command::EndDrill { drill, outcome, summary } => Wire::EndDrill(wire::EndDrill {
             drill: drill.0,
             outcome: outcome.write(),
@@ -272,6 +273,7 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
         },
         Wire::StopDrill(c) => Command::StopDrill { drill: DrillId(c.drill), reason: c.reason },
         Wire::RotateTicketKey(c) => Command::RotateTicketKey { secret: read_secret(&c.secret)? },
+        Wire::WithdrawCertificate(c) => certificate::read_command(c)?,
         Wire::BeginRedisSwitch(c) => Command::Redis(redis::read_begin(c)),
         Wire::FenceRedis(c) => Command::Redis(redis::read_fence(c)?),
         Wire::AppointRedis(c) => Command::Redis(redis::read_appoint(c)?),

@@ -125,6 +125,8 @@ choice!(
         Preference,
         Recovery,
         OwnerStopped,
+        Reconfigured,
+        Unreachable,
     ]
 );
 choice!(Step, LogStep, [Decide, Drain, Fence, Move, Observe, Announce, Verify]);

@@ -34,7 +34,7 @@ fn every_command_is_written_and_read_as_in_the_golden_files() {
     }
 }
 
-fn states() -> [(&'static str, State); 9] {
+fn states() -> [(&'static str, State); 11] {
     [
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
@@ -45,6 +45,8 @@ fn states() -> [(&'static str, State); 9] {
         ("state-edge", samples::state_with_edge()),
         ("state-media", samples::state_with_media()),
         ("state-redis", samples::state_with_redis()),
+        ("state-pending-spec", samples::state_with_pending_spec()),
+        ("state-withdrawn", samples::state_with_withdrawn_certificate()),
     ]
 }
 

@@ -4,7 +4,8 @@ use super::fields::{
     Choice, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
     write_address, write_name, write_nanos, write_room, write_token,
 };
-use super::{DecodeError, drill, errand, operation, read_request, redis, spec, wire};
+use super::{DecodeError, certificate, drill, errand, operation, read_request, redis, spec, wire};
+use crate::failures::{FailedOwners, LostLife};
 use crate::ids::{
     Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, Revision, RoomKey, UpstreamName,
 };
@@ -49,6 +50,10 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         ticket_keys: state.ticket_keys.iter().map(write_ticket_key).collect(),
         earlier_specs: state.earlier_specs.iter().map(write_earlier_spec).collect(),
         redis: redis::write(&state.redis),
+        pending_spec: state.pending_spec.as_deref().map(spec::write),
+        spec_settled: state.spec_settled.0,
+        lost_lives: state.lost_lives.iter().map(write_lost_life).collect(),
+        withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
     }
 }
 
@@ -75,6 +80,15 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
     if format < Format::REDIS && state.redis.is_some() {
         return Err(DecodeError::invalid("redis", "this format has none"));
     }
+    if format < Format::AVAILABILITY && has_format_9(&state) {
+        return Err(DecodeError::invalid(
+            "pending_spec",
+            "this format has neither that nor failed owners and lost lives",
+        ));
+    }
+    if format < Format::AVAILABILITY && !state.withdrawn_certificates.is_empty() {
+        return Err(DecodeError::invalid("withdrawn_certificates", "this format has none"));
+    }
     let pins = table(state.pins, "pins", read_pin)?;
     let sessions = EmbeddedSessions { token: required_token(state.sessions_token)?, pins };
     let retired = state.retired_nodes.into_iter().map(NodeId);
@@ -86,6 +100,8 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         wall: WallTime(state.wall_ms),
         spec: state.spec.as_ref().map(spec::read).transpose()?,
         spec_revision: Revision(state.spec_revision),
+        pending_spec: state.pending_spec.as_ref().map(spec::read).transpose()?,
+        spec_settled: Revision(state.spec_settled),
         longest: LeaseBound {
             lease: read_nanos(state.longest_lease_ns),
             wait: read_nanos(state.longest_wait_ns),
@@ -100,6 +116,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         moves: Epoch(state.moves),
         pause: state.pause.map(read_pause),
         automatic_failovers: state.automatic_failovers_ms.into_iter().map(WallTime).collect(),
+        lost_lives: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_life(lost)))?,
         history: state.history.into_iter().map(operation::read).collect::<Result<_, _>>()?,
         announced: table(state.announced, "announced", read_announced)?,
         sessions,
@@ -111,7 +128,19 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         ticket_keys: state.ticket_keys.into_iter().map(read_ticket_key).collect::<Result<_, _>>()?,
         earlier_specs: state.earlier_specs.into_iter().map(read_earlier_spec).collect::<Result<_, _>>()?,
         redis: state.redis.map(redis::read).transpose()?.unwrap_or_default(),
+        withdrawn_certificates: table(
+            state.withdrawn_certificates,
+            "withdrawn_certificates",
+            certificate::read,
+        )?,
     })
+}
+
+fn has_format_9(state: &wire::Snapshot) -> bool {
+    state.pending_spec.is_some()
+        || state.spec_settled > 0
+        || !state.lost_lives.is_empty()
+        || state.floating_ips.iter().any(|ip| ip.failed_owners.is_some())
 }
 
 /// Reads a list that stands for a table: keys in order, each once.
@@ -192,7 +221,37 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
         operation: entry.operation.as_ref().map(operation::write),
         errands: entry.errands.0,
         errand: entry.errand.as_ref().map(errand::write),
+        failed_owners: write_failed_owners(&entry.failed_owners),
     }
+}
+
+fn write_failed_owners(failed: &FailedOwners) -> Option<wire::SnapshotFailedOwners> {
+    let lives = failed.lives.iter();
+    (*failed != FailedOwners::default()).then(|| wire::SnapshotFailedOwners {
+        lives: lives
+            .map(|(node, life)| wire::SnapshotFailedOwner { node: node.0, incarnation: life.0 })
+            .collect(),
+        rounds: failed.rounds,
+        last_ms: failed.last.0,
+    })
+}
+
+fn read_failed_owners(failed: wire::SnapshotFailedOwners) -> Result<FailedOwners, DecodeError> {
+    let life = |failed: wire::SnapshotFailedOwner| Ok((NodeId(failed.node), Incarnation(failed.incarnation)));
+    Ok(FailedOwners {
+        lives: table(failed.lives, "failed_owners", life)?,
+        rounds: failed.rounds,
+        last: WallTime(failed.last_ms),
+    })
+}
+
+fn write_lost_life((node, lost): (&NodeId, &LostLife)) -> wire::SnapshotLostLife {
+    wire::SnapshotLostLife { node: node.0, incarnation: lost.incarnation.0, at_ms: lost.at.0 }
+}
+
+fn read_lost_life(lost: wire::SnapshotLostLife) -> (NodeId, LostLife) {
+    let record = LostLife { incarnation: Incarnation(lost.incarnation), at: WallTime(lost.at_ms) };
+    (NodeId(lost.node), record)
 }
 
 fn read_floating_ip(
@@ -204,6 +263,7 @@ fn read_floating_ip(
         operation: entry.operation.map(operation::read).transpose()?,
         errands: ErrandId(entry.errands),
         errand: entry.errand.map(errand::read).transpose()?,
+        failed_owners: entry.failed_owners.map(read_failed_owners).transpose()?.unwrap_or_default(),
     };
     Ok((read_name(entry.ip, "ip")?, state))
 }

@@ -1,8 +1,10 @@
 //! States, each with what a format brought.
 
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
+use crate::certificates::Withdrawal;
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::errand::Errand;
+use crate::failures::{FailedOwners, LostLife};
 use crate::ids::{
     DrillId, Epoch, ErrandId, Generation, Incarnation, NodeId, OperationId, RequestId, Revision, RoomKey,
     Token,
@@ -101,6 +103,8 @@ pub(crate) fn rich_state() -> State {
         wall: WallTime(1_800_000_000_999),
         spec: Some(Arc::new(spec())),
         spec_revision: Revision(3),
+        pending_spec: None,
+        spec_settled: Revision(0),
         longest: LeaseBound::default(),
         nodes: BTreeMap::from([(NodeId(1), life)]),
         retired_nodes: BTreeSet::from([NodeId(9), NodeId(10)]),
@@ -118,6 +122,7 @@ pub(crate) fn rich_state() -> State {
             reason: "kernel update".to_owned(),
         }),
         automatic_failovers: VecDeque::from([WallTime(1_799_999_000_000), WallTime(1_799_999_500_000)]),
+        lost_lives: BTreeMap::new(),
         history: VecDeque::from([
             operation(30, Some(Outcome::Aborted)),
             operation(35, Some(Outcome::Verified)),
@@ -133,6 +138,7 @@ pub(crate) fn rich_state() -> State {
         ticket_keys: VecDeque::new(),
         earlier_specs: VecDeque::new(),
         redis: RedisState::default(),
+        withdrawn_certificates: BTreeMap::new(),
     }
 }
 
@@ -173,6 +179,35 @@ pub(crate) fn state_with_redis() -> State {
             moves: VecDeque::from([earlier]),
         },
         ..State { format: Format::REDIS, ..state_with_edge() }
+    }
+}
+
+/// A specification that waits for a fence, an owner that failed, and a life that was lost; the first format that has them.
+pub(crate) fn state_with_pending_spec() -> State {
+    let mut state = State { format: Format::AVAILABILITY, ..state_with_redis() };
+    let mut wanted = spec_with_redis();
+    wanted.floating_ips.remove(0);
+    state.pending_spec = Some(Arc::new(wanted));
+    state.spec_settled = Revision(40);
+    let at = WallTime(1_800_000_000_700);
+    state.lost_lives.insert(NodeId(1), LostLife { incarnation: Incarnation(11), at });
+    for ip in state.floating_ips.values_mut() {
+        let lives = BTreeMap::from([(NodeId(1), Incarnation(11))]);
+        ip.failed_owners = FailedOwners { lives, rounds: 1, last: at };
+    }
+    state
+}
+
+/// With a withdrawn certificate; the first format that has them.
+pub(crate) fn state_with_withdrawn_certificate() -> State {
+    let withdrawal = Withdrawal {
+        since: WallTime(1_800_000_000_950),
+        by: "admin anna".to_owned(),
+        reason: "a stolen laptop".to_owned(),
+    };
+    State {
+        withdrawn_certificates: BTreeMap::from([("a3f00b1".parse().unwrap(), withdrawal)]),
+        ..State { format: Format::AVAILABILITY, ..state_with_redis() }
     }
 }
 

@@ -352,7 +352,8 @@ pub struct PolicySpec {
     pub observe_only: bool,
     /// A move needs at least so many healthy upstreams at the target's site.
     pub healthy_upstreams_min: u32,
-    /// The breaker: at most so many automatic failovers in each window, then only by hand.
+    /// The breaker: after so many automatic failovers in a window an address leaves no living owner by itself. An owner that is gone
+    /// is always replaced, unless this is 0: then every failover is left to people.
     pub failovers_max: u32,
     /// The breaker's window.
     pub failover_window: HumanDuration,

@@ -34,7 +34,8 @@ pub(super) struct Loaded {
     certified: Arc<CertifiedKey>,
     /// The names that it is for, in lower case.
     pub(super) hosts: Vec<String>,
-    /// When it ends, in seconds since 1970.
+    /// When it begins and when it ends, in seconds since 1970.
+    pub(super) begins: i64,
     pub(super) expires: i64,
 }
 
@@ -52,7 +53,8 @@ impl Loaded {
                 "there is no certificate in it; write the whole chain as PEM".to_owned(),
             ));
         };
-        let (hosts, expires) = names_and_end(own).map_err(|problem| content(chain_path, problem))?;
+        let (hosts, [begins, expires]) =
+            names_and_times(own).map_err(|problem| content(chain_path, problem))?;
         let key = PrivateKeyDer::from_pem_slice(&read(key_path)?)
             .map_err(|error| content(key_path, format!("no private key in PEM: {}", pem_problem(&error))))?;
         let certified = CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
@@ -61,7 +63,7 @@ impl Loaded {
             }
             other => content(key_path, format!("the key cannot be used: {other}")),
         })?;
-        Ok(Self { certified: Arc::new(certified), hosts, expires })
+        Ok(Self { certified: Arc::new(certified), hosts, begins, expires })
     }
 }
 
@@ -76,8 +78,8 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     read().map_err(|source| CertificateError::Read { path: path.to_owned(), source })
 }
 
-/// The host names of a certificate, and when it ends.
-fn names_and_end(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, i64), String> {
+/// Host names of a certificate, and when it begins and ends.
+fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i64; 2]), String> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| format!("no certificate: {error}"))?;
     let names =
@@ -87,7 +89,8 @@ fn names_and_end(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, i64),
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         _ => None,
     });
-    Ok((hosts.collect(), parsed.validity().not_after.timestamp()))
+    let times = parsed.validity();
+    Ok((hosts.collect(), [times.not_before.timestamp(), times.not_after.timestamp()]))
 }
 
 /// All certificates of a node, by name.

@@ -4,6 +4,7 @@ use super::certificates::Loaded;
 use crate::wall::wall_clock;
 use rustls::crypto::ring::default_provider;
 use std::time::Duration;
+use twinsite_model::WallTime;
 use twinsite_model::spec::CertificateSpec;
 
 /// A certificate that ends within this should have been renewed: those of Let's Encrypt are 30 days before their end.
@@ -24,17 +25,32 @@ pub fn examine_certificates(certificates: &[CertificateSpec]) -> Vec<Certificate
     let now = i64::try_from(wall_clock().0 / 1_000).unwrap_or(i64::MAX);
     let finding = |spec: &CertificateSpec| match Loaded::read(spec, &provider) {
         Err(error) => Some(CertificateFinding::Unusable(format!("certificate `{}`: {error}", spec.name))),
-        Ok(loaded) => of_end(&spec.name.to_string(), loaded.expires, now),
+        Ok(loaded) => of_times(spec.name.as_str(), loaded.begins, loaded.expires, now),
     };
     certificates.iter().filter_map(finding).collect()
 }
 
-fn of_end(name: &str, expires: i64, now: i64) -> Option<CertificateFinding> {
+/// Why clients don't take a certificate at this time; all in seconds since 1970. `None`: it is in force.
+pub(super) fn out_of_force(name: &str, begins: i64, expires: i64, now: i64) -> Option<String> {
+    let date = |seconds: i64| WallTime(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000));
+    if now >= expires {
+        Some(format!("certificate `{name}` has ended: renew it (it was good until {})", date(expires)))
+    } else if now < begins {
+        let begins = date(begins);
+        Some(format!(
+            "certificate `{name}` begins only at {begins}: check the clock of this host (`timedatectl`)"
+        ))
+    } else {
+        None
+    }
+}
+
+fn of_times(name: &str, begins: i64, expires: i64, now: i64) -> Option<CertificateFinding> {
+    if let Some(what) = out_of_force(name, begins, expires, now) {
+        return Some(CertificateFinding::Unusable(what));
+    }
     let left = expires - now;
     let days = left / 86_400;
-    if left <= 0 {
-        return Some(CertificateFinding::Unusable(format!("certificate `{name}` has ended: renew it")));
-    }
     let is_soon = left < i64::try_from(ENDS_SOON.as_secs()).unwrap_or(i64::MAX);
     is_soon.then(|| {
         CertificateFinding::EndsSoon(format!(
@@ -63,10 +79,12 @@ mod tests {
 
     #[test]
     fn the_end_is_told_in_time() {
-        assert_eq!(of_end("meet", 100 * 86_400, 0), None);
+        assert_eq!(of_times("meet", 0, 100 * 86_400, 0), None);
         assert!(
-            matches!(of_end("meet", 3 * 86_400, 0), Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
+            matches!(of_times("meet", 0, 3 * 86_400, 0), Some(CertificateFinding::EndsSoon(what)) if what.contains("3 days"))
         );
-        assert!(matches!(of_end("meet", 5, 5), Some(CertificateFinding::Unusable(_))));
+        for now in [4, 9] {
+            assert!(matches!(of_times("meet", 5, 9, now), Some(CertificateFinding::Unusable(_))), "{now}");
+        }
     }
 }

@@ -1,6 +1,7 @@
 //! Keeps those certificates in force that are in the files. One that cannot be used changes nothing: the former one stays.
 
 use super::certificates::{CertificateError, Certificates, Loaded, Resolver};
+use super::examine::out_of_force;
 use arc_swap::ArcSwap;
 use rustls::crypto::CryptoProvider;
 use std::collections::BTreeMap;
@@ -10,8 +11,8 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
-use twinsite_model::CertificateName;
 use twinsite_model::spec::CertificateSpec;
+use twinsite_model::{CertificateName, WallTime};
 
 /// How often files are looked at.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -29,14 +30,20 @@ impl CertificatesState {
         self.certificates.iter().all(|certificate| certificate.expires.is_some())
     }
 
-    /// Why no client at all can be served; none if some can. With one of several it serves some, and that is better than
-    /// nobody.
-    pub fn nobody_because(&self) -> Option<&str> {
-        if self.certificates.iter().any(|certificate| certificate.expires.is_some()) {
-            return None;
+    /// Why no client at all can be served at this time; none if some can. With one of several it serves some, and that is
+    /// better than nobody.
+    pub fn nobody_because(&self, now: WallTime) -> Option<String> {
+        let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
+        let not_read = || "none was read yet".to_owned();
+        let mut reasons = Vec::new();
+        for certificate in &self.certificates {
+            reasons.push(match certificate.begins.zip(certificate.expires) {
+                // One that is in force ends the search.
+                Some((begins, expires)) => out_of_force(certificate.name.as_str(), begins, expires, now)?,
+                None => certificate.problem.clone().unwrap_or_else(not_read),
+            });
         }
-        let mut problems = self.certificates.iter().filter_map(|certificate| certificate.problem.as_deref());
-        Some(problems.next().unwrap_or("none was read yet"))
+        Some(reasons.into_iter().next().unwrap_or_else(not_read))
     }
 }
 
@@ -47,7 +54,9 @@ pub struct CertificateState {
     pub name: CertificateName,
     /// The host names that it is for, of the one in force.
     pub hosts: Vec<String>,
-    /// When the one in force ends, in seconds since 1970; none if none is.
+    /// When the one in force begins, in seconds since 1970; none if none is.
+    pub begins: Option<i64>,
+    /// When it ends, in seconds since 1970; none if none is.
     pub expires: Option<i64>,
     /// Why what is in the files now is not in force.
     pub problem: Option<String>,
@@ -200,6 +209,7 @@ impl Work {
             CertificateState {
                 name: spec.name.clone(),
                 hosts: loaded.map(|loaded| loaded.hosts.clone()).unwrap_or_default(),
+                begins: loaded.map(|loaded| loaded.begins),
                 expires: loaded.map(|loaded| loaded.expires),
                 problem: self.problems.get(&spec.name).cloned(),
             }
@@ -213,6 +223,7 @@ impl Work {
 mod tests {
     use super::*;
     use crate::tls::certificates::tests::written;
+    use crate::wall::wall_clock;
     use rustls::crypto::ring::default_provider;
     use std::fs;
 
@@ -268,12 +279,14 @@ mod tests {
         work.follow(vec![missing, one]);
         assert_eq!(hosts(&work), [vec![], vec!["a.example".to_owned()]]);
         assert!(!work.state.load().is_complete());
-        assert_eq!(work.state.load().nobody_because(), None);
+        assert_eq!(work.state.load().nobody_because(wall_clock()), None);
     }
 
     #[test]
     fn without_any_it_is_told_why() {
-        assert_eq!(CertificatesState::default().nobody_because(), Some("none was read yet"));
+        let now = wall_clock();
+        let said = CertificatesState::default().nobody_because(now);
+        assert_eq!(said.as_deref(), Some("none was read yet"));
         let missing = CertificateSpec {
             name: "missing".parse().unwrap(),
             chain: "/none.pem".into(),
@@ -282,6 +295,28 @@ mod tests {
         let mut work = work();
         work.follow(vec![missing]);
         let state = work.state.load();
-        assert!(state.nobody_because().is_some_and(|why| why.contains("/none.pem")), "{state:?}");
+        assert!(state.nobody_because(now).is_some_and(|why| why.contains("/none.pem")), "{state:?}");
+    }
+
+    #[test]
+    fn one_that_is_not_in_force_serves_nobody() {
+        let state = |times: &[(i64, i64)]| CertificatesState {
+            certificates: times
+                .iter()
+                .map(|(begins, expires)| CertificateState {
+                    name: "meet".parse().unwrap(),
+                    hosts: Vec::new(),
+                    begins: Some(*begins),
+                    expires: Some(*expires),
+                    problem: None,
+                })
+                .collect(),
+        };
+        let at = |seconds: u64| WallTime(seconds * 1_000);
+        let ended = state(&[(100, 200)]);
+        assert_eq!(ended.nobody_because(at(150)), None);
+        assert!(ended.nobody_because(at(200)).unwrap().contains("`meet` has ended"));
+        assert!(ended.nobody_because(at(99)).unwrap().contains("check the clock"));
+        assert_eq!(state(&[(100, 200), (200, 300)]).nobody_because(at(250)), None, "the other one serves");
     }
 }

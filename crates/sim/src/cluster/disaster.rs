@@ -92,6 +92,8 @@ impl Life {
         self.disaster.note = Some((survivor, note));
         self.disaster.returns = back;
         self.start(survivor);
+        // Nobody started anything there while its disk was worked on.
+        self.managed.iter_mut().for_each(|managed| managed.start(survivor));
         if let Some(back) = back {
             self.start_within(back, 6_000 * MS);
             self.undo_later(back, Undo::StartRedis, 6_000 * MS);

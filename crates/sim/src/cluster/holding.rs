@@ -3,6 +3,7 @@
 use super::Mistake;
 use super::guardian::Guardian;
 use super::kernel::Kernel;
+use super::obstacles::Obstacle;
 use crate::runtime::{Executor, SimRuntime};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -69,6 +70,10 @@ impl Provider for Address {
         Box::pin(async move {
             assert!(self.guardian.knows(&self.ip, token), "{token} is held and nobody watches");
             SimRuntime::sleep(up_to(&self.random, self.pace.rule_max)).await;
+            let begins = self.until(token).is_none();
+            if let Some(error) = self.kernel.obstacle().filter(|_| begins).and_then(Obstacle::holding_error) {
+                return Err(error);
+            }
             let forgets_the_deadline = self.mistake == Some(Mistake::NoKernelDeadline);
             self.kernel.hold(
                 &self.ip,
@@ -78,6 +83,8 @@ impl Provider for Address {
             Ok(())
         })
     }
+
+    fn set_ports(&self, _: &[u16]) {}
 
     fn end(&self, token: Token) {
         self.kernel.silence(&self.ip, Some(token));

@@ -1,5 +1,6 @@
 //! The kernels of the machines: who answers for an address, until which deadline, whatever becomes of the processes.
 
+use super::obstacles::Obstacle;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId};
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ struct Rules {
     /// Until when nothing here is held against anybody: the machine stood still together with its clock, which nothing
     /// on it can know (what a hypervisor may do, design section 5).
     excused: TrueTime,
+    /// Obstacle between clients and this host.
+    obstacle: Option<Obstacle>,
 }
 
 impl Kernel {
@@ -60,6 +63,16 @@ impl Kernel {
         if token.is_none_or(|token| rules.held.get(ip).is_some_and(|(held, _)| *held == token)) {
             rules.held.remove(ip);
         }
+    }
+
+    /// Sets or removes the obstacle between clients and this host.
+    pub(super) fn obstruct(&self, obstacle: Option<Obstacle>) {
+        self.rules().obstacle = obstacle;
+    }
+
+    /// Obstacle between clients and this host.
+    pub(super) fn obstacle(&self) -> Option<Obstacle> {
+        self.rules().obstacle
     }
 
     /// The power is cut.

@@ -6,13 +6,14 @@ use super::announced;
 use super::disaster::Disaster;
 use super::disk::SimDisk;
 use super::instances::{Files, Written};
+use super::liveness::Liveness;
 use super::managed::Managed;
 use super::misfortunes::Undo;
 use super::net::Net;
 use super::node::Node;
 use super::oracle::Oracle;
 use super::people::{Heard, Replacement};
-use super::plan::Plan;
+use super::plan::{Misfortune, Plan};
 use super::process::Birth;
 use super::provider::SimProvider;
 use super::redis::Redis;
@@ -51,6 +52,7 @@ pub(super) struct Life {
     pub(super) files: Files,
     pub(super) oracle: Oracle,
     pub(super) addresses: Addresses,
+    pub(super) liveness: Liveness,
     watches: Watches,
     pub(super) meetings: Meetings,
     pub(super) managed: Option<Managed>,
@@ -77,8 +79,7 @@ impl Life {
         let mistake = run.mistake;
         let executor = Executor::new(run.seed);
         let mut random = Executor::random();
-        // Other mistakes show without it, in quicker lives.
-        let mut plan = Plan::draw(&mut random, mistake.is_none_or(Mistake::is_about_managed_redis));
+        let mut plan = Plan::draw_for(mistake, &mut random);
         plan.disk.lies = mistake == Some(Mistake::AcknowledgeBeforeSync);
         plan.disk.loses_votes = mistake == Some(Mistake::VoteNotKept);
         plan.disk.guesses = mistake == Some(Mistake::DamageIsGuessedAt);
@@ -121,6 +122,7 @@ impl Life {
         let mut trace = Trace::new(run.timeline);
         trace.note(0, || plan.describe());
         let ips = plan.spec.floating_ips.iter().map(|ip| ip.name.clone()).collect();
+        let liveness = Liveness::of(&plan);
         Self {
             executor,
             random,
@@ -134,6 +136,7 @@ impl Life {
             files,
             oracle: Oracle::default(),
             addresses: Addresses::new(ips),
+            liveness,
             watches: Watches::default(),
             meetings,
             managed,
@@ -158,16 +161,9 @@ impl Life {
             self.start(node);
         }
         self.initialize();
-        let mut next_misfortune = 2_000 * MS;
-        while Executor::now() < STORMY && self.oracle.is_content() {
-            self.ask();
-            let pause = self.around(self.plan.ask_every);
-            self.pass(pause);
-            self.supervise();
-            if Executor::now() >= next_misfortune {
-                self.event(Self::misfortune);
-                next_misfortune = Executor::now() + self.around(self.plan.every);
-            }
+        match self.plan.lasting {
+            Some(misfortune) => self.storm_once(misfortune),
+            None => self.storm(),
         }
         self.heal();
         let well_by = Executor::now() + self.plan.well_within();
@@ -183,17 +179,13 @@ impl Life {
             self.oracle.report(Rule::Recovers, Executor::now(), detail);
         }
         // Nothing is broken in quiet times either.
-        while Executor::now() < well_by && self.oracle.is_content() {
-            self.ask();
-            let pause = self.around(self.plan.ask_every);
-            self.pass(pause);
-            self.supervise();
-        }
+        self.go_by(well_by);
         if let Some(detail) = self.watches.verdict() {
             self.oracle.report(Rule::WatchIsComplete, Executor::now(), detail);
         }
         self.count("addresses taken over", self.addresses.taken_over);
         self.count("elections", self.oracle.elections);
+        self.count("dark addresses that were judged", self.liveness.judged);
         let (snapshots, in_a_move) = self.watches.snapshots();
         self.count("snapshots installed", snapshots);
         self.count("snapshots installed in the middle of a move", in_a_move);
@@ -212,6 +204,38 @@ impl Life {
             timeline: self.trace.into_lines(),
             events: self.events,
             counts: self.counts,
+        }
+    }
+
+    fn storm(&mut self) {
+        let mut next_misfortune = 2_000 * MS;
+        while Executor::now() < STORMY && self.oracle.is_content() {
+            self.go_by(next_misfortune.min(STORMY));
+            if Executor::now() < STORMY {
+                self.event(Self::misfortune);
+                next_misfortune = Executor::now() + self.around(self.plan.every);
+            }
+        }
+    }
+
+    /// One misfortune, without repair until the time limit of the liveness rule is over.
+    fn storm_once(&mut self, misfortune: Misfortune) {
+        let settled = self.liveness.takeover() + 3_000 * MS;
+        self.go_by(settled);
+        self.count("misfortunes that nothing healed", 1);
+        self.event(|life, number| life.comes_to_pass(number, misfortune));
+        let owner_lives = matches!(misfortune, Misfortune::Obstacle(_));
+        self.go_by(settled + self.liveness.longest(owner_lives) + 1_000 * MS);
+        self.plan.lasting = None;
+    }
+
+    /// People ask for things until then.
+    fn go_by(&mut self, until: TrueTime) {
+        while Executor::now() < until && self.oracle.is_content() {
+            self.ask();
+            let pause = self.around(self.plan.ask_every);
+            self.pass(pause);
+            self.supervise();
         }
     }
 
@@ -241,6 +265,7 @@ impl Life {
                 let (node, undo) = entry.remove();
                 self.undo(node, undo);
             }
+            self.look_at_liveness();
         }
     }
 
@@ -417,6 +442,7 @@ impl Life {
         for node in 0..self.nodes.len() {
             self.go_on(node);
             self.nodes[node].freeze(false);
+            self.nodes[node].kernel.obstruct(None);
             Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(0));
             let health = self.plan.disk;
             self.nodes[node].disk.set_health(|present| *present = health);

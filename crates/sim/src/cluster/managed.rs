@@ -221,7 +221,9 @@ impl Managed {
             return Some(format!("there is no primary Redis: {:?}", state.redis.switch));
         };
         let mode = if servers > 1 { RedisMode::Paired } else { RedisMode::Solo };
-        if primary.mode != mode {
+        // A server beside a node that does not take part any more may still follow.
+        let all = self.hosts.iter().flatten().filter(|host| host.server.is_some()).count();
+        if primary.mode != mode && all == servers {
             return Some(format!(
                 "{servers} Redis servers are well, and the primary is {}",
                 primary.mode.as_str()

@@ -19,6 +19,8 @@ pub(super) struct Kept {
     newest: Option<Token>,
     /// The life of its server.
     last: Option<RedisLife>,
+    /// The agreed life of the server under each token.
+    lives: BTreeMap<Token, RedisLife>,
     /// Since when writes may be lost by what was said, and how many bytes before, as long as nobody has looked.
     said: (TrueTime, u64),
     /// What meeting servers rely on, and when it was written.
@@ -39,6 +41,7 @@ impl Default for Kept {
             newest: None,
             last: None,
             said: (TrueTime::MAX, 0),
+            lives: BTreeMap::new(),
             writes: BTreeMap::new(),
             answered: BTreeMap::new(),
             lost: 0,
@@ -50,11 +53,17 @@ impl Default for Kept {
 impl Kept {
     /// Takes in what was answered to meeting servers.
     pub(super) fn acknowledge(&mut self, done: &Acknowledged, now: TrueTime, oracle: &mut Oracle) {
-        let Acknowledged { write, written, by, under } = *done;
+        let Acknowledged { write, written, by, under, life } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
                 "a write through the endpoint of {by} is answered under {under}, and {:?} is over, {:?} agreed",
                 self.over, self.newest
+            );
+            oracle.report(Rule::OnePrimary, now, detail);
+        }
+        if let Some(agreed) = self.lives.get(&under).filter(|agreed| **agreed != life) {
+            let detail = format!(
+                "a write under {under} is answered by {life:?} of a server, and {agreed:?} is agreed"
             );
             oracle.report(Rule::OnePrimary, now, detail);
         }
@@ -85,14 +94,15 @@ impl Kept {
         };
         self.newest = Some(primary.token);
         self.appointed += 1;
+        self.lives.insert(primary.token, primary.life);
         let former = self.last.replace(primary.life);
         let change = redis.moves.back().filter(|change| change.token == primary.token);
         let said = self.said(change.and_then(|change| change.loss), former, servers, drift_ppm);
         self.said = (self.said.0.min(said.0), self.said.1 + said.1);
         let there = address(state, primary.node).and_then(|at| {
-            servers.with(at, |server| (server.life == primary.life).then(|| server.lacks(&self.writes)))
+            servers.with(at, |server| server.lives(primary.life).then(|| server.lacks(&self.writes)))
         });
-        // Another life of it is not this primary, and will not be used: what it lacks is looked at when the next one is named.
+        // One that has ended, or another life of it, is not this primary, and will not be used: what it lacks is looked at when the next one is named.
         let Some(Some(missing)) = there else { return };
         let (since, bytes) = std::mem::replace(&mut self.said, (TrueTime::MAX, 0));
         let unsaid = missing.values().filter(|written| **written < since).count();

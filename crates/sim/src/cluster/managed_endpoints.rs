@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_agents::{Guidance, Machine, Permits};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{BootTime, NodeId, Token};
+use twinsite_model::{BootTime, NodeId, RedisLife, Token};
 
 /// How long a line of the node, or to it, is on its way.
 const LINE_MAX: Duration = Duration::from_millis(10);
@@ -25,6 +25,8 @@ pub(super) struct Acknowledged {
     pub(super) written: TrueTime,
     pub(super) by: NodeId,
     pub(super) under: Token,
+    /// The life of the server that did it.
+    pub(super) life: RedisLife,
 }
 
 /// What happened at endpoints since somebody looked: answers that count, and how many did not, for the permit had ended.
@@ -129,13 +131,13 @@ impl Endpoint {
     async fn write_once(self, way: Use) {
         let write = Executor::number();
         let done = self.servers.ask(self.node, way.server, move |server| server.write(write)).await;
-        let Some(Some(written)) = done else { return };
+        let Some(Some((written, life))) = done else { return };
         let permits = |may: Use| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.may().is_some_and(permits);
         let mut story = self.story();
         if counts {
             let (by, under) = (self.node, way.token);
-            story.0.push(Acknowledged { write, written, by, under });
+            story.0.push(Acknowledged { write, written, by, under, life });
         } else {
             story.1 += 1;
         }

@@ -38,7 +38,7 @@ pub(super) struct Server {
     pub(super) node: NodeId,
     machine: MachineId,
     process: Option<ProcessId>,
-    pub(super) life: RedisLife,
+    life: RedisLife,
     leads: bool,
     follows: Option<SocketAddr>,
     linked: bool,
@@ -77,19 +77,24 @@ impl Server {
         }
     }
 
+    /// Whether this life of it goes on.
+    pub(super) fn lives(&self, life: RedisLife) -> bool {
+        self.life == life && self.process.is_some()
+    }
+
     fn good_replicas(&self) -> usize {
         let now = Executor::now();
         self.replicas.values().filter(|heard| now - **heard < LAG_COUNTS).count()
     }
 
-    /// Takes a write, and says when.
-    pub(super) fn write(&mut self, write: u64) -> Option<TrueTime> {
+    /// Takes a write, and says when, and in which life.
+    pub(super) fn write(&mut self, write: u64) -> Option<(TrueTime, RedisLife)> {
         let refuses = !self.leads || self.hands_over.is_some() || self.paired && self.good_replicas() == 0;
         (!refuses).then(|| {
             let now = Executor::now();
             self.has.push((write, now));
             self.offset += WRITE_BYTES;
-            now
+            (now, self.life)
         })
     }
 

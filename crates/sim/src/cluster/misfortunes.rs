@@ -4,6 +4,7 @@ use super::Mistake;
 use super::disk::SimDisk;
 use super::life::{Life, MS};
 use super::node::Node;
+use super::obstacles::Obstacle;
 use super::people::Replacement;
 use super::plan::Misfortune;
 use crate::clock::TrueTime;
@@ -32,6 +33,7 @@ pub(super) enum Undo {
     ReachProvider,
     StartRedis,
     ThawRedis,
+    Serve,
 }
 
 impl Life {
@@ -40,6 +42,10 @@ impl Life {
             return;
         }
         let which = self.plan.misfortunes[self.random.usize(..self.plan.misfortunes.len())];
+        self.comes_to_pass(number, which);
+    }
+
+    pub(super) fn comes_to_pass(&mut self, number: u64, which: Misfortune) {
         let node = self.random.usize(..self.nodes.len());
         let id = self.nodes[node].id;
         self.note(|| format!("#{number} {which:?} ({id})"));
@@ -113,6 +119,7 @@ impl Life {
             }
             Misfortune::FlippedBit => self.flip_a_bit(node),
             Misfortune::TouchedFile => self.touch_file(),
+            Misfortune::Obstacle(obstacle) => self.obstruct(node, obstacle),
             Misfortune::RedisEmptied
             | Misfortune::RedisPromoted
             | Misfortune::RedisHangs
@@ -255,6 +262,20 @@ impl Life {
         });
     }
 
+    /// Strangers are kept from a host, or from all of a site.
+    fn obstruct(&mut self, node: usize, obstacle: Obstacle) {
+        let hosts = if obstacle == Obstacle::Unreached {
+            let site = self.some_site();
+            self.nodes_of(&site)
+        } else {
+            vec![node]
+        };
+        for node in hosts {
+            self.nodes[node].kernel.obstruct(Some(obstacle));
+            self.undo_later(node, Undo::Serve, 4_000 * MS);
+        }
+    }
+
     fn touch_file(&mut self) {
         let (place, what) = (self.random.usize(..self.files.count()), self.random.u32(..4));
         let touched = self.files.touch(place, |there| match what {
@@ -326,7 +347,8 @@ impl Life {
 
     pub(super) fn undo_later(&mut self, node: usize, undo: Undo, within: TrueTime) {
         self.numbers += 1;
-        let at = Executor::now() + self.random.u64(MS..=within);
+        let after = self.random.u64(MS..=within);
+        let at = if self.plan.lasting.is_some() { TrueTime::MAX } else { Executor::now() + after };
         self.later.insert((at, self.numbers), (node, undo));
     }
 
@@ -341,6 +363,7 @@ impl Life {
                 self.managed.iter_mut().for_each(|managed| managed.start(node));
             }
             Undo::Start | Undo::StartRedis => {}
+            Undo::Serve => self.nodes[node].kernel.obstruct(None),
             Undo::ThawRedis => self.managed.iter().for_each(|managed| managed.thaw(node)),
             Undo::Thaw => self.nodes[node].freeze(false),
             Undo::GoOn => self.go_on(node),
@@ -383,6 +406,7 @@ const fn name(misfortune: Misfortune) -> Option<&'static str> {
         Misfortune::Upgrade => "upgrades",
         Misfortune::FlippedBit => "flipped bits",
         Misfortune::TouchedFile => "announced files that were touched",
+        Misfortune::Obstacle(obstacle) => obstacle.name(),
         Misfortune::RedisEmptied => "Redis servers that lost everything",
         Misfortune::RedisPromoted => "replicas that were promoted",
         Misfortune::RedisHangs => "Redis servers that hung",

@@ -4,6 +4,7 @@
 
 mod addresses;
 mod announced;
+mod conditions;
 mod disaster;
 mod disk;
 mod guardian;
@@ -11,6 +12,7 @@ mod holding;
 mod instances;
 mod kernel;
 mod life;
+mod liveness;
 mod managed;
 mod managed_check;
 mod managed_endpoints;
@@ -18,6 +20,7 @@ mod managed_servers;
 mod misfortunes;
 mod net;
 mod node;
+mod obstacles;
 mod oracle;
 mod outside;
 mod people;
@@ -92,6 +95,16 @@ impl Mistake {
                         | Fault::EndpointNotWaitedFor
                 )
         )
+    }
+
+    /// Whether it can only show where a provider is called.
+    const fn is_about_errands(self) -> bool {
+        matches!(self, Self::Rule(Fault::ErrandWithoutRecheck | Fault::ErrandWithoutEnd))
+    }
+
+    /// Whether it can only show where strangers do not reach an owner that lives.
+    const fn is_about_hidden_owners(self) -> bool {
+        matches!(self, Self::Rule(Fault::SilenceMovesNothing | Fault::FailedOwnersForgotten))
     }
 
     /// All that this build can make.

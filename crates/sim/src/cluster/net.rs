@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use twinsite_agents::{Desk, Heard, Noted, Peers};
 use twinsite_consensus::{
     AsyncRuntime, Destination, Inbound, Lane, LogIndex, SnapshotTransfer, Transport, TransportError, pb,
@@ -45,6 +45,8 @@ struct Links {
     cut: BTreeSet<(NodeId, NodeId)>,
     nodes: BTreeMap<NodeId, (ProcessId, Door)>,
     random: fastrand::Rng,
+    /// Notified when the network is healed: connections with lost messages break then.
+    healed: Arc<Notify>,
 }
 
 impl Links {
@@ -68,8 +70,8 @@ pub(super) struct Net(Arc<Mutex<Links>>);
 
 impl Net {
     pub(super) fn new(weather: Weather) -> Self {
-        let links =
-            Links { weather, cut: BTreeSet::new(), nodes: BTreeMap::new(), random: Executor::random() };
+        let (random, healed) = (Executor::random(), Arc::default());
+        let links = Links { weather, cut: BTreeSet::new(), nodes: BTreeMap::new(), random, healed };
         Self(Arc::new(Mutex::new(links)))
     }
 
@@ -117,6 +119,16 @@ impl Net {
         !links.cut.contains(&(from, to)) && !links.cut.contains(&(to, from))
     }
 
+    /// Present delays and losses.
+    pub(super) fn weather(&self) -> Weather {
+        self.links().weather
+    }
+
+    /// Whether this direction is cut.
+    pub(super) fn is_cut(&self, from: NodeId, to: NodeId) -> bool {
+        self.links().cut.contains(&(from, to))
+    }
+
     /// Nothing is cut any more.
     pub(super) fn mend(&self) {
         self.links().cut.clear();
@@ -129,6 +141,7 @@ impl Net {
         links.weather.delay_max = links.weather.delay_max.min(links.weather.delay_min + HEALTHY_SPREAD);
         links.weather.lost = 0;
         links.weather.doubled = 0;
+        links.healed.notify_waiters();
     }
 
     /// How long something takes that is sent once; none if it is lost.
@@ -167,8 +180,12 @@ impl Net {
         drop(answer);
         match answered.await {
             Ok(result) => result,
-            // Lost: nobody ever says so. The caller's own time runs out.
-            Err(_) => std::future::pending().await,
+            // Lost: nobody says so for as long as the network is not well. The caller's own time runs out.
+            Err(_) => {
+                let healed = Arc::clone(&self.links().healed);
+                healed.notified().await;
+                Err(TransportError::Unreachable("the connection broke".to_owned()))
+            }
         }
     }
 

@@ -202,6 +202,16 @@ impl Node {
         }
     }
 
+    /// Whether its process has ended, and its machine runs.
+    pub(super) const fn has_crashed(&self) -> bool {
+        self.process.is_none() && self.guardian.is_some()
+    }
+
+    /// Whether it is ending in good order.
+    pub(super) fn is_ending(&self) -> bool {
+        matches!(&*self.life(), Life::Running(running) if running.is_ending())
+    }
+
     /// Whether it has ended in good order.
     pub(super) fn has_ended(&self) -> bool {
         matches!(&*self.life(), Life::Ended)

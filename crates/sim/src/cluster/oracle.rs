@@ -34,6 +34,8 @@ struct Era {
 pub(super) struct Oracle {
     seen: BTreeMap<NodeId, Seen>,
     eras: BTreeMap<Generation, Era>,
+    /// When somebody first had each of the newest revisions.
+    reached: BTreeMap<(Generation, Revision), TrueTime>,
     violation: Option<Violation>,
     /// Who owned what, move by move.
     pub(super) agreed: Agreed,
@@ -67,6 +69,14 @@ impl Oracle {
             era.acknowledged.last_key_value().map(|(revision, _)| (*generation, *revision))
         });
         newest.unwrap_or_default()
+    }
+
+    /// The newest revision that anybody had by then. Earlier moments are not asked for any more.
+    pub(super) fn reached_by(&mut self, then: TrueTime) -> (Generation, Revision) {
+        let newest = self.reached.iter().rev().find(|(_, at)| **at <= then).map(|(revision, _)| *revision);
+        let newest = newest.unwrap_or_default();
+        self.reached.retain(|revision, _| *revision >= newest);
+        newest
     }
 
     /// Looks at everybody.
@@ -128,6 +138,7 @@ impl Oracle {
         if let Some(was) = was.filter(|was| revision < *was) {
             self.report(Rule::SameState, now, format!("{id} went back from {was} to {revision}"));
         }
+        self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
         let print = fingerprint(state);
         trace.mix(&[now, id.0, revision.0, print]);

@@ -41,7 +41,7 @@ pub(super) fn probe(
             let asked = state.spec.iter().flat_map(|spec| &spec.floating_ips);
             let now: Answers = asked
                 .map(|ip| {
-                    let answered = sight.answers(&ip.name, |holder| net.is_open(me, holder));
+                    let answered = sight.answers(&ip.name, me, |holder| net.is_open(me, holder));
                     let silent = || OutsideView::Silent { detail: "nobody answers".to_owned() };
                     let answered = answered.map(|(node, token)| OutsideView::Answered { node, token });
                     (ip.name.clone(), answered.unwrap_or_else(silent))

@@ -1,9 +1,10 @@
 //! Who asks for what: clients that place rooms and read, operators, and whoever replaces a machine that is lost.
 
 use super::Mistake;
-use super::life::Life;
+use super::life::{Life, MS};
 use super::node::Node;
 use super::process::Raft;
+use crate::clock::TrueTime;
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use crate::violation::Rule;
 use std::sync::{Arc, PoisonError};
@@ -21,6 +22,9 @@ use twinsite_model::{
 
 /// Rooms that are placed again and again.
 const ROOMS: u8 = 12;
+
+/// The longest pause that a person asks for.
+const PAUSE_MAX: TrueTime = 2_000 * MS;
 
 /// How long a mistaken leader trusts the last word of its quorum.
 const LEASE_READ_WITHIN: Duration = Duration::from_millis(75);
@@ -60,6 +64,8 @@ impl Life {
         let id = self.nodes[node].id;
         let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process) else { return };
         if self.random.u32(..100) < self.plan.wishes {
+            // A person may pause moves, or move an address to a node of their choice.
+            self.liveness.excuse(Executor::now() + PAUSE_MAX);
             return self.event(Self::wish);
         }
         if self.random.u32(..100) < self.plan.habits.restless && self.provider.is_used() {
@@ -106,7 +112,7 @@ impl Life {
             }
             6 => OperatorAction::Abort { ip, detail: "changed my mind".to_owned() },
             7 => OperatorAction::Pause {
-                duration: Some(Duration::from_millis(self.random.u64(1..2_000))),
+                duration: Some(Duration::from_nanos(self.random.u64(MS..PAUSE_MAX))),
                 reason: "work".to_owned(),
             },
             8 => OperatorAction::Resume,

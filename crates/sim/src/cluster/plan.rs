@@ -1,11 +1,13 @@
 //! What one seed is about: which cluster, which misfortunes, how often, and in what weather.
 
+use super::Mistake;
 use super::disk::Health;
 use super::holding::Pace;
 use super::managed::{ManagedPlan, Trouble, specify};
 use super::net::Weather;
+use super::obstacles::Obstacle;
 use super::provider::Habits;
-use crate::clock::TrueTime;
+use crate::clock::{TrueTime, nanos};
 use crate::scenario::base;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -77,6 +79,8 @@ pub(super) enum Misfortune {
     FlippedBit,
     /// Somebody edits or deletes what an instance is told to announce.
     TouchedFile,
+    /// Strangers get no answer from a host that is otherwise well.
+    Obstacle(Obstacle),
     /// The Redis is started again and has lost everything.
     RedisEmptied,
     /// The Redis is killed, and its replica takes its place without the last writes.
@@ -90,6 +94,22 @@ pub(super) enum Misfortune {
 }
 
 impl Misfortune {
+    /// Whether clients must be served although it is never repaired.
+    const fn may_last(self) -> bool {
+        !self.is_of_redis()
+            && !matches!(
+                self,
+                Self::CrashOfAll
+                    | Self::LostDisk
+                    | Self::Disaster
+                    | Self::MovedByHand
+                    | Self::Upgrade
+                    | Self::FlippedBit
+                    | Self::TouchedFile
+                    | Self::Managed(_)
+            )
+    }
+
     const fn is_of_redis(self) -> bool {
         matches!(self, Self::RedisEmptied | Self::RedisPromoted | Self::RedisHangs | Self::RedisRefuses)
     }
@@ -105,7 +125,7 @@ pub(super) struct RoomsPlan {
     pub(super) visit_every: Duration,
 }
 
-const ALL: [Misfortune; 30] = [
+const ALL: [Misfortune; 35] = [
     Misfortune::Crash,
     Misfortune::CrashOfAll,
     Misfortune::PowerLoss,
@@ -132,6 +152,11 @@ const ALL: [Misfortune; 30] = [
     Misfortune::Upgrade,
     Misfortune::FlippedBit,
     Misfortune::TouchedFile,
+    Misfortune::Obstacle(Obstacle::Unreached),
+    Misfortune::Obstacle(Obstacle::PortDropped),
+    Misfortune::Obstacle(Obstacle::CertificateEnded),
+    Misfortune::Obstacle(Obstacle::PortInUse),
+    Misfortune::Obstacle(Obstacle::NoInterface),
     Misfortune::RedisEmptied,
     Misfortune::RedisPromoted,
     Misfortune::RedisHangs,
@@ -143,6 +168,8 @@ const ALL: [Misfortune; 30] = [
 pub(super) struct Plan {
     pub(super) spec: Arc<ClusterSpec>,
     pub(super) misfortunes: Vec<Misfortune>,
+    /// The only misfortune of this life, which nothing heals.
+    pub(super) lasting: Option<Misfortune>,
     /// The time between two of them, on average.
     pub(super) every: Duration,
     pub(super) weather: Weather,
@@ -209,9 +236,13 @@ impl Plan {
             let several = Trouble::ALL.into_iter().filter(|_| trouble.bool());
             misfortunes.extend(several.map(Misfortune::Managed));
         }
-        Self {
+        let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
+        let lasting: Vec<_> = ALL.into_iter().filter(|misfortune| misfortune.may_last()).collect();
+        let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
+        let plan = Self {
             spec: Arc::new(spec),
             misfortunes,
+            lasting,
             every: Duration::from_millis(random.u64(50..=1_500)),
             weather: Weather {
                 delay_min,
@@ -236,7 +267,7 @@ impl Plan {
             snapshot_after: random.u64(10..=200),
             ask_every: Duration::from_millis(random.u64(2..=60)),
             wishes: if random.bool() { random.u32(1..=10) } else { 0 },
-            drills: if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 },
+            drills,
             noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
             habits: habits(random),
             // Older programs know no servers, so they can be told of no routed address.
@@ -247,11 +278,58 @@ impl Plan {
             },
             rooms,
             managed,
-        }
+        };
+        if plan.lasting.is_some() { plan.without_chance() } else { plan }
+    }
+
+    /// Nothing goes wrong by itself, so that what follows from one misfortune is seen.
+    fn without_chance(mut self) -> Self {
+        let heartbeat = nanos(self.spec.timing().heartbeat);
+        let Weather { delay_min, delay_max, .. } = self.weather;
+        let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
+        self.weather = Weather { delay_min, delay_max, lost: 0, doubled: 0 };
+        (self.habits, self.wishes, self.format) = (Habits::CALM, 0, Format::NEWEST);
+        self
     }
 }
 
 impl Plan {
+    /// A plan in which a mistake can show. Most do without a managed Redis, in quicker lives.
+    pub(super) fn draw_for(mistake: Option<Mistake>, random: &mut fastrand::Rng) -> Self {
+        let Some(mistake) = mistake else { return Self::draw(random, true) };
+        let managed = mistake.is_about_managed_redis();
+        let mut plan = loop {
+            let plan = Self::draw(random, managed);
+            let is_hidden = matches!(plan.lasting, Some(Misfortune::Obstacle(_)));
+            let fits = match mistake {
+                _ if mistake.is_about_errands() => plan.is_routed(),
+                _ if mistake.is_about_hidden_owners() => is_hidden && !plan.is_routed(),
+                _ => plan.lasting.is_none() && plan.managed.is_some() == managed,
+            };
+            if fits {
+                break plan;
+            }
+        };
+        if mistake.is_about_errands() {
+            // Providers are called all the time, by nodes that stand still or hear late what is agreed.
+            plan.misfortunes = vec![
+                Misfortune::Freeze,
+                Misfortune::Suspend,
+                Misfortune::Isolation,
+                Misfortune::OneWayCut,
+                Misfortune::SiteIsolation,
+                Misfortune::MovedByHand,
+            ];
+            (plan.lasting, plan.every, plan.habits.restless) = (None, Duration::from_millis(400), 6);
+        }
+        plan
+    }
+
+    /// Whether a provider routes an address.
+    fn is_routed(&self) -> bool {
+        self.spec.floating_ips.iter().any(|ip| ip.provider.is_routed())
+    }
+
     /// How wrong a clock is.
     pub(super) fn rate(&self, random: &mut fastrand::Rng) -> i32 {
         let most = self.drift_ppm;
@@ -272,7 +350,8 @@ impl Plan {
 
     /// For people.
     pub(super) fn describe(&self) -> String {
-        let Self { spec, misfortunes, every, weather, disk, pace, drift_ppm, rooms, managed, .. } = self;
+        let Self { spec, every, weather, disk, pace, drift_ppm, rooms, managed, .. } = self;
+        let misfortunes = self.lasting.map_or_else(|| self.misfortunes.clone(), |only| vec![only]);
         format!(
             "{} nodes, {} addresses, {}; {misfortunes:?} every {every:?}; {weather:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
             spec.nodes.len(),
@@ -328,7 +407,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     if drift_ppm > 1_000 {
         spec.timing.drift_ppm = Some(100_000);
     }
-    spec.policy.failovers_max = 1_000;
+    spec.policy.failovers_max = [1, 3, 1_000][random.usize(..3)];
     spec.policy.drain_timeout = HumanDuration(Duration::from_millis([0, 150, 1_000][random.usize(..3)]));
     spec.policy.healthy_upstreams_min = random.u32(0..=2);
     if random.u32(..5) == 0 {

@@ -117,6 +117,7 @@ pub(super) async fn begin(birth: Birth, disk: Arc<dyn Disk>) -> Result<Running, 
     let redis = tend_redis(&birth, &raft, &changed, &supervisor, &stop);
     let observations = Eyes {
         incarnation: birth.incarnation,
+        kernel: birth.kernel.clone(),
         opinions: sight.opinions(),
         outside: outside.clone(),
         announced,
@@ -234,6 +235,11 @@ fn name(node: NodeId) -> NodeName {
 }
 
 impl Running {
+    /// Whether it is ending in good order.
+    pub(super) fn is_ending(&self) -> bool {
+        self.draining.load(Ordering::Relaxed)
+    }
+
     /// Ends in good order: leadership, floating IPs, the log.
     pub(super) async fn end(self, me: NodeId) {
         self.draining.store(true, Ordering::Relaxed);

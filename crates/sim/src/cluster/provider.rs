@@ -41,6 +41,26 @@ pub(super) struct Habits {
     pub(super) twice: u32,
 }
 
+impl Habits {
+    /// Every call is taken and comes to pass soon.
+    pub(super) const CALM: Self = Self {
+        way_max: Duration::from_millis(20),
+        connect_max: Duration::from_millis(20),
+        task_max: Duration::from_millis(100),
+        lost: 0,
+        refused: 0,
+        fail: 0,
+        hang: 0,
+        restless: 0,
+        twice: 0,
+    };
+
+    /// Whether nothing goes wrong by itself.
+    pub(super) const fn is_calm(&self) -> bool {
+        self.lost + self.refused + self.fail + self.hang + self.restless + self.twice == 0
+    }
+}
+
 /// How long people of the provider need to end a task that hangs, at most.
 const ENDED_BY_PEOPLE: Duration = Duration::from_secs(3);
 
@@ -172,6 +192,11 @@ impl SimProvider {
                 provider.task_ends(&ip, to.map_or(Done::RoutedElsewhere, Done::RoutedTo));
             }));
         }
+    }
+
+    /// Whether every node gets through.
+    pub(super) fn is_reached(&self) -> bool {
+        self.inside().away_from.is_empty()
     }
 
     /// From here on everything works, and what was begun ends.

@@ -9,7 +9,14 @@ use tokio::runtime::RngSeed;
 use tokio::task::unconstrained;
 
 /// Everything that is counted, and that must come up in two hundred seeds.
-pub(super) const COUNTED: [&str; 88] = [
+pub(super) const COUNTED: [&str; 95] = [
+    "hosts that strangers did not reach",
+    "service ports that a firewall dropped",
+    "certificates that ended",
+    "service ports in use by others",
+    "interfaces that were missing",
+    "misfortunes that nothing healed",
+    "dark addresses that were judged",
     "managed Redis servers that were killed",
     "managed Redis servers that hung",
     "Redis endpoints that were killed",

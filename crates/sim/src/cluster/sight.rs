@@ -1,6 +1,7 @@
 //! What nodes see: the upstreams, after the moment that probes take, and the addresses from outside.
 
 use super::kernel::Kernel;
+use super::obstacles::Obstacle;
 use super::outside::Answers;
 use super::provider::SimProvider;
 use super::rooms::Rooms;
@@ -73,17 +74,24 @@ impl Sight {
         machines.former.extend(former);
     }
 
-    /// Who answers for an address, of the nodes that can be reached.
+    /// Which node answers an observer for an address, of those that its host reaches.
     pub(super) fn answers(
         &self,
         ip: &FloatingIpName,
+        observer: NodeId,
         is_reached: impl Fn(NodeId) -> bool,
     ) -> Option<(NodeId, Token)> {
         let machines = self.machines();
+        let near = machines.sites.get(&observer);
+        let lets_in = |site: &SiteName, kernel: &Kernel| match kernel.obstacle() {
+            Some(Obstacle::Unreached) => near == Some(site),
+            obstacle => !obstacle.is_some_and(Obstacle::refuses_connections),
+        };
         // What is sent to a routed address goes to one machine, whoever else would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
-        let mut reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
+        let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
+        let mut reached = reached.filter(|(_, (site, kernel))| lets_in(site, kernel));
         reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
     }
 
@@ -130,6 +138,7 @@ impl Sight {
 /// The observations of one life of a node.
 pub(super) struct Eyes {
     pub(super) incarnation: Incarnation,
+    pub(super) kernel: Kernel,
     pub(super) opinions: watch::Receiver<Health>,
     pub(super) outside: watch::Receiver<Answers>,
     /// What the instances of its site were read back to announce, and the token of its last announcement.
@@ -157,11 +166,14 @@ impl Observations for Eyes {
         });
         let (hands, outside) = (self.hands.now(), self.outside.borrow());
         let errands = self.errands.each();
+        let obstacle = self.kernel.obstacle();
         let views = state.floating_ips.keys().map(|ip| {
             let own = hands.get(ip);
             let said = errands.get(ip).cloned().unwrap_or_default();
+            let held = own.and_then(|hands| hands.observe().attached);
+            let lets_in = !obstacle.is_some_and(Obstacle::refuses_connections);
             let view = FloatingIpView {
-                held: own.and_then(|hands| hands.observe().attached),
+                held,
                 drained: own.and_then(|hands| hands.drained()),
                 routing: said.routing,
                 errand: said.errand,
@@ -169,6 +181,8 @@ impl Observations for Eyes {
                 outside: outside.get(ip).cloned(),
                 stranger: None,
                 media: None, // no datagrams of media here
+                unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
+                last_client: held.filter(|_| lets_in).map(|_| Duration::ZERO), // clients come all the time
             };
             (ip.clone(), view)
         });
@@ -195,6 +209,7 @@ impl Observations for Eyes {
                 endpoint: self.redis.0.as_ref().map_or(EndpointView::None, Permits::view::<SimRuntime>),
                 server: self.redis.1.now::<SimRuntime>(),
             },
+            certificate: None,
             rooms_in_use: if full { self.rooms.live().into_keys().collect() } else { Vec::new() },
         }
     }

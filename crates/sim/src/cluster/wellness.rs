@@ -4,6 +4,8 @@ use super::announced;
 use super::life::Life;
 use super::node::Node;
 use super::process::Raft;
+use crate::clock::nanos;
+use crate::runtime::Executor;
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, State, Verdict};
 
@@ -20,7 +22,7 @@ impl Life {
     /// The first thing that is not as it should be: one leads, everybody has what was acknowledged last, what all
     /// upstreams are is agreed on, every address is answered for by its agreed owner, every instance announces what
     /// follows from that, and everybody of a room is together.
-    pub(super) fn what_is_wrong(&self) -> Option<String> {
+    pub(super) fn what_is_wrong(&mut self) -> Option<String> {
         if let Some(replacement) = self.replacement {
             return Some(format!("{replacement:?} is not over"));
         }
@@ -44,18 +46,17 @@ impl Life {
             .or_else(|| overdue(&state))
     }
 
-    fn what_is_wrong_with_the_log(&self, rafts: &[Raft]) -> Option<String> {
+    fn what_is_wrong_with_the_log(&mut self, rafts: &[Raft]) -> Option<String> {
         let leaders = rafts.iter().filter(|raft| raft.status().borrow().is_leader).count();
         if leaders != 1 {
             return Some(format!("{leaders} nodes lead"));
         }
+        // Those who follow learn a little later what is committed, and somebody asks for something all the time.
+        let known_to_all = Executor::now().saturating_sub(nanos(self.plan.spec.timing().lease));
+        let expected = self.oracle.reached_by(known_to_all);
         let revisions: Vec<_> = rafts.iter().map(|raft| (raft.generation(), raft.state().revision)).collect();
-        if revisions.iter().any(|revision| *revision != revisions[0]) {
-            return Some(format!("nodes are at {revisions:?}"));
-        }
-        let acknowledged = self.oracle.acknowledged();
-        (revisions[0] < acknowledged)
-            .then(|| format!("nodes are at {:?}, and {acknowledged:?} was acknowledged", revisions[0]))
+        let is_behind = revisions.iter().any(|revision| *revision < expected);
+        is_behind.then(|| format!("nodes are at {revisions:?}, and {expected:?} was reached a lease ago"))
     }
 
     fn what_is_misjudged(&self, state: &State) -> Option<String> {

@@ -151,10 +151,16 @@ impl World {
         }
     }
 
-    /// Not more automatic failovers within the window than allowed. Called right after one began.
+    /// No address leaves a living owner after more automatic failovers within the window than allowed. Called right after a move began.
     pub(super) fn check_breaker(&mut self) {
         let state = &self.reference.state;
         let Some(spec) = &state.spec else { return };
+        let mut running = state.floating_ips.values().filter_map(|ip| ip.operation.as_ref());
+        let begun = running.find(|operation| operation.id.0 == state.revision.0);
+        let counts = state.automatic_failovers.back() == Some(&state.wall);
+        if !counts || !begun.is_some_and(|operation| operation.reason.leaves_living_owner()) {
+            return;
+        }
         let window = spec.policy.failover_window.0;
         let counted = state.automatic_failovers.iter().filter(|at| state.wall.since(**at) < window).count();
         let allowed = spec.policy.failovers_max as usize;

@@ -86,6 +86,7 @@ impl World {
             rooms_in_use: Vec::new(),
             load: LoadView::default(),
             redis: RedisView::default(),
+            certificate: None,
         })
     }
 

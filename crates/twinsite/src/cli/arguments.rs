@@ -2,6 +2,7 @@
 
 use super::adapt::AdaptArguments;
 use super::bundle::BundleArguments;
+use super::certificates_arguments::CertificatesCommand;
 use super::drill_arguments::DrillCommand;
 use super::founding::{
     BackupArguments, CertifyArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments,
@@ -147,9 +148,12 @@ pub enum Command {
   twinsite sessions --json | jq .nodes
   twinsite sessions move --to sbg --within 2h")]
     Sessions(SessionsArguments),
-    /// List, add and remove members, and choose who leads
+    /// List, add, remove and replace members, and choose who leads
     #[command(subcommand)]
     Members(MembersCommand),
+    /// List, renew and withdraw the certificates of nodes and people
+    #[command(subcommand)]
+    Certificates(CertificatesCommand),
     /// Check configuration and timing before a node starts
     Check(CheckArguments),
     /// Try whether people are told when something happens

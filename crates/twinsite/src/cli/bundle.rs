@@ -131,9 +131,8 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
         let page = page.map_err(io::Error::other).flatten().unwrap_or_else(|error| format!("{error}\n"));
         bundle.add("metrics.txt", &page).map_err(failed)?;
     }
-    for report in data.iter().flat_map(|data| newest(&data.join("reports"))) {
-        let name = report.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let text = fs::read_to_string(&report).unwrap_or_default();
+    for (name, path) in data.iter().flat_map(|data| newest(&data.join("reports"))) {
+        let text = fs::read_to_string(&path).unwrap_or_default();
         bundle.add(&format!("reports/{name}"), &text).map_err(failed)?;
     }
     bundle.finish().map_err(failed)?;
@@ -193,17 +192,19 @@ fn page(metrics: SocketAddr) -> io::Result<String> {
     Ok(page)
 }
 
-/// The newest reports in their machine-readable form; none if there is no folder.
-fn newest(folder: &Path) -> Vec<PathBuf> {
+/// The newest reports in their machine-readable form, each with its name in the bundle; none if there is no folder. Each
+/// report is in a folder of its own and all files are called `report.json`, so the folder is part of the name.
+fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut reports: Vec<_> = entries
-        .flat_map(|path| if path.is_dir() { vec![path.join("report.json")] } else { vec![path] })
+        .map(|path| if path.is_dir() { path.join("report.json") } else { path })
         .filter(|path| path.extension().is_some_and(|extension| extension == "json") && path.is_file())
         .collect();
     let age = |path: &PathBuf| fs::metadata(path).and_then(|metadata| metadata.modified()).ok();
     reports.sort_by_key(|path| std::cmp::Reverse(age(path)));
     reports.truncate(REPORTS_MAX);
-    reports
+    let name = |path: &Path| path.strip_prefix(folder).unwrap_or(path).display().to_string();
+    reports.into_iter().map(|path| (name(&path), path)).collect()
 }
 
 /// Addresses may hold a user and a password (`redis://user:password@host`): what stands before the `@` is left out.
@@ -235,6 +236,18 @@ mod tests {
         let clean = "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
         assert_eq!(without_passwords(text), clean);
         assert_eq!(without_passwords("nothing ://"), "nothing ://");
+    }
+
+    #[test]
+    fn every_report_has_a_name_of_its_own() {
+        let folder = tempfile::tempdir().unwrap();
+        for report in ["20261221-101500-failover", "20261222-080000-drill"] {
+            fs::create_dir(folder.path().join(report)).unwrap();
+            fs::write(folder.path().join(report).join("report.json"), report).unwrap();
+        }
+        let mut names: Vec<_> = newest(folder.path()).into_iter().map(|(name, _)| name).collect();
+        names.sort();
+        assert_eq!(names, ["20261221-101500-failover/report.json", "20261222-080000-drill/report.json"]);
     }
 
     #[tokio::test]

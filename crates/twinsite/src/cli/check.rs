@@ -1,12 +1,16 @@
 //! `twinsite check`: what can be known before a node starts.
 
+mod host;
 mod network;
+mod user;
 
 use super::arguments::CheckArguments;
 use super::{CliError, Exit};
+use crate::certificate_status;
 use crate::config::{self, Loaded};
 use crate::identity::Credentials;
-use crate::node::{Customers, destination, may_hold};
+use crate::live_credentials;
+use crate::node::{Customers, Handshake, destination, may_hold};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -21,32 +25,41 @@ use twinsite_proxy::{CertificateFinding, Descriptors, examine_certificates};
 /// How long a provider may take for each answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
+/// What was found, a line each.
+#[derive(Debug, Default)]
+struct Findings {
+    /// A node cannot start or take part, or something that was asked for does not work.
+    problems: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, more: Self) {
+        self.problems.extend(more.problems);
+        self.warnings.extend(more.warnings);
+    }
+}
+
 /// Checks the configuration, or only the timings of a profile.
 pub fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
-    let loaded = arguments.config.as_deref().map(config::load).transpose()?;
-    if let Some(loaded) = &loaded {
-        let credentials = Credentials::load(&loaded.node.tls)?;
-        credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
-    }
-    let timing = match &loaded {
-        Some(loaded) => loaded.spec.timing(),
-        None => Timing::of(profile(&arguments.profile)?),
+    let Some(path) = &arguments.config else {
+        let timing = Timing::of(profile(&arguments.profile)?);
+        return show(arguments, None, &timing, &Findings::default(), None);
     };
-    let warnings = loaded.as_ref().map(|loaded| validate::warnings(&loaded.spec)).unwrap_or_default();
-    let mut warnings: Vec<_> = warnings.iter().map(ToString::to_string).collect();
-    let mut problems = Vec::new();
-    for (ip, HostFinding { forbids, what }) in loaded.iter().flat_map(of_host) {
-        let list = if forbids { &mut problems } else { &mut warnings };
+    let loaded = config::load(path)?;
+    let credentials = live_credentials::load(&loaded)?;
+    let mut found = of_certificate(&loaded, &credentials)?;
+    let fits = found.problems.is_empty();
+    found.warnings.extend(validate::warnings(&loaded.spec).iter().map(ToString::to_string));
+    for (ip, HostFinding { forbids, what }) in of_host(&loaded) {
+        let list = if forbids { &mut found.problems } else { &mut found.warnings };
         list.push(format!("floating IP `{ip}`: {what}"));
     }
-    if let Some(loaded) = &loaded {
-        let of_providers = of_providers(loaded)?;
-        problems.extend(of_providers.problems);
-        warnings.extend(of_providers.warnings);
-    }
-    if let Some(loaded) = loaded.as_ref().filter(|loaded| loaded.spec.media.forward) {
-        let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
-        warnings.extend(held.filter_map(|ip| {
+    found.add(host::examine(&loaded, path));
+    found.add(of_providers(&loaded)?);
+    if loaded.spec.media.forward {
+        let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(&loaded, ip));
+        found.warnings.extend(held.filter_map(|ip| {
             let setting = packets_are_not_forwarded(ip.address)?;
             Some(format!(
                 "floating IP `{}`: media is not let through to other hosts; set {setting} = 1",
@@ -54,23 +67,32 @@ pub fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
             ))
         }));
     }
-    if let Some(loaded) = loaded.as_ref().filter(|loaded| loaded.me.kind.serves()) {
-        warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
-        for found in examine_certificates(&loaded.spec.certificates) {
-            match found {
-                CertificateFinding::Unusable(what) => problems.push(what),
-                CertificateFinding::EndsSoon(what) => warnings.push(what),
+    if loaded.me.kind.serves() {
+        found.warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
+        for certificate in examine_certificates(&loaded.spec.certificates) {
+            match certificate {
+                CertificateFinding::Unusable(what) => found.problems.push(what),
+                CertificateFinding::EndsSoon(what) => found.warnings.push(what),
             }
         }
     }
     let mut reached = None;
-    if let Some(loaded) = loaded.as_ref().filter(|_| arguments.network) {
-        let credentials = Credentials::load(&loaded.node.tls)?;
-        let found = super::runtime()?.block_on(network::try_all(loaded, &credentials));
-        problems.extend(found.problems);
-        warnings.extend(found.warnings);
-        reached = Some(found.well);
+    if arguments.network {
+        let on_network = super::runtime()?.block_on(network::try_all(&loaded, &credentials));
+        found.add(Findings { problems: on_network.problems, warnings: on_network.warnings });
+        reached = Some(on_network.well);
     }
+    show(arguments, Some((&loaded, fits)), &loaded.spec.timing(), &found, reached)
+}
+
+/// Prints what was found. `of`: the node, and whether its certificate can be used.
+fn show(
+    arguments: &CheckArguments,
+    of: Option<(&Loaded, bool)>,
+    timing: &Timing,
+    Findings { problems, warnings }: &Findings,
+    reached: Option<usize>,
+) -> Result<Exit, CliError> {
     let rules = timing.inequalities();
     let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
     if arguments.json {
@@ -82,26 +104,45 @@ pub fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
             "round_trip_max_ms": round_trip_max_ms, "timing": rules
         }))?;
     } else {
-        if let Some(loaded) = &loaded {
+        if let Some((loaded, fits)) = of {
+            let (name, id, cluster, site) =
+                (&loaded.me.name, loaded.me.id, &loaded.spec.cluster, &loaded.me.site);
+            let result = if fits {
+                "configuration and certificate fit together"
+            } else {
+                "its certificate cannot be used"
+            };
             super::output::line(&format!(
-                "node {} (id {}) of cluster {}, site {}: configuration and certificate fit together",
-                loaded.me.name, loaded.me.id, loaded.spec.cluster, loaded.me.site
+                "node {name} (id {id}) of cluster {cluster}, site {site}: {result}"
             ))?;
         }
         if let Some(reached) = reached {
             super::output::line(&format!("{reached} ports of other hosts answer as they should"))?;
         }
-        for warning in &warnings {
+        for warning in warnings {
             super::output::line(&format!("warning: {warning}"))?;
         }
-        for problem in &problems {
+        for problem in problems {
             super::output::line(&format!("problem: {problem}"))?;
         }
         if arguments.timing || rules.iter().any(|rule| !rule.holds) {
-            print_timing(&timing, &rules)?;
+            print_timing(timing, &rules)?;
         }
     }
     Ok(if holds { Exit::Done } else { Exit::Refused })
+}
+
+/// Whether other nodes accept this one's certificate, and for how long.
+fn of_certificate(loaded: &Loaded, credentials: &Credentials) -> Result<Findings, CliError> {
+    let mut found = Findings::default();
+    certificate_status::examine(loaded, &mut found.problems, &mut found.warnings)?;
+    if let Err(error) = Handshake::new(credentials, &loaded.spec.cluster) {
+        let (key, cert) = (loaded.node.tls.key.display(), loaded.node.tls.cert.display());
+        found
+            .problems
+            .push(format!("{key} is not the key of {cert} ({error}): bring both files from the same folder"));
+    }
+    Ok(found)
 }
 
 /// What stands in the way of the addresses that this host may hold.
@@ -119,15 +160,8 @@ fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
     found.collect()
 }
 
-/// What was found of the providers that this host has credentials for.
-#[derive(Default)]
-struct OfProviders {
-    problems: Vec<String>,
-    warnings: Vec<String>,
-}
-
 /// Asks them where the addresses are routed, and whether they could be moved. Nothing is changed.
-fn of_providers(loaded: &Loaded) -> Result<OfProviders, CliError> {
+fn of_providers(loaded: &Loaded) -> Result<Findings, CliError> {
     let customers = Customers::new(&loaded.node.provider)?;
     let ways = loaded
         .spec
@@ -135,7 +169,7 @@ fn of_providers(loaded: &Loaded) -> Result<OfProviders, CliError> {
         .iter()
         .filter_map(|ip| Some((&ip.name, customers.way(ip.provider, destination(&loaded.spec, ip))?)));
     let ways: Vec<_> = ways.collect();
-    let mut found = OfProviders::default();
+    let mut found = Findings::default();
     if ways.is_empty() {
         return Ok(found);
     }

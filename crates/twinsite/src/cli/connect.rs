@@ -2,12 +2,17 @@
 
 use super::CliError;
 use super::arguments::{BreakerCommand, ClientArguments, Command};
+use super::certificates_arguments::CertificatesCommand;
 use super::redis_arguments::RedisCommand;
 use super::spec_arguments::SpecCommand;
 use super::upkeep_arguments::{MembersCommand, UpstreamCommand};
+use crate::certificate_status::{CertificateProblem, CertificateStatus};
 use crate::client_file::ClientFile;
-use crate::identity::{Credentials, server_name};
-use twinsite_api::{ApiError, Client, ClientOptions, ClientTls, Reason};
+use crate::identity::server_name;
+use crate::live_credentials;
+use twinsite_agents::Machine;
+use twinsite_api::{ApiError, Client, ClientOptions, Reason};
+use twinsite_consensus::TokioRuntime;
 
 /// A client by the file that was named or found.
 pub fn connect(arguments: &ClientArguments) -> Result<Client, CliError> {
@@ -52,9 +57,12 @@ fn client_of(command: &Command) -> Option<&ClientArguments> {
         Command::Spec(SpecCommand::Show(arguments)) => &arguments.client,
         Command::Spec(SpecCommand::Rollback(arguments)) => &arguments.client,
         Command::Members(MembersCommand::Add(arguments)) => &arguments.client,
-        Command::Members(MembersCommand::Remove(arguments) | MembersCommand::Lead(arguments)) => {
-            &arguments.client
-        }
+        Command::Members(MembersCommand::Remove(arguments)) => &arguments.client,
+        Command::Members(MembersCommand::Replace(arguments)) => &arguments.client,
+        Command::Members(MembersCommand::Lead(arguments)) => &arguments.client,
+        Command::Certificates(CertificatesCommand::List(arguments)) => &arguments.client,
+        Command::Certificates(CertificatesCommand::Renew(arguments)) => &arguments.client,
+        Command::Certificates(CertificatesCommand::Withdraw(arguments)) => &arguments.client,
         Command::Demo(_)
         | Command::Adapt(_)
         | Command::Init(_)
@@ -67,6 +75,7 @@ fn client_of(command: &Command) -> Option<&ClientArguments> {
         | Command::Render(_)
         | Command::Schema(_)
         | Command::Janitor(_)
+        | Command::Certificates(CertificatesCommand::Install(_))
         | Command::Sim(_)
         | Command::SimulateProvider(_)
         | Command::Node(_)
@@ -86,12 +95,14 @@ fn client_of(command: &Command) -> Option<&ClientArguments> {
 
 /// A client by this file.
 pub fn client(file: &ClientFile) -> Result<Client, CliError> {
-    let credentials = Credentials::load(&file.tls)?;
-    let tls = ClientTls {
-        ca: credentials.ca().to_vec(),
-        cert: credentials.cert().to_vec(),
-        key: credentials.key().to_vec(),
-    };
+    let credentials = live_credentials::of_command(&file.tls)?;
+    let status = CertificateStatus::of(&credentials).ok();
+    if let Some(ended @ CertificateProblem::Ended(_)) =
+        status.and_then(|own| own.unusable(TokioRuntime::wall_now()))
+    {
+        return Err(CliError::Unreachable(format!("{}: {ended}", file.tls.cert.display())));
+    }
+    let tls = credentials.client();
     let mut options = ClientOptions::new(file.endpoints.clone(), tls, server_name(&file.cluster));
     options.dial = file.dial.clone();
     Ok(Client::new(options)?)

@@ -2,6 +2,7 @@
 
 use super::arguments::{QueryArguments, WatchArguments};
 use super::connect::connect;
+use super::quorum::read;
 use super::{CliError, Exit, output, words};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -45,6 +46,9 @@ pub fn told(names: &Names, event: &Event) -> String {
         | Event::RedisAppointed { .. }
         | Event::RedisModeSet { .. } => redis::in_words(event, |node| names.name(node)).unwrap_or_default(),
         Event::TicketKeyRotated => "TLS session tickets are made with another key".to_owned(),
+        Event::CertificateWithdrawn { serial, by, reason } => {
+            format!("certificate {serial} was withdrawn by {by}: {reason}")
+        }
         Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
         Event::NodeRetired(node) => format!("{} was removed for good", names.name(*node)),
         Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
@@ -177,10 +181,10 @@ fn event_json(names: &Names, event: &Event) -> Value {
 /// `twinsite events`.
 pub async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let operations = client.operations().await?;
+    let (operations, exit) = read(&client, async |client| client.operations().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(operations.iter().map(operation_json).collect()))?;
-        return Ok(Exit::Done);
+        return Ok(exit);
     }
     if operations.is_empty() {
         output::line("nothing has been moved yet")?;
@@ -188,7 +192,7 @@ pub async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     for operation in &operations {
         output::line(&operation_text(operation))?;
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 /// A move in a few lines: what, why, and how long each step took.

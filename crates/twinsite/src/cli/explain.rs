@@ -2,6 +2,7 @@
 
 use super::arguments::ExplainArguments;
 use super::connect::connect;
+use super::quorum::read;
 use super::{CliError, Exit, output, words};
 use serde_json::{Value, json};
 use std::fmt::Write;
@@ -10,15 +11,19 @@ use twinsite_api::v1;
 /// `twinsite explain`.
 pub async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let state = client.state().await?.state.unwrap_or_default();
-    let ips: Vec<_> = match &arguments.ip {
-        Some(ip) => vec![ip.to_string()],
-        None => state.floating_ips.iter().map(|ip| ip.name.clone()).collect(),
-    };
-    let mut all = Vec::new();
-    for ip in ips {
-        all.push(client.explain(Some(&ip)).await?);
-    }
+    let ((state, all), exit) = read(&client, async |client| {
+        let state = client.state().await?.state.unwrap_or_default();
+        let ips: Vec<_> = match &arguments.ip {
+            Some(ip) => vec![ip.to_string()],
+            None => state.floating_ips.iter().map(|ip| ip.name.clone()).collect(),
+        };
+        let mut all = Vec::new();
+        for ip in ips {
+            all.push(client.explain(Some(&ip)).await?);
+        }
+        Ok((state, all))
+    })
+    .await?;
     if arguments.client.json {
         output::json(&Value::Array(all.iter().map(to_json).collect()))?;
     } else {
@@ -27,7 +32,7 @@ pub async fn run(arguments: &ExplainArguments) -> Result<Exit, CliError> {
         }
         output::line(&announced_text(&state.upstreams))?;
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 fn text(explained: &v1::Explanation) -> String {
@@ -55,7 +60,9 @@ fn text(explained: &v1::Explanation) -> String {
                 Some(age) => format!("last renewed {age} ms ago"),
                 None => "not renewed in this leader's term yet".to_owned(),
             };
-            say("lease", if why.heard { lease } else { format!("{lease}; its reports are NOT HEARD") });
+            if explained.by_leader {
+                say("lease", if why.heard { lease } else { format!("{lease}; its reports are NOT HEARD") });
+            }
         }
     }
     if let Some(moving) = &explained.moving {

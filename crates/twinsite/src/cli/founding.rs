@@ -1,19 +1,21 @@
 //! `twinsite init`, `invite`, `join` and `certify`: how a cluster begins, and how hosts and people come to it.
 
 use super::arguments::{ClientArguments, duration};
-use super::connect::connect;
+use super::certificates::client_file;
+use super::connect::{client, connect};
 use super::{CliError, Exit, output};
 use crate::config::ConfigError;
 use crate::founding::{
-    Draft, Floating, Folder, Founded, Group, HOST_FILES, Invitation, Token, accept, write_whole,
+    Draft, Floating, Folder, Founded, Group, HOST_FILES, Invitation, Token, accept, update_text, write_whole,
 };
 use clap::{Args, ValueEnum};
 use std::fs::{self, DirBuilder};
 use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use twinsite_api::Client;
 use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
-use twinsite_model::{ClusterName, Generation, InterfaceName, NodeName, PersonName, Profile, Role};
+use twinsite_model::{ClusterName, Generation, Holder, InterfaceName, NodeName, PersonName, Profile, Role};
 
 /// Where an invitation waits.
 const INVITATION_PORT: u16 = 7_109;
@@ -185,7 +187,7 @@ pub struct CertifyArguments {
     pub folder: PathBuf,
 }
 
-fn address(text: &str) -> Result<SocketAddr, String> {
+pub fn address(text: &str) -> Result<SocketAddr, String> {
     let with_port = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, INVITATION_PORT));
     with_port
         .or_else(|_| text.parse())
@@ -271,19 +273,12 @@ fn tell(file: &Path, spec: &ClusterSpec, founded: &Founded) -> Result<(), CliErr
 /// `twinsite backup`.
 pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let specs = client.specs().await?;
-    let state = client.state().await?.state.unwrap_or_default();
-    let spec =
-        spec::from_json(specs.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
-    let text =
-        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
     let folder = Folder::at(&arguments.folder);
-    folder.keep(&text, Generation(state.generation))?;
+    let (spec, revision) = keep_agreed(&folder, &client).await?;
     output::line(&format!(
-        "{} is what cluster {} agrees on, as of revision {}; keep a copy of {} where the hosts are not",
+        "{} is what cluster {} agrees on, as of revision {revision}; keep a copy of {} where the hosts are not",
         folder.spec_file().display(),
         spec.cluster,
-        state.revision,
         arguments.folder.display()
     ))?;
     Ok(Exit::Done)
@@ -309,20 +304,53 @@ pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
 /// `twinsite invite`.
 pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     let folder = Folder::at(&arguments.folder);
-    let spec = agreed(&folder)?;
-    let files = folder.files_of(&spec, &arguments.node)?;
-    let authority = folder.authority(&spec)?;
-    let Some(node) = spec.node_named(&arguments.node) else {
-        return Err(CliError::Usage(format!("there is no node {}", arguments.node)));
+    let mut spec = agreed(&folder)?;
+    if spec.node_named(&arguments.node).is_none()
+        && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
+        && let Ok((known, _)) = keep_agreed(&folder, &client).await
+    {
+        spec = known; // it was added to the cluster, and not to the folder
+    }
+    hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
+}
+
+/// Brings the folder in line with what the cluster has agreed on.
+pub async fn keep_agreed(folder: &Folder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let spec =
+        spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
+    let text =
+        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+    let text = read(&folder.spec_file()).ok().and_then(|known| update_text(&known, &spec)).unwrap_or(text);
+    folder.keep(&text, Generation(state.generation))?;
+    Ok((spec, state.revision))
+}
+
+/// Waits for a host, and gives it its files as the specification in the folder has them now.
+pub async fn hand_over_files(
+    folder: &Folder,
+    spec: &ClusterSpec,
+    name: &NodeName,
+    listen: SocketAddr,
+    patience: HumanDuration,
+) -> Result<Exit, CliError> {
+    let authority = folder.present_authority(spec)?;
+    if spec.node_named(name).is_some() {
+        folder.found_hosts(spec, &read(&folder.spec_file())?)?;
+    }
+    let files = folder.files_of(spec, name)?;
+    let Some(node) = spec.node_named(name) else {
+        return Err(CliError::Usage(format!("there is no node {name}")));
     };
-    let invitation = Invitation::new(&authority, arguments.listen).await?;
+    let invitation = Invitation::new(&authority, listen).await?;
     output::line(&format!(
         "On {}, as root, within {}:\n\n  twinsite join {}\n",
         node.name,
-        arguments.patience,
+        patience,
         invitation.token()
     ))?;
-    let from = invitation.wait(&authority, node, files, arguments.patience.0).await?;
+    let (from, certificate) = invitation.wait(&authority, node, files, patience.0).await?;
+    folder.note_issued(&Holder::Node(node.id), &certificate)?;
     output::line(&format!("{} has its files (asked from {})", node.name, from.ip()))?;
     Ok(Exit::Done)
 }
@@ -378,7 +406,7 @@ pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-fn agreed(folder: &Folder) -> Result<ClusterSpec, CliError> {
+pub fn agreed(folder: &Folder) -> Result<ClusterSpec, CliError> {
     let path = folder.spec_file();
     let text = read(&path)?;
     Ok(spec::from_toml(&text).map_err(|source| ConfigError::Spec { path, source })?)

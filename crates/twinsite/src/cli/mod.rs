@@ -4,7 +4,10 @@ mod adapt;
 mod apply;
 pub mod arguments;
 pub mod bundle;
+mod certificates;
+mod certificates_arguments;
 mod check;
+mod confirm;
 pub mod connect;
 mod drill;
 pub mod drill_arguments;
@@ -22,13 +25,17 @@ mod lab_status;
 mod lab_up;
 mod live_drill;
 mod live_drill_text;
+mod manual;
+mod members;
 mod moves;
 pub mod notify;
 pub mod output;
+mod quorum;
 mod recover;
 mod redis;
 mod redis_arguments;
 mod render;
+mod reverted;
 mod rto;
 mod schema;
 mod sessions;
@@ -41,6 +48,7 @@ pub mod simulate_provider_arguments;
 pub mod spec_arguments;
 mod specs;
 mod status;
+mod still_alive;
 mod upkeep;
 mod upkeep_arguments;
 pub(crate) mod words;
@@ -314,13 +322,16 @@ pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
         Command::Adapt(arguments) => adapt::run(&arguments),
         Command::Init(arguments) => founding::init(&arguments),
         Command::Certify(arguments) => founding::certify(&arguments),
-        Command::Restore(arguments) => founding::restore(&arguments),
+        Command::Restore(arguments) => {
+            still_alive::refuse(&arguments.folder)?;
+            founding::restore(&arguments)
+        }
         Command::Check(arguments) => check::run(&arguments),
         Command::Completion { shell } => {
             clap_complete::generate(shell, &mut Arguments::command(), "twinsite", &mut io::stdout());
             Ok(Exit::Done)
         }
-        Command::Manual { folder } => clap_mangen::generate_to(Arguments::command(), &folder)
+        Command::Manual { folder } => manual::write(Arguments::command(), &folder)
             .map(|()| Exit::Done)
             .map_err(|source| CliError::Write { path: folder, source }),
         Command::Node(arguments) => crate::node::run(&arguments).map(|()| Exit::Done),
@@ -381,6 +392,7 @@ async fn run_async(command: Command, lab: Option<Arc<Lab>>) -> Result<Exit, CliE
         Command::Upstream(command) => upkeep::upstream(&command).await,
         Command::Sessions(arguments) => sessions::run(&arguments).await,
         Command::Members(command) => upkeep::members(&command).await,
+        Command::Certificates(command) => certificates::run(&command).await,
         Command::Recover(arguments) => recover::run(&arguments).await,
         Command::SimulateProvider(arguments) => simulate_provider::run(&arguments).await,
         Command::MeetingInstance(arguments) => {

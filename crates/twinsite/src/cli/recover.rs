@@ -5,6 +5,7 @@ use super::arguments::RecoverArguments;
 use super::{CliError, Exit, output};
 use crate::config::{self, Loaded};
 use crate::identity::Credentials;
+use crate::live_credentials;
 use crate::peer::Peers;
 use crate::recovery_note;
 use crate::telemetry::without_panic_messages;
@@ -22,8 +23,7 @@ const PING_WITHIN: Duration = Duration::from_secs(2);
 /// Rewrites the survivor's membership and begins the next generation.
 pub async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> {
     let loaded = config::load(&arguments.config)?;
-    let credentials = Credentials::load(&loaded.node.tls)?;
-    credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
+    let credentials = live_credentials::load(&loaded)?;
 
     let generation = Generation(present(&loaded)?.generation.0 + 1);
     let lost = lost(&loaded, &arguments.lost)?;

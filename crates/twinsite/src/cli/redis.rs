@@ -2,6 +2,7 @@
 
 use super::arguments::QueryArguments;
 use super::connect::connect;
+use super::quorum::read;
 use super::redis_arguments::{RedisCommand, RedisSwitchArguments};
 use super::upkeep::{done, node_id};
 use super::{CliError, Exit, output, words};
@@ -25,7 +26,7 @@ async fn switch(arguments: &RedisSwitchArguments) -> Result<Exit, CliError> {
 }
 
 async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let answer = connect(&arguments.client)?.state().await?;
+    let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
     let (state, servers) = (answer.state.unwrap_or_default(), answer.health.unwrap_or_default().redis);
     let Some(redis) = &state.redis else {
         return Err(CliError::Usage(
@@ -36,7 +37,7 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
         let mut shown = redis_json(redis);
         shown["servers"] = servers.iter().map(server_json).collect();
         output::json(&shown)?;
-        return Ok(Exit::Done);
+        return Ok(exit);
     }
     output::line(&line(redis))?;
     if !servers.is_empty() {
@@ -58,7 +59,7 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
         }
         output::line(&table.to_string())?;
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 /// The servers that the nodes beside them see now.

@@ -2,6 +2,7 @@
 
 use super::arguments::QueryArguments;
 use super::connect::connect;
+use super::quorum::read;
 use super::{CliError, Exit, output, words};
 use serde_json::{Value, json};
 use twinsite_api::v1;
@@ -9,7 +10,7 @@ use twinsite_api::v1;
 /// `twinsite rto`.
 pub async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let rows = client.ledger().await?;
+    let (rows, exit) = read(&client, async |client| client.ledger().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(rows.iter().map(row_json).collect()))?;
     } else if rows.is_empty() {
@@ -17,7 +18,7 @@ pub async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     } else {
         output::line(&text(&rows))?;
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 fn row_json(row: &v1::LedgerRow) -> Value {

@@ -151,3 +151,35 @@ fn told(view: &View) -> String {
     parts.push(if view.troubles.is_empty() { "No trouble.".to_owned() } else { troubles.to_string() });
     parts.join("\n\n")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::ProvidersConfig;
+    use std::collections::BTreeMap;
+
+    /// The text between the blank lines around `[provider.NAME]`, as a person copies it.
+    fn copied(introduction: &str) -> &str {
+        introduction.split("\n\n").find(|part| part.starts_with("[provider.")).unwrap()
+    }
+
+    async fn lines_for_node_toml(provider: Provider, config: &str) -> ProvidersConfig {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config: Config = config.parse().unwrap();
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let simulator = Simulator::start(provider, config, Some(folder.path())).await.unwrap();
+        let introduction = simulator.introduction(folder.path());
+        let mut read: BTreeMap<String, ProvidersConfig> = toml::from_str(copied(&introduction)).unwrap();
+        read.remove("provider").unwrap()
+    }
+
+    #[tokio::test]
+    async fn node_toml_accepts_the_printed_lines() {
+        let ovh = lines_for_node_toml(Provider::Ovh, EXAMPLE).await;
+        assert!(ovh.ovh().unwrap().is_some());
+        let account = "[[ovh.account]]\nclient_id = \"EU.1\"\nclient_secret = \"secret\"\n";
+        let ovh = lines_for_node_toml(Provider::Ovh, &format!("{EXAMPLE}\n{account}")).await;
+        assert!(ovh.ovh().unwrap().is_some());
+        assert!(lines_for_node_toml(Provider::HetznerRobot, EXAMPLE).await.hetzner_robot().is_some());
+    }
+}

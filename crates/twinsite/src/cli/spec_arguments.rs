@@ -16,9 +16,12 @@ pub struct ApplyArguments {
     /// The whole specification, as in `cluster.toml`
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Only show what would change
+    /// Only show what would change, and whether the cluster would accept it
     #[arg(long)]
     pub dry_run: bool,
+    /// Apply it without a question, also if it undoes what somebody applied since the file was made
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// `spec`.

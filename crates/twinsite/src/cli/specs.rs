@@ -1,8 +1,9 @@
 //! `twinsite spec`: the agreed specification, what it was before, and the way back.
 
-use super::apply::agree_on;
+use super::apply::{Proposed, Undoes, agree_on};
 use super::arguments::QueryArguments;
 use super::connect::connect;
+use super::quorum::read;
 use super::spec_arguments::{RollbackArguments, SpecArguments, SpecCommand};
 use super::words::ago;
 use super::{CliError, Exit, output};
@@ -21,12 +22,12 @@ pub async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
 }
 
 async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
-    let specs = connect(&arguments.client)?.specs().await?;
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
     let json = match arguments.revision {
         Some(revision) if revision != specs.spec_revision => &find(&specs, revision)?.spec_json,
         _ => &specs.spec_json,
     };
-    let spec = read(json)?;
+    let spec = parse(json)?;
     if arguments.client.json {
         output::line(&String::from_utf8_lossy(&spec::to_json(&spec)))?;
     } else {
@@ -34,11 +35,11 @@ async fn show(arguments: &SpecArguments) -> Result<Exit, CliError> {
             spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
         output::line(text.trim_end())?;
     }
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let specs = connect(&arguments.client)?.specs().await?;
+    let (specs, exit) = read(&connect(&arguments.client)?, async |client| client.specs().await).await?;
     if arguments.client.json {
         let earlier = specs.earlier.iter().map(|earlier| {
             json!({
@@ -50,13 +51,13 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
         });
         let earlier: Vec<_> = earlier.collect();
         output::json(&json!({ "revision": specs.spec_revision, "earlier": earlier }))?;
-        return Ok(Exit::Done);
+        return Ok(exit);
     }
     let mut table = output::table(&["REVISION", "REPLACED", "BY", "WHAT WAS CHANGED THEN"]);
     let mut next = specs.spec_json.clone();
     let mut rows = Vec::new();
     for earlier in specs.earlier.iter().rev() {
-        let changed = diff::changes(&read(&earlier.spec_json)?, &read(&next)?);
+        let changed = diff::changes(&parse(&earlier.spec_json)?, &parse(&next)?);
         let first = changed.first().map(|change| change.key.clone()).unwrap_or_default();
         let more = changed.len().saturating_sub(1);
         let what = if more == 0 { first } else { format!("{first} and {more} more") };
@@ -69,7 +70,7 @@ async fn history(arguments: &QueryArguments) -> Result<Exit, CliError> {
     }
     table.add_row([specs.spec_revision.to_string(), "in force".to_owned(), String::new(), String::new()]);
     output::line(&table.to_string())?;
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
@@ -83,7 +84,8 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
             )
         })?,
     };
-    agree_on(&client, &arguments.client, &read(&wanted.spec_json)?, arguments.dry_run).await
+    let proposed = Proposed { wanted: &parse(&wanted.spec_json)?, undoes: Undoes::OnPurpose };
+    agree_on(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
 fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {
@@ -94,7 +96,7 @@ fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec
     })
 }
 
-fn read(json: &str) -> Result<ClusterSpec, CliError> {
+fn parse(json: &str) -> Result<ClusterSpec, CliError> {
     spec::from_json(json.as_bytes()).map_err(|error| {
         CliError::Usage(format!("a specification of the cluster cannot be read here: {error}"))
     })

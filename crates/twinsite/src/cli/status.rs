@@ -2,8 +2,10 @@
 
 use super::arguments::StatusArguments;
 use super::connect::{connect, is_out_of_reach};
+use super::quorum::{Survey, ask};
 use super::{CliError, Exit, live_drill_text, output, words};
 use serde_json::{Value, json};
+use std::path::Path;
 use std::time::Duration;
 use twinsite_api::{Client, WatchMessage, v1};
 
@@ -31,7 +33,7 @@ pub async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
 }
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
-    let look = look(client, arguments.local).await?;
+    let look = look(client, arguments.local, arguments.client.client.as_deref()).await?;
     if arguments.client.json {
         output::json(&look.json())?;
     } else {
@@ -46,46 +48,35 @@ struct Look {
     state: v1::State,
     health: v1::ClusterHealth,
     explanations: Vec<v1::Explanation>,
+    /// What all nodes know by themselves, if the cluster did not answer.
+    survey: Option<Survey>,
+    /// Lines about certificates that end soon.
+    certificates: Vec<String>,
 }
 
-async fn look(client: &Client, local: bool) -> Result<Look, CliError> {
-    let agreed = if local { None } else { Some(client.state().await) };
-    let answer = match agreed {
-        Some(Ok(answer)) => answer,
-        Some(Err(error)) if !is_out_of_reach(&error) => return Err(error.into()),
-        _ => newest_local(client).await?,
+async fn look(client: &Client, local: bool, file: Option<&Path>) -> Result<Look, CliError> {
+    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
+    let (answer, survey) = match agreed {
+        Some(Ok(Ok(answer))) => (answer, None),
+        Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
+        Some(Err(survey)) => (survey.best.1.clone(), Some(survey)),
+        Some(Ok(Err(_))) | None => {
+            let survey = Survey::take(client).await?;
+            (survey.best.1.clone(), Some(survey))
+        }
     };
     let state = answer.state.clone().unwrap_or_default();
     let health = answer.health.clone().unwrap_or_default();
-    let mut explanations = Vec::new();
-    if answer.has_quorum {
+    let (mut explanations, mut certificates) = (Vec::new(), Vec::new());
+    if answer.has_quorum && (local || survey.is_none()) {
+        certificates = super::certificates::due(client, file).await;
         for ip in &state.floating_ips {
             // A nicety: what it says is left out if the leader is just changing.
             explanations.extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
-    Ok(Look { answer, state, health, explanations })
-}
-
-/// Without a quorum: what the node knows that knows most.
-async fn newest_local(client: &Client) -> Result<v1::GetStateResponse, CliError> {
-    let answers = client.local_states().await;
-    let mut why = Vec::new();
-    let mut best: Option<v1::GetStateResponse> = None;
-    for (address, answer) in answers {
-        match answer {
-            Ok(answer) => {
-                let newer = best.as_ref().is_none_or(|best| {
-                    (answer.has_quorum, answer.revision) > (best.has_quorum, best.revision)
-                });
-                if newer {
-                    best = Some(answer);
-                }
-            }
-            Err(error) => why.push(format!("{address}: {error}")),
-        }
-    }
-    best.ok_or_else(|| CliError::Unreachable(format!("no node answers; {}", why.join("; "))))
+    let survey = survey.filter(|survey| !local || !survey.has_quorum());
+    Ok(Look { answer, state, health, explanations, survey, certificates })
 }
 
 impl Look {
@@ -99,8 +90,10 @@ impl Look {
             "quorum": self.answer.has_quorum,
             "age_ms": self.answer.quorum_age_ms,
             "answered_by": self.health.node_name,
+            "missing": self.survey.as_ref().map(Survey::missing).unwrap_or_default(),
             "tolerated_failures": self.health.tolerated_failures,
             "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
+            "certificates_due": self.certificates,
             "drill": self.state.drill.as_ref().map(live_drill_text::drill_json),
             "redis": self.state.redis.as_ref().map(super::redis::redis_json),
             "last_drill": self.state.last_drill.as_ref().map(live_drill_text::drill_json),
@@ -134,6 +127,10 @@ impl Look {
                 "silent": (!probe.silent.is_empty()).then_some(&probe.silent),
             })).collect::<Vec<_>>(),
             "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
+            "unable": truth.unable.iter().map(|unable| json!({
+                "node": unable.node_name,
+                "why": unable.why,
+            })).collect::<Vec<_>>(),
             "pending": self.pending(&ip.name),
             "stranger": (!truth.stranger.is_empty()).then_some(&truth.stranger),
             "media": truth.media.iter().map(|probe| json!({
@@ -166,8 +163,14 @@ impl Look {
             "incarnation": node.incarnation,
             "votes": member.is_some_and(|member| member.votes),
             "leads": member.is_some_and(|member| member.leads),
-            "heard": member.and_then(|member| member.heard),
+            "heard": self.heard(node.id),
         })
+    }
+
+    /// Whether a node is there: by the leader, or, if the cluster did not answer, by all nodes that did.
+    fn heard(&self, node: u64) -> Option<bool> {
+        let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
+        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.hears(node)))
     }
 
     fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
@@ -187,17 +190,16 @@ impl Look {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        if !self.answer.has_quorum {
-            let age = self.answer.quorum_age_ms;
-            let age = age
-                .map_or_else(|| "of unknown age".to_owned(), |age| format!("{:.1} s old", age as f64 / 1e3));
-            text.push_str(&format!(
-                "NO QUORUM: this is what {} knows by itself, {age}\n",
-                self.health.node_name
-            ));
+        if let Some(survey) = &self.survey {
+            text.push_str(&format!("{}\n", survey.notice()));
         }
-        let leader = if self.health.leader_name.is_empty() { "nobody" } else { &self.health.leader_name };
-        let tolerates = self.health.tolerated_failures.map_or_else(String::new, |count| match count {
+        let leader = if self.health.leader_name.is_empty() || !self.answer.has_quorum {
+            "nobody"
+        } else {
+            &self.health.leader_name
+        };
+        let tolerates = self.health.tolerated_failures.filter(|_| self.answer.has_quorum);
+        let tolerates = tolerates.map_or_else(String::new, |count| match count {
             0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
             1 => "; tolerates 1 more failure".to_owned(),
             count => format!("; tolerates {count} more failures"),
@@ -206,6 +208,9 @@ impl Look {
             "cluster {}, revision {}; {leader} leads{tolerates}\n",
             self.state.cluster, self.answer.revision
         ));
+        for line in &self.certificates {
+            text.push_str(&format!("{line}\n"));
+        }
         for ip in &self.state.floating_ips {
             text.push('\n');
             text.push_str(&self.ip_text(ip));
@@ -267,6 +272,9 @@ impl Look {
         let seen = seen.into_iter().map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
         text.push_str(&format!("  outside    {}\n", list(seen.collect(), unknown)));
         text.push_str(&provider_text(&truth.provider));
+        for unable in &truth.unable {
+            text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
+        }
         if let Some(pending) = self.pending(&ip.name) {
             text.push_str(&format!("  PENDING    {pending}\n"));
         }
@@ -363,7 +371,7 @@ impl Look {
                 Some(_) => "learner",
                 None => "no member",
             };
-            let heard = match member.and_then(|member| member.heard) {
+            let heard = match self.heard(node.id) {
                 Some(true) => "yes",
                 Some(false) => "NO",
                 None => "?",

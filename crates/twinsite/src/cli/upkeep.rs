@@ -2,6 +2,7 @@
 
 use super::arguments::{BreakerCommand, ClientArguments, PauseArguments, QueryArguments};
 use super::connect::connect;
+use super::quorum::read;
 use super::status::{upstream_json, upstreams_text};
 use super::upkeep_arguments::{AddArguments, DrainArguments, MembersCommand, UpstreamCommand};
 use super::{CliError, Exit, output};
@@ -44,13 +45,15 @@ pub fn done(arguments: &ClientArguments, revision: Revision, text: &str) -> Resu
 pub async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError> {
     match command {
         UpstreamCommand::List(arguments) => {
-            let upstreams = state(&connect(&arguments.client)?).await?.upstreams;
+            let (answer, exit) =
+                read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+            let upstreams = answer.state.unwrap_or_default().upstreams;
             if arguments.client.json {
                 output::json(&Value::Array(upstreams.iter().map(upstream_json).collect()))?;
             } else {
                 output::line(&upstreams_text(&upstreams))?;
             }
-            Ok(Exit::Done)
+            Ok(exit)
         }
         UpstreamCommand::Drain(arguments) => drain(arguments, true).await,
         UpstreamCommand::Undrain(arguments) => drain(arguments, false).await,
@@ -78,16 +81,8 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
     match command {
         MembersCommand::List(arguments) => list_members(arguments).await,
         MembersCommand::Add(arguments) => add_member(arguments).await,
-        MembersCommand::Remove(arguments) => {
-            let client = connect(&arguments.client)?;
-            let node = node_id(&client, &arguments.node).await?;
-            let revision = client.retire_node(node).await?;
-            done(
-                &arguments.client,
-                revision,
-                &format!("{} is removed; its id never comes back", arguments.node),
-            )
-        }
+        MembersCommand::Remove(arguments) => super::members::remove(arguments).await,
+        MembersCommand::Replace(arguments) => super::members::replace(arguments).await,
         MembersCommand::Lead(arguments) => {
             let client = connect(&arguments.client)?;
             let node = node_id(&client, &arguments.node).await?;
@@ -103,7 +98,11 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
 }
 
 async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
-    let health = connect(&arguments.client)?.state().await?.health.unwrap_or_default();
+    let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+    let health = answer.health.unwrap_or_default();
+    // Without a leader it is the node that answers who hears the others.
+    let hears = |id| id == health.node || health.hears.contains(&id);
+    let heard = |member: &v1::Member| member.heard.or((exit == Exit::NoQuorum).then(|| hears(member.id)));
     if arguments.client.json {
         let members = health.members.iter().map(|member| {
             json!({
@@ -112,12 +111,12 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
                 "address": member.address,
                 "votes": member.votes,
                 "leads": member.leads,
-                "heard": member.heard,
+                "heard": heard(member),
                 "matched": member.matched,
             })
         });
         output::json(&Value::Array(members.collect()))?;
-        return Ok(Exit::Done);
+        return Ok(exit);
     }
     let mut table = output::table(&["ID", "NODE", "ADDRESS", "PART", "HEARD", "LOG UP TO"]);
     for member in &health.members {
@@ -126,12 +125,12 @@ async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
             (_, true) => "voter",
             _ => "learner",
         };
-        let heard = member.heard.map_or("?", |heard| if heard { "yes" } else { "NO" });
+        let heard = heard(member).map_or("?", |heard| if heard { "yes" } else { "NO" });
         let matched = member.matched.map_or_else(String::new, |index| index.to_string());
         table.add_row([&*member.id.to_string(), &member.name, &member.address, part, heard, &matched]);
     }
     output::line(&table.to_string())?;
-    Ok(Exit::Done)
+    Ok(exit)
 }
 
 async fn add_member(arguments: &AddArguments) -> Result<Exit, CliError> {

@@ -1,10 +1,12 @@
 //! What `twinsite upstream` and `members` can be told.
 
 use super::arguments::{ClientArguments, QueryArguments, duration};
+use super::founding::address as invitation_address;
 use clap::{Args, Subcommand};
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use twinsite_model::UpstreamName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_model::{NodeName, UpstreamName};
 
 /// `upstream`.
 #[derive(Debug, Subcommand)]
@@ -50,8 +52,13 @@ pub enum MembersCommand {
     Add(AddArguments),
     /// Remove a node for good; its id never comes back
     #[command(after_help = "Examples:
-  twinsite members remove sbg-2")]
-    Remove(MemberArguments),
+  twinsite members remove sbg-2
+
+Refused if the nodes that remain and are heard would be no quorum. At a terminal it asks before it removes the owner of an
+address.")]
+    Remove(RemoveArguments),
+    /// Put a new machine in the place of a dead host: new id, certificate and files
+    Replace(ReplaceArguments),
     /// Hand the leadership to a node
     #[command(after_help = "Examples:
   twinsite members lead wit-1")]
@@ -68,6 +75,51 @@ pub struct AddArguments {
     pub client: ClientArguments,
     /// A file with one [[node]] table, as in cluster.toml
     pub file: PathBuf,
+}
+
+/// `members remove`.
+#[derive(Debug, Args)]
+pub struct RemoveArguments {
+    /// How the cluster is reached
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// The node, by name or id
+    pub node: String,
+    /// Ask nothing
+    #[arg(long, short)]
+    pub yes: bool,
+}
+
+/// `members replace`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host takes its files from here
+  twinsite members replace gra-1 --folder meet --address 10.1.0.7      it has another address
+
+Run it where the cluster's folder is. The new machine has the package and an empty /var/lib/twinsite. Typed again after an
+interruption, the command goes on where it was.")]
+pub struct ReplaceArguments {
+    /// How the cluster is reached [default: with the certificate of an admin in the folder]
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// The node whose host is lost
+    #[arg(value_name = "NODE")]
+    pub node: NodeName,
+    /// The cluster's folder, as `twinsite init` made it
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// Address of the new host [default: that of the former one]
+    #[arg(long, value_name = "IP")]
+    pub address: Option<IpAddr>,
+    /// An address of this machine: wait there for the new host, and give it its files [default port: 7109]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address)]
+    pub listen: Option<SocketAddr>,
+    /// How long to wait for it
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub patience: HumanDuration,
+    /// Remove the former node even if it is heard
+    #[arg(long, short)]
+    pub yes: bool,
 }
 
 /// A member by name or number.

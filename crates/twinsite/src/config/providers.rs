@@ -91,11 +91,11 @@ impl ProvidersConfig {
             let files =
                 [&mut ovh.application_secret_file, &mut ovh.consumer_key_file, &mut ovh.client_secret_file];
             files.into_iter().flatten().for_each(secret);
-            ovh.ca_file = ovh.ca_file.take().map(|path| base.join(path));
+            ovh.ca_file.iter_mut().for_each(secret);
         }
         if let Some(hetzner) = &mut self.hetzner_robot {
             secret(&mut hetzner.password_file);
-            hetzner.ca_file = hetzner.ca_file.take().map(|path| base.join(path));
+            hetzner.ca_file.iter_mut().for_each(secret);
         }
         if let Some(exec) = &mut self.exec {
             exec.program = base.join(&exec.program);

@@ -1,25 +1,30 @@
 //! The folder of a cluster, on the machine of whoever runs it. Writing it again brings it in line with the specification, and
 //! keeps every key and every file that a person may have changed.
 
+use crate::certificate_status::CertificateStatus;
 use crate::client_file::ClientFile;
 use crate::config::TlsConfig;
-use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io::{self, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use twinsite_agents::Machine;
 use twinsite_certificates::{Authority, CertificateError, Identity};
+use twinsite_consensus::TokioRuntime;
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::{NodeSpec, ProviderKind};
-use twinsite_model::{ClusterSpec, Generation, NodeName, PersonName, Role};
+use twinsite_model::spec::{self, NodeSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, Generation, Holder, NodeName, PersonName, Role};
 
 /// The file with the generation of the last backup.
 const GENERATION: &str = "generation";
 /// Where a node says how it is.
 const METRICS_PORT: u16 = 7_102;
 /// Whoever reads it may act for the cluster.
-const SECRET: u32 = 0o600;
-const PLAIN: u32 = 0o644;
+pub(super) const SECRET: u32 = 0o600;
+pub(super) const PLAIN: u32 = 0o644;
+/// Mode of /etc/twinsite.
+const HOST_FOLDER: u32 = 0o750;
 
 /// What a host gets, by name; `credentials` is root's alone, and the service manager hands it to the services.
 pub const HOST_FILES: [(&str, u32); 6] = [
@@ -37,7 +42,7 @@ pub const HOST_KEY: &str = "credentials/node.key";
 
 /// The folder.
 pub struct Folder {
-    root: PathBuf,
+    pub(super) root: PathBuf,
 }
 
 /// What is in it.
@@ -79,6 +84,27 @@ pub enum FoundingError {
     /// What `backup` writes is damaged.
     #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
     NoGeneration(PathBuf),
+    /// The folder has no authority.
+    #[error("{}: not found; this takes the folder with the authority's key, as `twinsite init` made it", .0.display())]
+    NoAuthority(PathBuf),
+    /// The authority was made elsewhere.
+    #[error("{}: it ends on {ends}, and twinsite did not make it: renew it where it was made", path.display())]
+    OtherAuthority {
+        /// The file.
+        path: PathBuf,
+        /// The day.
+        ends: String,
+    },
+    /// Nobody of this name has a certificate.
+    #[error("{} has no certificate of `{name}`; there are: {known}", root.display())]
+    UnknownHolder {
+        /// The folder.
+        root: PathBuf,
+        /// The name.
+        name: String,
+        /// Those that it has.
+        known: String,
+    },
     /// The client's file cannot be put into words.
     #[error("cannot write client.toml: {0}")]
     Client(#[from] toml::ser::Error),
@@ -126,18 +152,30 @@ impl Folder {
         owner: &PersonName,
     ) -> Result<Founded, FoundingError> {
         folder(&self.root)?;
+        let client = self.write_person(spec, &self.authority(spec)?, Role::Admin, owner)?;
+        Ok(Founded { hosts: self.found_hosts(spec, text)?, client: client.join("client.toml") })
+    }
+
+    /// Writes what follows from a specification for each host. Returns the hosts with their folders.
+    pub fn found_hosts(
+        &self,
+        spec: &ClusterSpec,
+        text: &str,
+    ) -> Result<Vec<(NodeSpec, PathBuf)>, FoundingError> {
         let authority = self.authority(spec)?;
-        let client = self.write_person(spec, &authority, Role::Admin, owner)?.join("client.toml");
         let bootstrap = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
         let mut hosts = Vec::new();
         for node in &spec.nodes {
             let home = self.host(&node.name);
             let credentials = home.join("credentials");
             folder(&credentials)?;
+            // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
+            fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER))
+                .map_err(|source| FoundingError::File { path: home.clone(), source })?;
             write(&home.join("cluster.toml"), text, PLAIN)?;
             write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
-            let addresses = addresses(node);
-            keep_identity(&credentials, "node", || authority.node(node.id, &addresses))?;
+            let (holder, addresses) = (Holder::Node(node.id), addresses(node));
+            self.keep_identity(spec, &credentials, "node", &holder, || authority.node(node.id, &addresses))?;
             // For whoever is root there.
             write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
             let config = home.join("node.toml");
@@ -146,13 +184,26 @@ impl Folder {
             }
             hosts.push((node.clone(), home));
         }
-        Ok(Founded { hosts, client })
+        Ok(hosts)
+    }
+
+    /// Has a host join the cluster that there is: only the first start of a cluster brings one to life.
+    pub fn join_only(&self, name: &NodeName) -> Result<(), FoundingError> {
+        let config = self.host(name).join("node.toml");
+        let text = read(&config)?;
+        let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("bootstrap")).collect();
+        write(&config, &(kept.join("\n") + "\n"), PLAIN)
     }
 
     /// Keeps what a cluster agrees on now, and how often it was recovered or founded anew.
     pub fn keep(&self, spec: &str, generation: Generation) -> Result<(), FoundingError> {
         folder(&self.root)?;
-        write(&self.spec_file(), spec, PLAIN)?;
+        // A file that says the same stays as it is, with its comments.
+        let says = |text: &str| spec::from_toml(text).ok();
+        let present = fs::read_to_string(self.spec_file()).ok().as_deref().and_then(says);
+        if present.is_none() || present != says(spec) {
+            write(&self.spec_file(), spec, PLAIN)?;
+        }
         write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
     }
 
@@ -180,7 +231,7 @@ impl Folder {
     }
 
     /// Where the files of a host are.
-    fn host(&self, name: &NodeName) -> PathBuf {
+    pub fn host(&self, name: &NodeName) -> PathBuf {
         self.root.join("hosts").join(name.as_str())
     }
 
@@ -236,8 +287,50 @@ impl Folder {
         self.write_person(spec, &self.authority(spec)?, role, name)
     }
 
-    fn person(&self, name: &PersonName) -> PathBuf {
-        self.root.join("people").join(name.as_str())
+    pub(super) fn person(&self, name: &PersonName) -> PathBuf {
+        self.people().join(name.as_str())
+    }
+
+    pub(super) fn people(&self) -> PathBuf {
+        self.root.join("people")
+    }
+
+    /// Writes a new identity where there is none, or one that nobody accepts from this holder: another node's, or an ended
+    /// one. Any other stays, because others know it.
+    fn keep_identity(
+        &self,
+        spec: &ClusterSpec,
+        home: &Path,
+        name: &str,
+        holder: &Holder,
+        make: impl FnOnce() -> Result<Identity, CertificateError>,
+    ) -> Result<(), FoundingError> {
+        let (certificate, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
+        if certificate.exists() && key.exists() {
+            let has_ended = |status: &CertificateStatus| TokioRuntime::wall_now() > status.ends;
+            let text = read(&certificate)?;
+            let status = CertificateStatus::alone(&text);
+            let is_useless = |status: &CertificateStatus| {
+                has_ended(status) || !status.names.contains(&holder.uri(&spec.cluster))
+            };
+            if !status.as_ref().is_some_and(is_useless) {
+                return Ok(());
+            }
+        }
+        self.write_identity(home, name, holder, &make()?)
+    }
+
+    /// Writes a new identity, and notes that it was issued.
+    pub(super) fn write_identity(
+        &self,
+        home: &Path,
+        name: &str,
+        holder: &Holder,
+        identity: &Identity,
+    ) -> Result<(), FoundingError> {
+        write(&home.join(format!("{name}.key")), &identity.key, SECRET)?;
+        write(&home.join(format!("{name}.pem")), &identity.certificate, PLAIN)?;
+        self.note_issued(holder, &identity.certificate)
     }
 
     fn write_person(
@@ -250,7 +343,8 @@ impl Folder {
         let home = self.person(name);
         folder(&home)?;
         write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
-        keep_identity(&home, "client", || authority.person(role, name))?;
+        let holder = Holder::Person(role, name.clone());
+        self.keep_identity(spec, &home, "client", &holder, || authority.person(role, name))?;
         write(&home.join("client.toml"), &client_toml(spec, "", "client")?, PLAIN)?;
         Ok(home)
     }
@@ -321,31 +415,16 @@ const PROVIDERS: [(ProviderKind, &str); 3] = [
     (ProviderKind::Exec, "# program = \"/etc/twinsite/route-address\"\n"),
 ];
 
-/// Writes a new identity where there is none. One that is there is known to others, and stays.
-fn keep_identity(
-    home: &Path,
-    name: &str,
-    make: impl FnOnce() -> Result<Identity, CertificateError>,
-) -> Result<(), FoundingError> {
-    let (certificate, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
-    if certificate.exists() && key.exists() {
-        return Ok(());
-    }
-    let identity = make()?;
-    write(&key, &identity.key, SECRET)?;
-    write(&certificate, &identity.certificate, PLAIN)
-}
-
-fn folder(path: &Path) -> Result<(), FoundingError> {
+pub(super) fn folder(path: &Path) -> Result<(), FoundingError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.map_err(|source| FoundingError::File { path: path.to_owned(), source })
 }
 
-fn read(path: &Path) -> Result<String, FoundingError> {
+pub(super) fn read(path: &Path) -> Result<String, FoundingError> {
     fs::read_to_string(path).map_err(|source| FoundingError::File { path: path.to_owned(), source })
 }
 
-fn write(path: &Path, text: &str, mode: u32) -> Result<(), FoundingError> {
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), FoundingError> {
     write_whole(path, text, mode).map_err(|source| FoundingError::File { path: path.to_owned(), source })
 }
 
@@ -363,65 +442,4 @@ pub fn write_whole(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     fs::rename(&new, path)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config;
-    use crate::identity::Credentials;
-    use std::os::unix::fs::PermissionsExt;
-    use twinsite_model::spec;
-
-    const SPEC: &str = include_str!("../../../../deploy/example/cluster.toml");
-
-    fn founded(folder: &Folder) -> Founded {
-        let spec = spec::from_toml(SPEC).unwrap();
-        folder.found(&spec, SPEC, &PersonName::new("ada").unwrap()).unwrap()
-    }
-
-    #[test]
-    fn every_host_gets_what_its_node_starts_with() {
-        let home = tempfile::tempdir().unwrap();
-        let folder = Folder::at(home.path().join("meet"));
-        let first = founded(&folder);
-        assert_eq!(first.hosts.len(), 5);
-        let mut bootstraps = 0;
-        for (node, files) in &first.hosts {
-            let loaded = config::load(&files.join("node.toml")).unwrap();
-            assert_eq!(loaded.me.id, node.id);
-            bootstraps += u32::from(loaded.node.bootstrap);
-            let credentials = Credentials::load(&loaded.node.tls).unwrap();
-            credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, node.id).unwrap();
-            credentials.peer_tls().unwrap();
-            let mode = fs::metadata(&loaded.node.tls.key).unwrap().permissions().mode();
-            assert_eq!(mode & 0o777, 0o600);
-            ClientFile::find(Some(&files.join("client.toml"))).unwrap();
-            let named = HOST_FILES.iter().filter(|(file, _)| files.join(file).is_file());
-            assert_eq!(named.count(), HOST_FILES.len());
-        }
-        assert_eq!(bootstraps, 1);
-        let client = ClientFile::find(Some(&first.client)).unwrap();
-        assert!(client.endpoints.len() == 5 && client.tls.key.is_file());
-    }
-
-    #[test]
-    fn writing_it_again_keeps_keys_and_what_people_changed() {
-        let home = tempfile::tempdir().unwrap();
-        let folder = Folder::at(home.path());
-        let (_, host) = founded(&folder).hosts.remove(0);
-        let kept = [HOST_KEY, "node.toml"].map(|file| host.join(file));
-        let changed = read(&kept[1]).unwrap() + "\n[lab]\nexit_with_stdin = true\n";
-        fs::write(&kept[1], &changed).unwrap();
-        let before = kept.clone().map(|file| read(&file).unwrap());
-        founded(&folder);
-        assert_eq!(kept.map(|file| read(&file).unwrap()), before);
-
-        folder.begin("# mine").unwrap();
-        assert!(matches!(folder.begin("# another"), Err(FoundingError::Exists(_))));
-        assert_eq!(read(&folder.spec_file()).unwrap(), "# mine");
-        fs::write(home.path().join("authority/ca.key"), "nonsense").unwrap();
-        let spec = spec::from_toml(SPEC).unwrap();
-        assert!(matches!(folder.authority(&spec), Err(FoundingError::Authority { .. })));
-    }
 }

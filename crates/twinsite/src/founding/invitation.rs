@@ -178,21 +178,21 @@ impl Invitation {
         &self.token
     }
 
-    /// Waits for the host, and gives it these files and a certificate for its key.
+    /// Waits for the host, and gives it these files and a certificate for its key. Returns its address and the certificate.
     pub async fn wait(
         self,
         authority: &Authority,
         node: &NodeSpec,
         files: Vec<(&'static str, String)>,
         within: Duration,
-    ) -> Result<SocketAddr, InvitationError> {
+    ) -> Result<(SocketAddr, String), InvitationError> {
         let guests = async {
             let mut wrong = 0;
             while wrong < WRONG_MAX {
                 let Ok((stream, from)) = self.listener.accept().await else { continue };
                 match timeout(PATIENCE, self.serve(stream, authority, node, &files)).await {
-                    Ok(Ok(true)) => return Ok(from),
-                    Ok(Ok(false)) => wrong += 1,
+                    Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
+                    Ok(Ok(None)) => wrong += 1,
                     Ok(Err(error)) => tracing::debug!(%from, %error, "a guest went away"),
                     Err(_) => tracing::debug!(%from, "a guest said nothing"),
                 }
@@ -202,14 +202,14 @@ impl Invitation {
         timeout(within, guests).await.map_err(|_| InvitationError::Nobody(within))?
     }
 
-    /// Whether it was the invited host.
+    /// The certificate of the invited host, if it was that.
     async fn serve(
         &self,
         stream: TcpStream,
         authority: &Authority,
         node: &NodeSpec,
         files: &[(&'static str, String)],
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<String>> {
         let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
         let asked: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
         let given = URL_SAFE_NO_PAD.decode(&asked.secret).unwrap_or_default();
@@ -230,7 +230,10 @@ impl Invitation {
         line.push(b'\n');
         stream.write_all(&line).await?;
         stream.shutdown().await?;
-        Ok(is_right && matches!(reply, Reply::Files(_)))
+        Ok(match reply {
+            Reply::Files(mut files) => files.remove(HOST_CERTIFICATE),
+            Reply::Refused(_) => None,
+        })
     }
 }
 
@@ -318,9 +321,11 @@ mod tests {
         let waiting = invitation.wait(&authority, &node, files, SOON);
         let (served, files) = tokio::join!(waiting, accept(&token));
         let files = files.unwrap();
-        assert!(served.unwrap().ip().is_loopback());
+        let (from, certificate) = served.unwrap();
+        assert!(from.ip().is_loopback());
         let names: Vec<_> = files.keys().map(String::as_str).collect();
         assert_eq!(names, [HOST_KEY, HOST_CERTIFICATE, "node.toml"]);
+        assert_eq!(files[HOST_CERTIFICATE], certificate);
         let certificate = CertificateDer::from_pem_slice(files[HOST_CERTIFICATE].as_bytes()).unwrap();
         assert_eq!(crate::identity::uri_names(&certificate), ["twinsite://meet/node/3"]);
         assert!(matches!(accept(&token).await, Err(InvitationError::Unreachable { .. })), "once");

@@ -2,14 +2,22 @@
 //!
 //! | module | what it does |
 //! |---|---|
+//! | `comments` | changes a `cluster.toml` and keeps its comments |
 //! | `draft` | a first `cluster.toml`, out of a few words |
 //! | `folder` | everything in one folder, on the machine of whoever runs the cluster |
+//! | `renewal` | new certificates before the former ones end |
 //! | `invitation` | hands a host its files, once, to whoever has the token; its private key is made there and stays there |
 
+mod comments;
 mod draft;
 mod folder;
 mod invitation;
+mod renewal;
+#[cfg(test)]
+mod tests;
 
+pub use comments::update_text;
 pub use draft::{Draft, Floating, Group};
 pub use folder::{Folder, Founded, FoundingError, HOST_FILES, write_whole};
 pub use invitation::{Invitation, InvitationError, Token, accept};
+pub use renewal::Renewed;

@@ -8,8 +8,10 @@ use std::time::Duration;
 use twinsite_controller::Notice;
 use twinsite_drill::engine::Report;
 use twinsite_health::{OutsideAnswer, OutsideAnswers};
+use twinsite_model::state::NodeLife;
 use twinsite_model::{
-    Event, FloatingIpName, NodeId, Operation, OperationId, OperationKind, Outcome, State, WallTime,
+    Event, FloatingIpName, Incarnation, NodeId, Operation, OperationId, OperationKind, Outcome, State,
+    WallTime,
 };
 
 /// Lines that are kept: the newest.
@@ -20,6 +22,8 @@ const BEFORE: Duration = Duration::from_secs(30);
 const AFTER: Duration = Duration::from_secs(2);
 /// An owner that is nearly replaced again and again is reported once in so long; every time is in the timeline.
 const NEARLY_EVERY: Duration = Duration::from_mins(1);
+/// How old the end of a move may be when this node learns of it. A node that was cut off learns of old moves all at once.
+const NEWS_WITHIN: Duration = Duration::from_mins(1);
 /// Reports that are due at once at most; of more the oldest are made at once.
 const DUE_MAX: usize = 16;
 
@@ -79,9 +83,22 @@ struct Due {
     subject: Subject,
 }
 
+/// A life of this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Life {
+    /// The node.
+    pub node: NodeId,
+    /// The life.
+    pub incarnation: Incarnation,
+}
+
 /// Keeps what this node saw.
 #[derive(Debug)]
 pub(super) struct Lookout {
+    life: Life,
+    /// How far this node's clock is ahead of the agreed time, in milliseconds, at most. `None` until the agreed state knows
+    /// this life: changes before that happened before it.
+    ahead_ms: Option<i128>,
     lines: VecDeque<Line>,
     outside: BTreeMap<FloatingIpName, OutsideAnswer>,
     state: Arc<State>,
@@ -97,8 +114,10 @@ pub(super) fn is_told(event: &Event) -> bool {
 }
 
 impl Lookout {
-    pub(super) fn new(state: Arc<State>) -> Self {
+    pub(super) fn new(life: Life, state: Arc<State>) -> Self {
         Self {
+            life,
+            ahead_ms: None,
             lines: VecDeque::new(),
             outside: BTreeMap::new(),
             names: Names::agreed(&state),
@@ -114,7 +133,9 @@ impl Lookout {
             Seen::Change { events, state } => {
                 self.state = state;
                 self.names = Names::agreed(&self.state);
-                for event in events.iter().filter(|event| is_told(event)) {
+                self.compare_clocks(at);
+                let of_this_life = self.ahead_ms.is_some();
+                for event in events.iter().filter(|event| of_this_life && is_told(event)) {
                     self.change(at, event);
                 }
             }
@@ -164,10 +185,29 @@ impl Lookout {
         if let Event::OperationEnded { operation, .. } = event
             && let Some(operation) = self.state.operation(*operation)
             && is_news(operation)
+            && self.is_recent(at, operation)
         {
             let subject = Subject::Moved(Box::new(operation.clone()));
             self.put_due(at, subject);
         }
+    }
+
+    /// Learns how far the two clocks are apart. A change arrives later than it was agreed on, so the least distance is the
+    /// best estimate.
+    fn compare_clocks(&mut self, at: WallTime) {
+        let is_recorded = |life: &NodeLife| life.incarnation >= self.life.incarnation;
+        if self.ahead_ms.is_some() || self.state.nodes.get(&self.life.node).is_some_and(is_recorded) {
+            let ahead = i128::from(at.0) - i128::from(self.state.wall.0);
+            self.ahead_ms = Some(self.ahead_ms.map_or(ahead, |least| least.min(ahead)));
+        }
+    }
+
+    /// Whether a move has just ended. The log also has the moves from before this life, and from before a connection was
+    /// back: other nodes saw those, and reported them.
+    fn is_recent(&self, at: WallTime, operation: &Operation) -> bool {
+        let ended = operation.ended.map_or(self.state.wall, |(ended, _)| ended);
+        let age = |ahead: i128| i128::from(at.0) - ahead - i128::from(ended.0);
+        self.ahead_ms.is_some_and(|ahead| age(ahead) <= NEWS_WITHIN.as_millis().cast_signed())
     }
 
     fn answers(&mut self, at: WallTime, answers: &OutsideAnswers) {

@@ -5,4 +5,5 @@ mod lookout;
 mod report;
 mod writer;
 
+pub use lookout::Life;
 pub use writer::Incidents;

@@ -1,6 +1,6 @@
 //! Writes reports into a folder of the node's data.
 
-use super::lookout::{Lookout, Seen, is_told};
+use super::lookout::{Life, Lookout, Seen, is_told};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
@@ -26,9 +26,9 @@ pub struct Incidents {
 
 impl Incidents {
     /// Where to tell, and what writes.
-    pub fn new(data: &Path, state: Arc<State>) -> (Self, Writer) {
+    pub fn new(data: &Path, life: Life, state: Arc<State>) -> (Self, Writer) {
         let (seen, inbox) = mpsc::channel(WAITING_MAX);
-        let writer = Writer { folder: data.join(FOLDER), inbox, lookout: Lookout::new(state) };
+        let writer = Writer { folder: data.join(FOLDER), inbox, lookout: Lookout::new(life, state) };
         (Self { seen }, writer)
     }
 

@@ -46,6 +46,17 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     }
 }
 
+/// An explanation without a quorum: nothing is decided, and what reports said of the nodes is old.
+pub fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
+    let quiet = v1::QuietReason { code: "no-quorum".to_owned(), text: why, rules: Vec::new() };
+    v1::Explanation {
+        quiet: vec![quiet],
+        failover: Some(v1::Forecast::default()),
+        candidates: Vec::new(),
+        ..explanation
+    }
+}
+
 fn owner_explanation(owner: &OwnerExplanation, wire: v1::Owner) -> v1::OwnerExplanation {
     let made_by = owner.made_by;
     v1::OwnerExplanation {

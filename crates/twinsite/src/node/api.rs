@@ -2,9 +2,10 @@
 
 use super::drill_runner::{Access, DrillRunner};
 use super::run::Shared;
+use super::voters::Voters;
 use super::{answers, reported};
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use twinsite_agents::{Machine, timing};
 use twinsite_api::{
@@ -12,21 +13,25 @@ use twinsite_api::{
     Mutation, Reason, RoomPlace, v1,
 };
 use twinsite_consensus::{MemberRole, ReadError, TokioRuntime, TransferError};
+use twinsite_controller::report::report_interval;
 use twinsite_controller::{
     MoveRequest, MoveTarget, NodeReport, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest,
 };
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    ClusterSpec, FloatingIpName, NodeId, NodeName, OperationId, Refusal, Revision, RoomKey, State,
-    UpstreamName, Verdict,
+    CertificateSerial, ClusterSpec, FloatingIpName, NodeId, NodeName, OperationId, Refusal, Revision,
+    RoomKey, State, UpstreamName, Verdict,
 };
 
 /// The longest wait for this node's state to catch up with a quorum.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
+/// Time for which a confirmed quorum counts at least, whoever answers meanwhile.
+const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
+
 /// This node, as the services see it.
 pub struct NodeBackend {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     drills: DrillRunner,
 }
 
@@ -37,13 +42,23 @@ impl NodeBackend {
         Self { shared, drills }
     }
 
+    /// Another node leads. One that led last and is not heard any more is not named: it may be off.
     fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
+        let voters = self.voters();
+        if !self.quorum().0 {
+            return voters.no_quorum(&self.shared);
+        }
         let state = self.shared.raft.state();
-        let hint = leader.and_then(|leader| {
+        let hint = leader.filter(|leader| voters.heard.contains(leader)).and_then(|leader| {
             let node = state.spec.as_ref()?.node(leader)?;
             Some(LeaderHint { node: leader, name: node.name.to_string(), api: node.api })
         });
         ApiError::not_leader(hint)
+    }
+
+    fn voters(&self) -> Voters {
+        let heard = self.shared.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Voters::new(self.shared.me, &self.shared.raft.status().borrow(), &heard)
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -51,7 +66,7 @@ impl NodeBackend {
     }
 
     /// Only a leader can carry out what a person asks; any other node says who leads.
-    fn leads(&self) -> Result<(), ApiError> {
+    pub(super) fn leads(&self) -> Result<(), ApiError> {
         let (leads, leader) = {
             let status = self.shared.raft.status();
             let status = status.borrow();
@@ -83,7 +98,7 @@ impl NodeBackend {
         }
     }
 
-    async fn change(
+    pub(super) async fn change(
         &self,
         caller: &str,
         mutation: Mutation,
@@ -104,7 +119,7 @@ impl NodeBackend {
         ApiError::new(reason(refusal), refusal.to_string())
     }
 
-    async fn reports(&self) -> Vec<NodeReport> {
+    pub(super) async fn reports(&self) -> Vec<NodeReport> {
         let state = self.shared.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
             controller.reports(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
@@ -112,7 +127,7 @@ impl NodeBackend {
         self.shared.brain.look(look).await.unwrap_or_default()
     }
 
-    async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
+    pub(super) async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
         let state = self.shared.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
             controller.heard(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
@@ -147,6 +162,7 @@ pub const fn reason(refusal: &OperatorRefusal) -> Reason {
         OperatorRefusal::Refused(Refusal::RevisionMismatch { .. }) => Reason::RevisionMismatch,
         OperatorRefusal::Refused(Refusal::UnknownUpstream(_)) => Reason::UnknownUpstream,
         OperatorRefusal::Refused(_)
+        | OperatorRefusal::RedisNotReady { .. }
         | OperatorRefusal::NotRecovered
         | OperatorRefusal::AttestedNodeHeard(_) => Reason::Refused,
     }
@@ -182,9 +198,7 @@ impl Backend for NodeBackend {
     async fn linearizable(&self) -> Result<Arc<State>, ApiError> {
         let index = self.shared.raft.read_index().await.map_err(|error| match error {
             ReadError::NotLeader { leader } => self.not_leader(leader),
-            ReadError::NoQuorum => {
-                ApiError::new(Reason::NoQuorum, "no quorum answered; --local shows what this node knows")
-            }
+            ReadError::NoQuorum => self.voters().no_quorum(&self.shared),
             ReadError::Stopped(why) => ApiError::new(Reason::Unavailable, why.to_string()),
         })?;
         let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
@@ -223,16 +237,34 @@ impl Backend for NodeBackend {
             tolerated_failures: tolerated,
             truths: reported::truths(&state, &reports),
             redis: reported::redis_servers(&state, &reports),
+            hears: self
+                .voters()
+                .heard
+                .iter()
+                .filter(|node| **node != self.shared.me)
+                .map(|node| node.0)
+                .collect(),
         }
     }
 
     fn quorum(&self) -> (bool, Option<Duration>) {
         let timing = timing(&self.shared.raft);
-        (self.shared.quorum.is_known::<TokioRuntime>(&timing), self.shared.quorum.age::<TokioRuntime>())
+        let (known, age) =
+            (self.shared.quorum.is_known::<TokioRuntime>(&timing), self.shared.quorum.age::<TokioRuntime>());
+        // On a busy machine voters may answer late, while the leader goes on confirming its quorum.
+        let fresh = (2 * report_interval(&timing)).max(QUORUM_FRESH_MIN);
+        let is_fresh = age.is_some_and(|age| age < fresh);
+        (known && (is_fresh || self.voters().are_quorum()), age)
     }
 
-    async fn explain(&self, ip: FloatingIpName) -> Result<v1::Explanation, ApiError> {
-        self.leads()?;
+    async fn explain(
+        &self,
+        ip: FloatingIpName,
+        consistency: v1::Consistency,
+    ) -> Result<v1::Explanation, ApiError> {
+        if consistency != v1::Consistency::Local {
+            self.leads()?;
+        }
         let state = self.shared.raft.state();
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
         let look = move |controller: &twinsite_controller::Controller| {
@@ -241,7 +273,11 @@ impl Backend for NodeBackend {
         let explained = self.shared.brain.look(look).await;
         let explained = explained.map_err(|busy| ApiError::new(Reason::Busy, busy.to_string()))?;
         let unknown = || ApiError::new(Reason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
-        Ok(answers::explanation(&state, &explained.ok_or_else(unknown)?))
+        let explanation = answers::explanation(&state, &explained.ok_or_else(unknown)?);
+        if self.quorum().0 {
+            return Ok(explanation);
+        }
+        Ok(answers::without_quorum(explanation, self.voters().no_quorum(&self.shared).message))
     }
 
     async fn move_ip(&self, caller: &str, call: MoveCall) -> Result<MoveAnswer, ApiError> {
@@ -341,8 +377,35 @@ impl Backend for NodeBackend {
         caller: &str,
         mutation: Mutation,
         node: NodeId,
+    ) -> Result<(Revision, bool), ApiError> {
+        self.remove_member(caller, mutation, node).await
+    }
+
+    fn next_node_id(&self) -> NodeId {
+        self.unused_node_id()
+    }
+
+    async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
+        self.leads()?;
+        Ok(self.list_certificates().await)
+    }
+
+    async fn withdraw_certificate(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        serial: CertificateSerial,
+        reason: String,
     ) -> Result<Revision, ApiError> {
-        self.change(caller, mutation, OperatorAction::RetireNode(node)).await
+        self.change(caller, mutation, OperatorAction::WithdrawCertificate { serial, reason }).await
+    }
+
+    async fn install_certificate(
+        &self,
+        caller: &str,
+        files: v1::InstallCertificateRequest,
+    ) -> Result<v1::InstallCertificateResponse, ApiError> {
+        self.take_certificate(caller, files).await
     }
 
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError> {

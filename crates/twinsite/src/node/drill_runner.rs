@@ -6,6 +6,7 @@ use super::drill_desk::{DrillDesk, DrillWish, EndedDrill, ToLeader};
 use super::run::Shared;
 use crate::drill_api::DrillApi;
 use crate::identity::server_name;
+use crate::live_credentials::LiveCredentials;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tokio::sync::mpsc;
 use twinsite_agents::Machine;
 use twinsite_api::convert::drill_record_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
-use twinsite_api::{ApiError, Client, ClientOptions, ClientTls, DrillCall, DrillMessages, Reason};
+use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, Reason};
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::engine::ClusterApi;
 use twinsite_drill::live::{
@@ -39,7 +40,7 @@ pub struct Access {
     /// The cluster.
     pub cluster: ClusterName,
     /// The node's certificates.
-    pub tls: ClientTls,
+    pub credentials: LiveCredentials,
     /// Translations of addresses.
     pub dial: DialMap,
 }
@@ -147,7 +148,7 @@ impl DrillRunner {
     fn client(&self, spec: &ClusterSpec) -> Result<Client, ApiError> {
         let endpoints = spec.nodes.iter().map(|node| node.api).collect();
         let domain = server_name(&self.access.cluster);
-        let mut options = ClientOptions::new(endpoints, self.access.tls.clone(), domain);
+        let mut options = ClientOptions::new(endpoints, self.access.credentials.now().client(), domain);
         options.dial = self.access.dial.clone();
         Client::new(options)
     }

@@ -17,7 +17,7 @@ use twinsite_agents::{Employer, Follower, QuorumWatch, Surroundings, Tools};
 use twinsite_api::WatchHub;
 use twinsite_consensus::{Change, TokioRuntime};
 use twinsite_health::{OutsideProbes, UpstreamProbes, UpstreamTarget};
-use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{
     ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
 };
@@ -117,6 +117,12 @@ impl Surroundings for Here {
 
     fn configure(&mut self, spec: &ClusterSpec) {
         self.shared.peers.update(spec);
+        if let Some(proxy) = &self.shared.proxy {
+            let addresses = |node: &NodeSpec| {
+                node.http.iter().map(SocketAddr::ip).chain([node.peer.ip()]).collect::<Vec<_>>()
+            };
+            proxy.set_nodes(spec.nodes.iter().flat_map(addresses).collect());
+        }
         let timing = spec.timing();
         if let Some(upstreams) = &self.upstreams {
             let targets = spec
@@ -131,7 +137,11 @@ impl Surroundings for Here {
         };
         let targets = spec.floating_ips.iter().filter(|ip| !is_here(ip)).filter_map(|ip| {
             let port = ip.probe_port()?;
-            Some((ip.name.clone(), SocketAddr::new(ip.address, port)))
+            let address = SocketAddr::new(ip.address, port);
+            // Across a translating network the other ports may not be led on.
+            let is_direct = self.config.dial.resolve(address) == address;
+            let others = ip.ports.iter().copied().filter(|other| is_direct && *other != port).collect();
+            Some((ip.name.clone(), address, others))
         });
         let interval = (timing.lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
         let patience = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));

@@ -1,6 +1,7 @@
 //! Where Prometheus finds a node: `/metrics`, and `/live` and `/ready` for whoever watches the process.
 
 use super::gauges;
+use super::readiness::Readiness;
 use super::run::Shared;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
@@ -13,7 +14,6 @@ use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
@@ -29,22 +29,6 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// Buckets of every duration, in seconds: from a loopback round trip to a slow provider.
 const BUCKETS: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
-
-/// Whether this node should be given work.
-#[derive(Debug, Clone, Default)]
-pub struct Readiness(Arc<AtomicBool>);
-
-impl Readiness {
-    /// Says so.
-    pub fn set(&self, ready: bool) {
-        self.0.store(ready, Ordering::Relaxed);
-    }
-
-    /// Asks.
-    pub fn get(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
-    }
-}
 
 /// Starts to count. Once in a process.
 pub fn install() -> Option<PrometheusHandle> {
@@ -126,8 +110,11 @@ fn answer(
             (StatusCode::OK, handle.render() + &of_proxy + &gauges::text(shared) + &descriptors())
         }
         "/live" => (StatusCode::OK, "live\n".to_owned()),
-        "/ready" if readiness.get() => (StatusCode::OK, "ready\n".to_owned()),
-        "/ready" => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
+        "/ready" => match readiness.get() {
+            Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
+            Err(why) if why.is_empty() => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
+            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+        },
         _ => (StatusCode::NOT_FOUND, "try /metrics, /live or /ready\n".to_owned()),
     };
     let mut response = Response::new(Full::new(Bytes::from(body)));

@@ -3,6 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `run` | from the configuration to the last word: the order in which things start and end |
+//! | `urgent` | what a lease depends on, on threads of its own |
 //! | `follow` | brings everything here in line with the replicated state |
 //! | `observe`, `passive` | what this node sees |
 //! | `hands`, `guard` | with what a floating IP is held, and being watched |
@@ -13,9 +14,15 @@
 //! | `redis` | the server of the managed Redis beside this node, and the line to the endpoint of this host |
 //! | `connections` | the connections of floating IPs, for the next owner |
 //! | `servers`, `incoming`, `api`, `answers`, `metrics`, `gauges` | what listens beside the proxy |
+//! | `callers`, `handshakes`, `renewal`, `certificates` | whose certificate is accepted; new certificates without a restart |
+//! | `members`, `removed` | removing a member, and being one that was removed |
 //! | `ticket_keys` | new keys of TLS session tickets, in time |
 //! | `drill_desk`, `drill_runner` | drills: whether one may begin, and running one |
 //! | `notifying` | tells people, if this node leads |
+//! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
+//! | `contact`, `handshake` | why no other node hears this one |
+//! | `readiness` | what `/ready`, systemd and the journal say |
+//! | `voters` | whether a quorum of them can be there |
 //! | `life` | incarnations |
 //!
 //! What drives the controller, holds leases, reports and keeps the membership is in `twinsite-agents`.
@@ -23,34 +30,50 @@
 mod announcing;
 mod answers;
 mod api;
+mod callers;
+mod certificates;
 mod connections;
+mod contact;
 mod drill_desk;
 mod drill_runner;
 mod follow;
 mod gauges;
 mod guard;
 mod hands;
+mod handshake;
+mod handshakes;
 mod incoming;
 mod life;
 mod media;
+mod members;
 mod metrics;
 mod notifying;
 mod observe;
 mod passive;
+mod preflight;
 mod providers;
+mod readiness;
 mod redis;
+mod removed;
+mod renewal;
 mod reported;
 mod restarting;
 mod rooms;
 mod run;
 mod servers;
 mod ticket_keys;
+mod urgent;
+mod voters;
 
+pub use contact::{another_disk, refused};
 pub use drill_desk::{DrillDesk, DrillWish, EndedDrill};
 pub use hands::may_hold;
+pub use handshake::Handshake;
 pub use notifying::{tidings, trial};
+pub use preflight::taken_ports;
 pub use providers::{Customers, ProviderSetupError, destination};
 pub use redis::{credentials as redis_credentials, managed as redis_server};
+pub use renewal::follow as follow_renewals;
 pub use run::{ended_by_signal, exit_with_stdin, run};
 
 /// This node's part in the consensus.

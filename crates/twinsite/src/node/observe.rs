@@ -2,11 +2,14 @@
 
 use super::announcing::SeenAnnounced;
 use super::media;
+use super::preflight::Obstacles;
+use super::readiness::nothing_to_serve;
+use crate::live_credentials::LiveCredentials;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{AllHands, Changed, Errands, Observations, Permits, ServerBeside};
+use twinsite_agents::{AllHands, Changed, Errands, Machine, Observations, Permits, ServerBeside};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
@@ -43,6 +46,8 @@ pub struct Sources {
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
+    /// What keeps this node from serving its addresses.
+    pub obstacles: watch::Receiver<Arc<Obstacles>>,
     /// The nodes that answer pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether this node is being shut down.
@@ -51,6 +56,8 @@ pub struct Sources {
     pub redis: (Option<Permits>, ServerBeside),
     /// Told when something changed that should be reported at once.
     pub changed: Arc<Notify>,
+    /// Certificates in use.
+    pub credentials: LiveCredentials,
 }
 
 impl Observations for Sources {
@@ -87,6 +94,7 @@ impl Observations for Sources {
                     .map_or_else(EndpointView::default, Permits::view::<TokioRuntime>),
                 server: self.redis.1.now::<TokioRuntime>(),
             },
+            certificate: self.credentials.view(),
             rooms_in_use: if embedded && full {
                 rooms.into_iter().take(REPORT_ROOMS_MAX).collect()
             } else {
@@ -102,6 +110,7 @@ impl Observations for Sources {
             Ok(()) = self.outside.changed() => Changed::Rest,
             () = self.announced.changed() => Changed::Rest,
             Ok(()) = self.media.changed() => Changed::Rest,
+            Ok(()) = self.obstacles.changed() => Changed::Rest,
         }
     }
 }
@@ -120,15 +129,22 @@ impl Sources {
         if self.upstreams.borrow().is_empty() {
             return Some("no upstream has been probed yet".to_owned());
         }
+        let ready =
+            if state.format < Format::AVAILABILITY { self.ready_for_all(state, proxy) } else { Ok(()) };
+        ready.err().or_else(|| nothing_to_serve(state, self.me, &self.obstacles.borrow()))
+    }
+
+    /// An older leader knows one reason for all addresses, and none for each.
+    fn ready_for_all(&self, state: &State, proxy: &Proxy) -> Result<(), String> {
         if let Some(why) = self.unserved(state) {
-            return Some(why);
+            return Err(why);
         }
         let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
         if !ips.any(|ip| !ip.tls_ports.is_empty()) {
-            return None;
+            return Ok(());
         }
-        let certificates = proxy.certificates();
-        certificates.nobody_because().map(|why| format!("it has no certificate: {why}"))
+        let why = proxy.certificates().nobody_because(TokioRuntime::wall_now());
+        why.map_or(Ok(()), |why| Err(format!("it has no certificate: {why}")))
     }
 
     /// Why what a provider would route here would be lost.
@@ -171,6 +187,7 @@ impl Sources {
             let seen = hands.observe();
             (view.held, view.stranger) = (seen.attached, seen.stranger);
             view.drained = hands.drained();
+            view.last_client = self.proxy.as_ref().and_then(|proxy| proxy.last_client(ip));
         }
         for (ip, said) in self.errands.each() {
             let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));
@@ -181,6 +198,9 @@ impl Sources {
                 let view = views.entry(ip).or_default();
                 (view.routing, view.errand, view.provider) = (said.routing, said.errand, Some(provider));
             }
+        }
+        for (ip, why) in self.obstacles.borrow().iter() {
+            views.entry(ip.clone()).or_default().unable = Some(why.clone());
         }
         let media = self.media.borrow();
         for (ip, view) in views.iter_mut().filter(|(_, view)| view.held.is_none()) {

@@ -88,6 +88,12 @@ pub fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingIpTruth>
             stranger: views()
                 .find_map(|(_, view)| view.stranger)
                 .map_or_else(String::new, |hardware| hardware.to_string()),
+            unable: views()
+                .filter_map(|(report, view)| {
+                    let node_name = answers::node_name(state, report.node);
+                    Some(v1::UnableNode { node: report.node.0, node_name, why: view.unable.clone()? })
+                })
+                .collect(),
             media: views()
                 .filter_map(|(report, view)| Some(media(state, report, view.media.as_ref()?)))
                 .collect(),

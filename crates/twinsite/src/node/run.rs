@@ -5,17 +5,21 @@ use super::follow::Here;
 use super::guard::{Guard, Patience};
 use super::media::{Media, Rejoining};
 use super::observe::Sources;
+use super::preflight::Preflight;
 use super::providers::{Customers, Runners};
+use super::readiness::{Readiness, Watcher};
 use super::redis::{Beside, RedisHere, guide};
+use super::renewal;
 use super::restarting::Restarting;
 use super::rooms::{self, PeerSpread, ProxyRooms};
 use super::servers::{self, Listeners};
-use super::{Raft, connections, hands, life, metrics, notifying};
+use super::{Raft, connections, hands, life, notifying, urgent};
 use crate::cli::CliError;
 use crate::cli::arguments::NodeArguments;
 use crate::config::{self, Loaded};
 use crate::identity::Credentials;
-use crate::incident::Incidents;
+use crate::incident::{Incidents, Life};
+use crate::live_credentials::{self, LiveCredentials};
 use crate::recovery_note;
 use crate::sealed_file::SealedError;
 use crate::service_manager;
@@ -31,17 +35,13 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
     AllHands, Announcing, Brain, Connections, Errands, Keeper, Luggage, Permits, QuorumWatch, RecoveryNote,
     Reporter, Routes, ServerBeside, ServerKeeper, Supervisor, hand_leadership_over, listen_to_peers,
+    urgent_runtime,
 };
-use twinsite_announce::Announcer;
+use twinsite_announce::{Announcer, forget_tokens};
 use twinsite_api::WatchHub;
-use twinsite_consensus::grpc::GrpcTransport;
-use twinsite_consensus::{
-    Consensus, DiskError, ElectionBias, Identity, MembershipError, Options, RedbDisk, StopReason,
-    TokioRuntime,
-};
+use twinsite_consensus::{DiskError, MembershipError, RedbDisk, StopReason, TokioRuntime};
 use twinsite_health::{MediaProbes, OutsideProbes, ReadBack, UpstreamProbes};
-use twinsite_model::spec::NodeKind;
-use twinsite_model::{Generation, Incarnation, NodeId, NodeName, Timing};
+use twinsite_model::{Generation, Incarnation, NodeId, NodeName};
 use twinsite_proxy::{Closing, Descriptors, Proxy, ProxyOptions};
 use twinsite_sessions::{Sessions, SessionsOptions};
 
@@ -55,6 +55,9 @@ const GRACE: Duration = Duration::from_secs(5);
 const END_WITHIN: Duration = Duration::from_secs(20);
 /// The same for a node that something vital has ended of: the guardian says better what was held.
 const BROKEN_END_WITHIN: Duration = Duration::from_secs(2);
+
+/// How long the threads may take to end when all else has.
+const RUNTIME_END_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// What the tasks of a node share.
 pub struct Shared {
@@ -90,27 +93,26 @@ pub struct Shared {
     pub report_soon: Arc<Notify>,
     /// What this host has of the Redis of meeting servers.
     pub redis: RedisHere,
+    /// The other nodes that answer this one.
+    pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// What is known of a quorum.
     pub quorum: QuorumWatch,
     /// What watches over the tasks.
     pub supervisor: Supervisor,
+    /// Certificates in use.
+    pub credentials: LiveCredentials,
 }
 
 /// `twinsite node`.
 pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
     let loaded = config::load(&arguments.config)?;
-    let credentials = Credentials::load(&loaded.node.tls)?;
-    credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
+    let credentials = live_credentials::load(&loaded)?;
     telemetry::start(arguments.log);
     count_descriptors(&loaded);
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .worker_threads(2)
-        .thread_name("node")
-        .build()
-        .map_err(|source| CliError::System { what: "start the runtime", source })?;
-    let result = runtime.block_on(live(loaded, credentials));
-    runtime.shutdown_timeout(Duration::from_millis(200));
+    let (urgent, ordinary) = urgent::start_runtimes()?;
+    let result = ordinary.block_on(live(loaded, credentials));
+    ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
 
@@ -137,9 +139,15 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), CliError> 
     let customers = Customers::new(&loaded.node.provider)?;
     let listeners = Listeners::bind(&loaded).await?;
     let recovery = left_by_recovery(&data)?.or_else(|| founded_anew(loaded.node.first_generation));
+    if !data.join(RedbDisk::FILE).exists() {
+        let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
+        if let Err(error) = forget_tokens(files) {
+            tracing::warn!(%error, "the token of an earlier cluster stays");
+        }
+    }
     // Counted before the database is made: a directory with the one and without the other has lost something.
     let incarnation = begin_life(&data)?;
-    let disk = open_disk(&loaded)?;
+    let disk = urgent::open_disk(&loaded).await?;
     tracing::info!(
         node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
         version = env!("CARGO_PKG_VERSION"), "starting"
@@ -150,18 +158,20 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), CliError> 
     // Everything that a leader needs comes before the first vote: one that was elected and answered nobody would keep
     // the cluster from electing another.
     let guard = tokio::select! {
-        guard = find_guardian(&loaded, incarnation) => guard?,
+        guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_PATIENCE) => guard?,
         () = ended.cancelled() => return Ok(()),
     };
     hands::make_ready(&loaded)?;
-    let raft = prepare_consensus(&loaded, &credentials, disk).await?;
+    let credentials = LiveCredentials::new(&loaded, credentials);
+    let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
     let supervisor = Supervisor::new(stop.clone());
     let peers = crate::peer::Peers::new(
         loaded.me.id,
         &loaded.spec,
-        credentials.peer_tls()?,
+        credentials.now().peer_tls()?,
         loaded.node.dial.clone(),
     );
+    renewal::start(&credentials, &peers, transport, &supervisor, &stop);
     let brain = Brain::start(loaded.me.id, raft.clone(), &supervisor, stop.clone());
     let quorum = QuorumWatch::default();
     let store = rooms::store(&loaded, &raft, &peers)?;
@@ -188,24 +198,17 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), CliError> 
         closing: CancellationToken::new(),
         report_soon: Arc::default(),
         redis: RedisHere::default(),
+        peers_heard: Arc::default(),
         quorum,
         supervisor,
+        credentials,
     });
-    attend(loaded, credentials, recovery, shared, listeners, ended, stop).await
-}
-
-/// A node that may own an address holds none without a guardian.
-async fn find_guardian(loaded: &Loaded, incarnation: Incarnation) -> Result<Option<Guard>, CliError> {
-    if !loaded.me.kind.may_own() {
-        return Ok(None);
-    }
-    Ok(Some(Guard::connect(&loaded.node.data, incarnation, GUARDIAN_PATIENCE).await?))
+    attend(loaded, recovery, shared, listeners, ended, stop).await
 }
 
 /// Runs everything until a signal, the loss of the guardian, or the end of the consensus.
 async fn attend(
     loaded: Loaded,
-    credentials: Credentials,
     recovery: Option<RecoveryNote>,
     shared: Arc<Shared>,
     listeners: Listeners,
@@ -231,11 +234,13 @@ async fn attend(
     let announced_token = Arc::new(Mutex::default());
     let hub = WatchHub::new(shared.raft.state(), CHANGES_KEPT);
     let draining = Arc::new(AtomicBool::new(false));
-    let peers_heard = Arc::new(Mutex::new(BTreeSet::new()));
+    let peers_heard = Arc::clone(&shared.peers_heard);
+    let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
-    let (incidents, reports) = Incidents::new(&data, shared.raft.state());
+    let life = Life { node: shared.me, incarnation: shared.incarnation };
+    let (incidents, reports) = Incidents::new(&data, life, shared.raft.state());
     // Not supervised: whatever goes wrong with a report, the node lives on.
     tasks.spawn(reports.run(outside.answers(), shared.brain.notices(), stop.clone()));
     let follow_stop = CancellationToken::new();
@@ -309,13 +314,17 @@ async fn attend(
             errands: shared.errands.clone(),
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
+            obstacles: obstacles.clone(),
             peers_heard: Arc::clone(&peers_heard),
             draining: Arc::clone(&draining),
             redis,
             changed: Arc::clone(&shared.report_soon),
+            credentials: shared.credentials.clone(),
         },
     };
     tasks.spawn(supervisor.lasting("the reporter", reporter.run(stop.clone())));
+    // Not supervised: without it, only what it finds is missing.
+    tasks.spawn(preflight.run(stop.clone()));
     let listening =
         listen_to_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
     tasks.spawn(supervisor.lasting("listening to the other nodes", listening));
@@ -350,27 +359,21 @@ async fn attend(
             }
         };
         let keeping = guard.keep(data, shared.incarnation, patience, missing, unguarded.clone());
-        tasks.spawn(supervisor.passing("the line to the guardian", keeping));
+        tasks.spawn_on(supervisor.passing("the line to the guardian", keeping), &urgent_runtime());
     }
-    let readiness = metrics::Readiness::default();
-    servers::start(
-        &mut tasks,
-        listeners,
-        &loaded,
-        &credentials,
-        &shared,
-        hub,
-        &readiness,
-        announced.endpoint,
-        &stop,
-    )
-    .await?;
+    let readiness = Readiness::default();
+    servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)
+        .await?;
     shared.raft.take_part();
     if loaded.node.bootstrap {
         bootstrap(&loaded, &shared.raft).await?;
     }
     readiness.set(true);
-    service_manager::ready(&format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster));
+    let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
+    service_manager::ready(&about);
+    let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
+    let watcher = Watcher { shared: of_node, readiness: ready, loaded, obstacles, about };
+    tasks.spawn(watcher.run(stop.clone()));
     tracing::info!("ready");
 
     let why = tokio::select! {
@@ -478,38 +481,6 @@ fn left_by_recovery(data: &Path) -> Result<Option<RecoveryNote>, CliError> {
 /// A cluster that was founded anew says so, as one says that was recovered. Once it has, this says nothing.
 fn founded_anew(generation: Generation) -> Option<RecoveryNote> {
     (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
-}
-
-fn open_disk(loaded: &Loaded) -> Result<Arc<RedbDisk>, CliError> {
-    let new_disk = getrandom::u64().map_err(|error| CliError::System {
-        what: "draw a random number",
-        source: std::io::Error::other(error),
-    })?;
-    let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
-    let identity = Identity { cluster, node, new_disk, new_generation: loaded.node.first_generation };
-    Ok(Arc::new(telemetry::without_panic_messages(|| RedbDisk::open(&loaded.node.data, &identity))?))
-}
-
-async fn prepare_consensus(
-    loaded: &Loaded,
-    credentials: &Credentials,
-    disk: Arc<RedbDisk>,
-) -> Result<Raft, CliError> {
-    let tls = credentials.peer_tls()?;
-    let transport = GrpcTransport::new(loaded.spec.cluster.clone(), loaded.node.dial.clone(), Some(tls));
-    let mut options = Options::new(loaded.spec.cluster.clone(), loaded.me.id, agreed_timing(loaded));
-    options.bias = bias(loaded);
-    Ok(Consensus::<TokioRuntime>::prepare(options, disk, transport).await?)
-}
-
-/// Heartbeats and elections follow the file: they are needed before anything agreed can be read.
-fn agreed_timing(loaded: &Loaded) -> Timing {
-    loaded.spec.timing()
-}
-
-/// A witness leads when nobody else does.
-fn bias(loaded: &Loaded) -> ElectionBias {
-    if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
 }
 
 /// Brings a new cluster to life. A node that has ever been a member does nothing.

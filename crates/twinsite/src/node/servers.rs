@@ -2,13 +2,15 @@
 
 use super::DrillDesk;
 use super::api::NodeBackend;
+use super::callers::Callers;
 use super::drill_runner::Access;
+use super::handshakes::secured;
 use super::incoming::incoming;
-use super::metrics::{self, Readiness};
+use super::metrics;
+use super::readiness::Readiness;
 use super::run::Shared;
 use crate::cli::CliError;
 use crate::config::Loaded;
-use crate::identity::{Credentials, caller};
 use crate::peer::{self, Local};
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::net::SocketAddr;
@@ -17,10 +19,11 @@ use std::time::Duration;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
-use twinsite_agents::Desk;
+use twinsite_agents::{Desk, urgent_runtime};
 use twinsite_announce::Endpoint;
-use twinsite_api::{ClientTls, WatchHub};
+use twinsite_api::WatchHub;
 use twinsite_consensus::grpc::{PeerCheck, service};
 
 /// How soon a silent connection is probed, and how long the answer may take.
@@ -67,7 +70,6 @@ pub async fn start(
     tasks: &mut JoinSet<()>,
     listeners: Listeners,
     loaded: &Loaded,
-    credentials: &Credentials,
     shared: &Arc<Shared>,
     hub: WatchHub,
     readiness: &Readiness,
@@ -88,29 +90,25 @@ pub async fn start(
         connections: shared.connections.clone(),
         drills: DrillDesk::new(shared.me, shared.brain.clone(), shared.raft.clone()),
     };
-    let peers = server(credentials)?
+    let callers = Callers::new(cluster.clone(), shared.raft.clone());
+    let peers = server()
+        .layer(InterceptorLayer::new(callers.clone().for_peers()))
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
-    let accepted = incoming(listeners.peer, "peer");
+    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
     let stopped = stop.clone().cancelled_owned();
-    tasks.spawn(supervisor.lasting("the peers' server", async move {
+    let serving = supervisor.lasting("the peers' server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
             tracing::error!(%error, "the peers' server ended");
         }
-    }));
+    });
+    tasks.spawn_on(serving, &urgent_runtime());
 
-    let access = Access {
-        cluster: cluster.clone(),
-        tls: ClientTls {
-            ca: credentials.ca().to_vec(),
-            cert: credentials.cert().to_vec(),
-            key: credentials.key().to_vec(),
-        },
-        dial: loaded.node.dial.clone(),
-    };
+    let access = Access { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
     let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
+    let known = callers.clone();
     let routes =
-        twinsite_api::services(backend, hub, Arc::new(move |certificates| caller(&cluster, certificates)));
+        twinsite_api::services(backend, hub, Arc::new(move |certificates| known.caller(certificates)));
     let (health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status("", tonic_health::ServingStatus::Serving).await;
     let reflection = tonic_reflection::server::Builder::configure()
@@ -121,8 +119,12 @@ pub async fn start(
             what: "describe the API",
             source: std::io::Error::other(error),
         })?;
-    let api = server(credentials)?.add_routes(routes).add_service(health_service).add_service(reflection);
-    let accepted = incoming(listeners.api, "api");
+    let api = server()
+        .layer(InterceptorLayer::new(callers.for_api()))
+        .add_routes(routes)
+        .add_service(health_service)
+        .add_service(reflection);
+    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials)?;
     let stopped = stop.clone().cancelled_owned();
     tasks.spawn(supervisor.lasting("the API server", async move {
         if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
@@ -145,13 +147,11 @@ pub async fn start(
     Ok(())
 }
 
-/// A server that only peers with a certificate of the cluster's authority reach.
-fn server(credentials: &Credentials) -> Result<Server, CliError> {
+/// A server behind the TLS handshakes of [`secured`].
+fn server() -> Server {
     Server::builder()
         .tcp_nodelay(true)
         .http2_keepalive_interval(Some(KEEP_ALIVE))
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .concurrency_limit_per_connection(CONCURRENCY_MAX)
-        .tls_config(credentials.server())
-        .map_err(|error| CliError::Usage(format!("tls: {error}; check tls.cert and tls.key")))
 }

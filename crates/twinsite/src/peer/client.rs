@@ -1,5 +1,6 @@
 //! The calling side.
 
+use super::REMOVED;
 use super::drill_wire;
 use super::pb::{self, node_service_client::NodeServiceClient};
 use super::wire::{self, Malformed};
@@ -7,12 +8,14 @@ use crate::node::{DrillWish, EndedDrill};
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
+use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
-use twinsite_agents::{Heard, Noted, RollCall, TellRolls};
+use twinsite_agents::{Heard, Noted, RollCall, TellRolls, urgent_runtime};
 use twinsite_api::ApiError;
 use twinsite_consensus::LogIndex;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
@@ -85,7 +88,9 @@ pub struct Peers(Arc<Inner>);
 struct Inner {
     me: NodeId,
     cluster: ClusterName,
-    tls: PeerTls,
+    tls: ArcSwap<PeerTls>,
+    /// Whether a node has answered that this one was removed from the cluster.
+    removed: AtomicBool,
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
     connections: Mutex<BTreeMap<(NodeId, Lane), Connection>>,
@@ -97,7 +102,8 @@ impl Peers {
         let inner = Inner {
             me,
             cluster: spec.cluster.clone(),
-            tls,
+            tls: ArcSwap::from_pointee(tls),
+            removed: AtomicBool::new(false),
             dial,
             addresses: ArcSwap::from_pointee(addresses(spec)),
             connections: Mutex::default(),
@@ -114,6 +120,18 @@ impl Peers {
         }
         self.connections().retain(|(node, _), _| old.get(node) == new.get(node));
         self.0.addresses.store(Arc::new(new));
+    }
+
+    /// Uses another certificate for new connections, and makes all anew. Calls under way end on the old ones.
+    pub fn renew_certificate(&self, tls: PeerTls) {
+        let mut connections = self.connections();
+        self.0.tls.store(Arc::new(tls));
+        connections.clear();
+    }
+
+    /// Whether a node has answered that this one was removed from the cluster for good.
+    pub fn is_removed(&self) -> bool {
+        self.0.removed.load(Ordering::Relaxed)
     }
 
     /// Whether a node is in the specification.
@@ -203,7 +221,12 @@ impl Peers {
             {
                 Err(PeerError::Unreachable(to))
             }
-            Ok(Err(status)) => Err(PeerError::Refused { node: to, why: status.message().to_owned() }),
+            Ok(Err(status)) => {
+                if status.metadata().contains_key(REMOVED) {
+                    self.0.removed.store(true, Ordering::Relaxed);
+                }
+                Err(PeerError::Refused { node: to, why: status.message().to_owned() })
+            }
             Err(_) => return Err(PeerError::Unreachable(to)),
         };
         // An answer, be it that there is nobody: the channel dials anew by itself. Only silence leaves its mark.
@@ -234,7 +257,11 @@ impl Peers {
             .keep_alive_timeout(KEEP_ALIVE);
         // Whatever listens at that address: only the node that is meant may answer.
         let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
-        let endpoint = self.0.tls.secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
+        let endpoint =
+            self.0.tls.load().secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
+        // A connection has a task of its own, where it is made.
+        let runtime = if lane == Lane::Urgent { urgent_runtime() } else { Handle::current() };
+        let _entered = runtime.enter();
         let channel = endpoint.connect_lazy();
         connection.channel = Some(channel.clone());
         Ok(channel)

@@ -23,6 +23,8 @@ fn report() -> Vec<u8> {
             reached: 2,
             lost: vec![pb::LostMedia { upstream: upstream(), detail: "no answer".to_owned() }],
         }),
+        unable: Some("another program listens on port 80".to_owned()),
+        last_client_ms: Some(1_200),
         ..Default::default()
     };
     let announced = pb::ReportedAnnouncement {

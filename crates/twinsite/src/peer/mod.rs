@@ -9,8 +9,11 @@ mod server;
 pub mod tests;
 mod wire;
 
-pub use client::{Echo, Peers};
+pub use client::{Echo, PeerError, Peers};
 pub use server::{Local, serve};
+
+/// Metadata of a refusal that tells a node that it was removed from the cluster.
+const REMOVED: &str = "twinsite-removed";
 
 /// The wire types, generated from `proto/twinsite/internal/v1/node.proto`.
 mod pb {

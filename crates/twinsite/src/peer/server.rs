@@ -1,7 +1,7 @@
 //! The listening side.
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
-use super::{Peers, drill_wire, wire};
+use super::{Peers, REMOVED, drill_wire, wire};
 use crate::node::{DrillDesk, Raft};
 use tonic::{Request, Response, Status};
 use twinsite_agents::{Connections, Desk, Machine, RollRefused};
@@ -77,7 +77,9 @@ impl Service {
 /// A certificate outlives the membership of its node.
 fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), Status> {
     if is_retired {
-        return Err(Status::permission_denied(format!("node {node} was removed for good")));
+        let mut status = Status::permission_denied(format!("node {node} was removed for good"));
+        status.metadata_mut().insert(REMOVED, node.0.into());
+        return Err(status);
     }
     if !is_known {
         return Err(Status::permission_denied(format!("node {node} is not in the specification")));

@@ -4,11 +4,11 @@ use super::pb;
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_agents::{Heard, PIECE_MAX, Piece, RollCall};
-use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
+use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX, UNABLE_LENGTH_MAX};
 use twinsite_controller::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView, ProviderView,
-    RedisPart, RedisServerView, RedisView, Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal,
-    RoutingView, StoreView, UpstreamView,
+    AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
+    OutsideView, ProviderView, RedisPart, RedisServerView, RedisView, Release, ReleasedBy, Renewal,
+    RenewalAnswer, RenewalRefusal, RoutingView, StoreView, UpstreamView,
 };
 use twinsite_floating_ip::Connection;
 use twinsite_model::{
@@ -92,6 +92,11 @@ pub fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
         redis: Some(redis_to_pb(report.redis)),
+        certificate: report.certificate.map(|certificate| pb::ReportedCertificate {
+            serial: certificate.serial.to_string(),
+            ends_ms: certificate.ends.0,
+            authority_ends_ms: certificate.authority_ends.0,
+        }),
     }
 }
 
@@ -131,6 +136,8 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
                 .map(|(upstream, detail)| pb::LostMedia { upstream: upstream.to_string(), detail })
                 .collect(),
         }),
+        unable: view.unable,
+        last_client_ms: view.last_client.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
     }
 }
 
@@ -249,6 +256,15 @@ pub fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
         rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
         load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
         redis: m.redis.map(redis).unwrap_or_default(),
+        certificate: m.certificate.map(certificate).transpose()?,
+    })
+}
+
+fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, Malformed> {
+    Ok(CertificateView {
+        serial: m.serial.parse().map_err(|_| Malformed("not a serial number"))?,
+        ends: WallTime(m.ends_ms),
+        authority_ends: WallTime(m.authority_ends_ms),
     })
 }
 
@@ -274,6 +290,8 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
             .map(|why| if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why } }),
         stranger: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
+        unable: m.unable.map(|why| why.chars().take(UNABLE_LENGTH_MAX).collect()),
+        last_client: m.last_client_ms.map(Duration::from_millis),
     };
     Ok((ip_name(m.ip)?, view))
 }

@@ -287,6 +287,14 @@ impl Backend for Fake {
         Ok(())
     }
 
+    fn set_port_closed(&mut self, _: &NodeName, _: bool) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    fn end_certificate(&mut self, _: &NodeName) -> Result<(), BackendError> {
+        Ok(())
+    }
+
     fn set_disk_full(&mut self, _: &NodeName, _: bool) -> Result<(), BackendError> {
         Ok(())
     }

@@ -10,6 +10,7 @@ use crate::ids::{
 };
 use crate::operation::{OperationKind, Reason};
 use crate::samples;
+use crate::spec::FloatingIpSpec;
 use crate::state::{EMBEDDED_PINS_MAX, EVIDENCE_MAX, Format, HISTORY_MAX, REQUESTS_MAX, State, Verdict};
 use crate::time::WallTime;
 use proptest::collection::vec;
@@ -232,8 +233,10 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
     if let (Some(drill), None) = (&before.drill, &after.drill) {
         assert_eq!(after.drills.back().map(|record| record.id), Some(drill.id), "no drill ends unrecorded");
     }
-    if let (Some(was), Some(is)) = (&before.spec, &after.spec) {
-        let same = |ip: &&crate::spec::FloatingIpSpec| {
+    if after.format >= Format::AVAILABILITY {
+        held_addresses_stay(before, after);
+    } else if let (Some(was), Some(is)) = (&before.spec, &after.spec) {
+        let same = |ip: &&FloatingIpSpec| {
             was.floating_ip(&ip.name).is_some_and(|was| (was.address, &was.ports) == (ip.address, &ip.ports))
         };
         let coming: Vec<_> = is.floating_ips.iter().filter(|ip| !same(ip)).map(|ip| &ip.name).collect();
@@ -340,4 +343,21 @@ fn the_drafts_complete_moves() {
     }
     assert!(moves > 50, "{moves} moves in 150 sequences");
     assert!(drills_ended > 0, "no drill in 150 sequences");
+}
+
+/// An address that may be held is in force as its holder has it, and under no other name.
+fn held_addresses_stay(before: &State, after: &State) {
+    let (Some(was), Some(is)) = (&before.spec, &after.spec) else { return };
+    for (name, _) in after.floating_ips.iter().filter(|(_, entry)| entry.may_be_held()) {
+        let (old, new) = (was.floating_ip(name), is.floating_ip(name));
+        let Some(old) = old else {
+            // Taken out under an earlier format: nothing says which address it was, so none may come.
+            let known = |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
+            assert!(is.floating_ips.iter().all(known), "{name} is held, and another address comes");
+            continue;
+        };
+        assert_eq!(new.map(|new| new.address), Some(old.address), "{name} is held");
+        let others = is.floating_ips.iter().filter(|ip| ip.name != *name);
+        assert!(others.into_iter().all(|ip| ip.address != old.address), "{name} is held under another name");
+    }
 }

@@ -3,15 +3,19 @@
 mod way;
 
 use crate::config::Loaded;
-use crate::identity::Credentials;
-use crate::peer::Peers;
+use crate::identity::{Credentials, server_name};
+use crate::node::{Handshake, another_disk, refused};
+use crate::peer::{PeerError, Peers};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use twinsite_agents::Peers as _;
+use twinsite_agents::{Machine, Peers as _};
+use twinsite_api::{Client, ClientOptions, ClientTls};
+use twinsite_consensus::{RedbDisk, TokioRuntime};
 use twinsite_model::NodeId;
 
 /// How long each of them may take to answer.
@@ -54,32 +58,34 @@ pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reach
         return found;
     };
     let round_trip_max = loaded.spec.timing().round_trip_max();
+    let handshake = Handshake::new(credentials, &loaded.spec.cluster).ok().map(Arc::new);
     let mut tried = JoinSet::new();
     for place in places(loaded) {
-        let peers = peers.clone();
+        let (peers, handshake, me) = (peers.clone(), handshake.clone(), loaded.me.name.clone());
         tried.spawn(async move {
             let way = connect(&place.address).await;
             let node = place.node.filter(|_| way == Way::Open);
-            let answers = match node {
-                Some(node) => peers.ping(node, WITHIN).await.is_ok(),
-                None => true,
+            let refusal = match node {
+                Some(node) => refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await,
+                None => None,
             };
-            let findings = match node.filter(|_| answers) {
+            let findings = match node.filter(|_| refusal.is_none()) {
                 Some(node) => way::examine(&peers, node, round_trip_max).await,
                 None => way::Findings::default(),
             };
-            (place, way, answers, findings)
+            (place, way, refusal, findings)
         });
     }
-    for (place, way, answers, findings) in tried.join_all().await {
+    found.problems.extend(known_with_another_disk(loaded, credentials).await);
+    for (place, way, refusal, findings) in tried.join_all().await {
         let Place { what, address, .. } = place;
         found.problems.extend(findings.problems.iter().map(|finding| format!("{what}: {finding}")));
         found.warnings.extend(findings.warnings.iter().map(|finding| format!("{what}: {finding}")));
         match way {
-            Way::Open if answers => found.well += 1,
-            Way::Open => found.problems.push(format!(
-                "{what}: something answers at {address}, and it is not that node, or does not take this host's certificate"
-            )),
+            Way::Open => match refusal {
+                None => found.well += 1,
+                Some(why) => found.problems.push(format!("{what}: {why}")),
+            },
             Way::Refused => found.warnings.push(format!("{what}: nobody listens at {address} yet")),
             Way::Closed(why) => found.problems.push(format!(
                 "{what}: {address} is not reached ({why}); `twinsite render firewall` prints what must pass"
@@ -89,6 +95,51 @@ pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reach
     found.problems.sort();
     found.warnings.sort();
     found
+}
+
+/// Why the node behind an open port does not answer this host's node; none if it does.
+async fn refusal(
+    peers: &Peers,
+    handshake: Option<&Handshake>,
+    node: NodeId,
+    place: &Place,
+    me: &str,
+) -> Option<String> {
+    let error = peers.ping(node, WITHIN).await.err()?;
+    if let PeerError::Refused { why, .. } = &error {
+        return Some(refused(me, "that node", why));
+    }
+    let address = place.address.parse().ok();
+    let tried = match handshake.zip(address) {
+        Some((handshake, address)) => handshake.try_with(address, WITHIN).await,
+        None => Ok(()),
+    };
+    Some(match tried {
+        Err(mismatch) => mismatch.in_words("that node", TokioRuntime::wall_now()),
+        Ok(()) => format!("something answers at {}, and it is not that node", place.address),
+    })
+}
+
+/// Whether the cluster has met this node while its data directory holds nothing: then it will not be let in.
+async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> Option<String> {
+    if loaded.node.data.join(RedbDisk::FILE).exists() {
+        return None;
+    }
+    let tls = ClientTls {
+        ca: credentials.ca().to_vec(),
+        cert: credentials.cert().to_vec(),
+        key: credentials.key().to_vec(),
+    };
+    let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id).map(|node| node.api);
+    let mut options = ClientOptions::new(others.collect(), tls, server_name(&loaded.spec.cluster));
+    options.dial = loaded.node.dial.clone();
+    let answers = Client::new(options).ok()?.local_states().await;
+    let mut known = answers.into_iter().filter_map(|(_, answer)| answer.ok()).filter(|answer| {
+        let mut nodes = answer.state.iter().flat_map(|state| &state.nodes);
+        nodes.any(|node| node.id == loaded.me.id.0 && !node.incarnation.is_empty())
+    });
+    let by = known.next()?.health.unwrap_or_default().node_name;
+    Some(another_disk(loaded.me.name.as_str(), &by))
 }
 
 fn places(loaded: &Loaded) -> Vec<Place> {

@@ -1,7 +1,8 @@
 use super::*;
 use twinsite_controller::Alarm;
 use twinsite_drill::engine::{Origin, Verdict};
-use twinsite_model::{Fence, Incarnation, Owner, Reason, Step, StepRecord, StepResult, Token};
+use twinsite_model::state::Format;
+use twinsite_model::{Fence, Owner, Reason, Step, StepRecord, StepResult, Token};
 
 const ID: OperationId = OperationId(40);
 /// When the move began.
@@ -44,6 +45,12 @@ fn operation(kind: OperationKind, outcome: Outcome) -> Operation {
     }
 }
 
+const ME: Life = Life { node: NodeId(3), incarnation: Incarnation(2) };
+
+fn recorded(incarnation: Incarnation) -> NodeLife {
+    NodeLife { incarnation, format_max: Format::AVAILABILITY, version: String::new(), since: BEGAN }
+}
+
 struct Watched {
     lookout: Lookout,
     state: State,
@@ -53,11 +60,13 @@ impl Watched {
     fn new() -> Self {
         let spec =
             twinsite_model::spec::from_toml(include_str!("../../../../../deploy/example/cluster.toml"));
-        let state = State { spec: Some(Arc::new(spec.unwrap())), ..State::default() };
-        Self { lookout: Lookout::new(Arc::new(state.clone())), state }
+        let mut state = State { spec: Some(Arc::new(spec.unwrap())), ..State::default() };
+        state.nodes.insert(ME.node, recorded(ME.incarnation));
+        Self { lookout: Lookout::new(ME, Arc::new(state.clone())), state }
     }
 
     fn change(&mut self, after_ms: u64, event: Event) {
+        self.state.wall = at(after_ms);
         let seen = Seen::Change { events: vec![event], state: Arc::new(self.state.clone()) };
         assert!(self.lookout.see(at(after_ms), seen).is_none());
     }
@@ -135,6 +144,43 @@ fn what_was_planned_and_went_well_is_not_reported_and_what_did_not_is() {
     let aborted = planned(Outcome::Aborted).unwrap();
     assert_eq!((aborted.verdict, &*aborted.broken), (Verdict::Fail, &["it was called off".to_owned()][..]));
     assert_eq!(planned(Outcome::Unverified).unwrap().verdict, Verdict::Fail);
+}
+
+/// A node that comes new gets the whole log, with every move that there ever was.
+#[test]
+fn moves_from_before_this_life_are_not_reported() {
+    let mut watched = Watched::new();
+    watched.state.nodes.insert(ME.node, recorded(Incarnation(1)));
+    watched.moved(OperationKind::Failover, Outcome::Verified);
+    watched.state.nodes.insert(ME.node, recorded(ME.incarnation));
+    watched.change(90, Event::NodeStarted { node: ME.node, incarnation: ME.incarnation });
+    assert!(watched.lookout.take_due(at(60_000)).is_none());
+    assert_eq!(watched.lookout.lines.len(), 1, "nor are they in the timeline of the next one");
+    watched.moved(OperationKind::Failover, Outcome::Verified);
+    assert!(watched.lookout.take_due(at(60_000)).is_some());
+}
+
+/// A node that was cut off learns of old moves when the connection is back. Its clock may be wrong by any time.
+#[test]
+fn moves_that_ended_long_ago_are_not_reported() {
+    const HOUR: u64 = 3_600_000;
+    for (ahead, learned_after, reported) in
+        [(0, 0, true), (HOUR, 0, true), (0, HOUR, false), (HOUR, HOUR, false)]
+    {
+        let mut watched = Watched::new();
+        let mut see = |by_its_clock, state: &State, event| {
+            let seen = Seen::Change { events: vec![event], state: Arc::new(state.clone()) };
+            watched.lookout.see(at(by_its_clock), seen)
+        };
+        watched.state.wall = at(0);
+        assert!(see(ahead, &watched.state, Event::SpecApplied).is_none());
+        watched.state.wall = at(60);
+        watched.state.history.push_back(operation(OperationKind::Failover, Outcome::Verified));
+        let ended = Event::OperationEnded { ip: ip(), operation: ID, outcome: Outcome::Verified };
+        assert!(see(ahead + 60 + learned_after, &watched.state, ended).is_none());
+        let report = watched.lookout.take_due(at(ahead + learned_after + 60_000));
+        assert_eq!(report.is_some(), reported, "ahead by {ahead} ms, learned after {learned_after} ms");
+    }
 }
 
 #[test]

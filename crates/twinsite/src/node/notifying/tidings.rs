@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_controller::{Alarm, Drift, Notice};
+use twinsite_controller::{Alarm, Drift, Notice, Obstacle};
 use twinsite_model::{BootTime, FloatingIpName, NodeId, Operation, OperationKind, Outcome};
 use twinsite_notify::Urgency;
 
@@ -139,8 +139,9 @@ fn words(alarm: &Alarm, name: Name<'_>) -> (String, &'static str) {
         Alarm::NoStandby { ip } => {
             (format!("Nobody could take {ip} over now"), "`twinsite explain` lists why.")
         }
+        Alarm::NotServed { ip, obstacle } => not_served(ip, *obstacle),
         Alarm::BreakerOpen { .. } => (
-            "Too many automatic failovers: the next one waits for a person".to_owned(),
+            "Too many automatic failovers: an address leaves no living owner by itself any more".to_owned(),
             "Find the cause; then `twinsite breaker reset`, or wait.",
         ),
         Alarm::NotVerified { ip, .. } => (
@@ -160,6 +161,10 @@ fn words(alarm: &Alarm, name: Name<'_>) -> (String, &'static str) {
             format!("{} could not move {ip} at its provider", name(*node)),
             "`twinsite status`, line `PROVIDER`, says why and what to do.",
         ),
+        Alarm::NodeUnable { ip, node, why } => (
+            format!("{} could not serve {ip}: {why}", name(*node)),
+            "`twinsite status`, line `UNABLE`, says so as long as it lasts.",
+        ),
         Alarm::MediaLost { ip, upstreams } => (
             format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
             "`twinsite status`, line `media`, names them.",
@@ -171,9 +176,37 @@ fn words(alarm: &Alarm, name: Name<'_>) -> (String, &'static str) {
             "No Redis can be used: people cannot log in".to_owned(),
             "`twinsite redis show` says which servers are seen. Start one.",
         ),
+        Alarm::CertificateEnds { day } => (
+            format!("Certificates of the cluster end on {}", crate::certificate_status::day(*day)),
+            "`twinsite certificates renew`, where the cluster's folder is.",
+        ),
         Alarm::RedisAlone { node } => (
             format!("The Redis beside {} has no replica: what it is told is lost with it", name(*node)),
             "`twinsite redis show`. Start the other server.",
+        ),
+    }
+}
+
+fn not_served(ip: &FloatingIpName, obstacle: Obstacle) -> (String, &'static str) {
+    match obstacle {
+        Obstacle::Paused => (
+            format!("{ip} has no living owner, and automatic moves are paused"),
+            "`twinsite resume` lets another node take over.",
+        ),
+        Obstacle::Policy => (
+            format!("{ip} has no living owner, and the policy leaves failovers to people"),
+            "`twinsite failover` moves it.",
+        ),
+        Obstacle::NoCandidate => {
+            (format!("{ip} has no living owner, and no node can take it"), "`twinsite explain` lists why.")
+        }
+        Obstacle::OwnersFailed { applied: Some(revision) } => (
+            format!("No node serves {ip} since the specification of revision {revision} was applied"),
+            "`twinsite spec rollback` takes it back. `twinsite explain` lists what failed.",
+        ),
+        Obstacle::OwnersFailed { applied: None } => (
+            format!("Every node that was given {ip} did not serve it"),
+            "`twinsite explain` lists why. They are tried again.",
         ),
     }
 }

@@ -1,0 +1,108 @@
+//! The fields that an alarm has in the log.
+
+use twinsite_controller::{Alarm, Drift, Obstacle};
+use twinsite_model::{FloatingIpName, NodeId};
+
+/// What an alarm is about. A field that does not apply is left out of the log line.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct AlarmFields<'a> {
+    /// The floating IP.
+    pub(crate) ip: Option<&'a str>,
+    /// The node, or the nodes that are missing.
+    pub(crate) node: Option<String>,
+    /// More of it, in words.
+    pub(crate) detail: Option<String>,
+}
+
+impl<'a> AlarmFields<'a> {
+    /// The fields of this alarm.
+    pub(crate) fn of(alarm: &'a Alarm) -> Self {
+        match alarm {
+            Alarm::RedundancyLost { missing, tolerated } => {
+                let missing: Vec<_> = missing.iter().map(ToString::to_string).collect();
+                let detail = Some(format!("further failures tolerated: {tolerated}"));
+                Self { node: Some(missing.join(", ")), detail, ..Self::default() }
+            }
+            Alarm::NoStandby { ip } | Alarm::FailoverPending { ip } => Self::about(ip),
+            Alarm::NotServed { ip, obstacle } => Self { detail: Some(cause(*obstacle)), ..Self::about(ip) },
+            Alarm::BreakerOpen { until } => Self::detail(format!("until {until}")),
+            Alarm::NotVerified { ip, operation } => {
+                Self { detail: Some(format!("operation {operation}")), ..Self::about(ip) }
+            }
+            Alarm::Drift { ip, what } => Self::drift(ip, what),
+            Alarm::AddressConflict { ip, hardware } => {
+                Self { detail: Some(format!("{hardware} answers, too")), ..Self::about(ip) }
+            }
+            Alarm::NodeUnable { ip, node, why } => {
+                Self { detail: Some(why.clone()), ..Self::about(ip).at(*node) }
+            }
+            Alarm::ProviderUnable { ip, node } => Self::about(ip).at(*node),
+            Alarm::MediaLost { ip, upstreams } => {
+                let upstreams: Vec<_> = upstreams.iter().map(ToString::to_string).collect();
+                Self { detail: Some(format!("not reached: {}", upstreams.join(", "))), ..Self::about(ip) }
+            }
+            Alarm::SiteUnhealthy { site } => Self::detail(format!("site {site}")),
+            Alarm::RedisMissing => Self::default(),
+            Alarm::RedisAlone { node } => Self::default().at(*node),
+            Alarm::CertificateEnds { day } => Self::detail(format!("the first one ends on {day}")),
+        }
+    }
+
+    fn drift(ip: &'a FloatingIpName, what: &Drift) -> Self {
+        let (node, detail) = match what {
+            Drift::OwnerDoesNotHold { owner } => (Some(*owner), "the owner does not hold it".to_owned()),
+            Drift::HeldByOther { node, token } => {
+                (Some(*node), format!("held under token {token} by a node that is not the owner"))
+            }
+            Drift::OutsideSeesOther { node, token } => {
+                (Some(*node), format!("another node answers from outside, under token {token}"))
+            }
+            Drift::OutsideSilent => (None, "no answer from outside".to_owned()),
+            Drift::AnnouncedDiffers { instances } => {
+                (None, format!("meeting instances with a wrong media address: {instances}"))
+            }
+        };
+        Self { node: node.map(|node| node.to_string()), detail: Some(detail), ..Self::about(ip) }
+    }
+
+    fn about(ip: &'a FloatingIpName) -> Self {
+        Self { ip: Some(ip.as_str()), ..Self::default() }
+    }
+
+    fn detail(detail: String) -> Self {
+        Self { detail: Some(detail), ..Self::default() }
+    }
+
+    fn at(self, node: NodeId) -> Self {
+        Self { node: Some(node.to_string()), ..self }
+    }
+}
+
+/// Why no node is given the address.
+fn cause(obstacle: Obstacle) -> String {
+    match obstacle {
+        Obstacle::Paused => "automatic moves are paused".to_owned(),
+        Obstacle::Policy => "the policy leaves failovers to people".to_owned(),
+        Obstacle::NoCandidate => "no node can take it".to_owned(),
+        Obstacle::OwnersFailed { applied: Some(revision) } => {
+            format!("no node serves it since the specification of revision {revision} was applied")
+        }
+        Obstacle::OwnersFailed { applied: None } => "no node that was given it served it".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::WallTime;
+
+    #[test]
+    fn a_time_is_a_time_and_a_list_is_a_list() {
+        let alarm = Alarm::BreakerOpen { until: WallTime(1_797_915_805_070) };
+        assert_eq!(AlarmFields::of(&alarm).detail.as_deref(), Some("until 2026-12-22T05:03:25.070Z"));
+        let alarm = Alarm::RedundancyLost { missing: vec![NodeId(2), NodeId(5)], tolerated: 0 };
+        let fields = AlarmFields::of(&alarm);
+        assert_eq!(fields.node.as_deref(), Some("2, 5"));
+        assert_eq!(fields.detail.as_deref(), Some("further failures tolerated: 0"));
+    }
+}

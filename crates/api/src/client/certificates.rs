@@ -1,0 +1,75 @@
+//! Calls about members' ids and certificates.
+
+use super::calls::new_mutation;
+use super::{Client, MESSAGE_BYTES_MAX, service};
+use crate::error::{ApiError, Reason};
+use crate::v1::{self, membership_service_client::MembershipServiceClient};
+use std::net::SocketAddr;
+use tokio::time::Instant;
+use twinsite_model::{CertificateSerial, NodeId, Revision};
+
+impl Client {
+    /// The lowest node id above all that were ever used.
+    pub async fn next_node_id(&self) -> Result<NodeId, ApiError> {
+        let ask = |channel| async move {
+            let answer =
+                service!(MembershipServiceClient, channel).list_members(v1::ListMembersRequest {}).await;
+            answer.map(tonic::Response::into_inner)
+        };
+        let next = self.ask(ask).await?.next_id;
+        if next == 0 {
+            return Err(ApiError::new(Reason::Unavailable, "the node that answers is of an older version"));
+        }
+        Ok(NodeId(next))
+    }
+
+    /// Certificates that nodes use now, and those that were withdrawn.
+    pub async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
+        self.ask(|channel| async move {
+            let request = v1::ListCertificatesRequest {};
+            let answer = service!(MembershipServiceClient, channel).list_certificates(request).await;
+            answer.map(tonic::Response::into_inner)
+        })
+        .await
+    }
+
+    /// Withdraws a certificate before its end.
+    pub async fn withdraw_certificate(
+        &self,
+        serial: &CertificateSerial,
+        reason: &str,
+    ) -> Result<Revision, ApiError> {
+        let request = v1::WithdrawCertificateRequest {
+            mutation: Some(new_mutation()),
+            serial: serial.to_string(),
+            reason: reason.to_owned(),
+        };
+        let answer = self.ask(|channel| {
+            let request = request.clone();
+            async move {
+                let answer = service!(MembershipServiceClient, channel).withdraw_certificate(request).await;
+                answer.map(tonic::Response::into_inner)
+            }
+        });
+        Ok(Revision(answer.await?.revision))
+    }
+
+    /// Gives the node at this API address a new certificate of its own.
+    pub async fn install_certificate(
+        &self,
+        at: SocketAddr,
+        files: &v1::InstallCertificateRequest,
+    ) -> Result<v1::InstallCertificateResponse, ApiError> {
+        let unknown = || ApiError::new(Reason::UnknownNode, format!("this client has no node at {at}"));
+        let node = self.inner.nodes.iter().find(|node| node.address == at).ok_or_else(unknown)?;
+        let deadline = Instant::now() + self.inner.options.patience;
+        let ask = |channel| {
+            let files = files.clone();
+            async move {
+                let answer = service!(MembershipServiceClient, channel).install_certificate(files).await;
+                answer.map(tonic::Response::into_inner)
+            }
+        };
+        self.ask_one(node, deadline, &ask).await
+    }
+}

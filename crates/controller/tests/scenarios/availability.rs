@@ -1,0 +1,209 @@
+//! No rule of prudence leaves an address with nobody, and no address moves in circles.
+
+use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
+use std::time::Duration;
+use twinsite_controller::{Alarm, Notice, Obstacle, OperatorAction, ReleasedBy};
+use twinsite_model::spec::{Failback, ProviderKind};
+use twinsite_model::{Incarnation, NodeId, Reason};
+
+const SECOND: Duration = Duration::from_secs(1);
+const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
+
+/// The nodes that got the address since `from`, in their order.
+fn owners_since(cluster: &Cluster, from: usize) -> Vec<NodeId> {
+    cluster.state.history.iter().skip(from).map(|operation| operation.target).collect()
+}
+
+#[test]
+fn proxies_take_over_for_a_lost_site_although_their_own_site_has_no_healthy_upstream() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.fall_sick("sbg");
+    cluster.run(2 * SECOND);
+    cluster.silent.extend([GRA_1, GRA_2]);
+    let took = cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert!(took < cluster.wait() + SECOND, "{took:?}");
+    assert!([SBG_1, SBG_2].contains(&cluster.owner_node().unwrap()));
+}
+
+#[test]
+fn a_cluster_that_starts_waits_until_its_nodes_are_ready_and_not_for_ever() {
+    let mut cluster = Cluster::unplaced(|_| {});
+    cluster.unprobed.extend(CANDIDATES);
+    cluster.run(3 * SECOND);
+    assert_eq!(cluster.owner_node(), None);
+    cluster.unprobed.remove(&SBG_2);
+    cluster.run_until("an owner", Cluster::is_settled);
+    assert_eq!(cluster.owner_node(), Some(SBG_2), "the one that is ready");
+
+    let mut cluster = Cluster::unplaced(|_| {});
+    cluster.unprobed.extend(CANDIDATES);
+    let took = cluster.run_until("an owner", Cluster::is_settled);
+    assert!((4 * SECOND..=11 * SECOND).contains(&took), "{took:?}");
+}
+
+#[test]
+fn an_address_that_no_node_can_hold_is_tried_at_each_once_and_then_with_growing_pauses() {
+    let mut cluster = Cluster::new(|_| {});
+    let before = cluster.state.history.len();
+    cluster.unable.extend(CANDIDATES);
+    cluster.run(4 * SECOND);
+    let tried = owners_since(&cluster, before);
+    assert_eq!(tried, [GRA_2, SBG_1, SBG_2, GRA_1], "after a failure the other site is next");
+    cluster.run(60 * SECOND);
+    let tried = owners_since(&cluster, before).len();
+    assert!((4..=20).contains(&tried), "{tried} moves in a minute");
+    let alarm = Alarm::NotServed { ip: ip(), obstacle: Obstacle::OwnersFailed { applied: None } };
+    assert!(cluster.notices.contains(&Notice::AlarmRaised(alarm)), "{:?}", cluster.notices);
+    // One node can hold it again: it gets the address in the next round and keeps it.
+    cluster.unable.remove(&GRA_2);
+    cluster.run_until("an owner that holds it", |cluster| {
+        cluster.owner_node() == Some(GRA_2) && cluster.is_settled()
+    });
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.owner_node(), Some(GRA_2));
+}
+
+#[test]
+fn a_changed_specification_makes_every_node_a_candidate_at_once() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.unable.extend(CANDIDATES);
+    cluster.run(30 * SECOND);
+    cluster.unable.clear();
+    let mut spec = twinsite_model::ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
+    spec.floating_ips[0].failback = Failback::Never;
+    cluster.ask(OperatorAction::ApplySpec(spec.into())).unwrap();
+    let took = cluster.run_until("an owner that holds it", Cluster::is_settled);
+    assert!(took < 2 * SECOND, "{took:?}");
+}
+
+#[test]
+fn an_address_that_no_stranger_reaches_moves_to_a_node_where_one_does() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.unreachable.insert(GRA_1);
+    let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert!((3 * SECOND..5 * SECOND).contains(&took), "{took:?}");
+    cluster.run_until("the end of the move", Cluster::is_settled);
+    let last = cluster.state.history.back().unwrap();
+    assert_eq!(last.reason, Reason::Unreachable);
+    cluster.run(30 * SECOND);
+    assert_eq!(cluster.state.history.back().unwrap().reason, Reason::Unreachable, "it stays there");
+}
+
+#[test]
+fn a_routed_address_that_no_stranger_reaches_moves_once_an_hour() {
+    let mut cluster = Cluster::new(|spec| spec.floating_ips[0].provider = ProviderKind::Ovh);
+    cluster.run(5 * SECOND);
+    cluster.unreachable.extend(CANDIDATES);
+    let took =
+        cluster.run_until_within("the move", 70 * SECOND, |cluster| cluster.owner_node() != Some(GRA_1));
+    assert!(took > 60 * SECOND, "{took:?}");
+    cluster.run_until("the end of the move", Cluster::is_settled);
+    let owner = cluster.owner();
+    cluster.run(10 * 60 * SECOND);
+    assert_eq!(cluster.owner(), owner);
+}
+
+#[test]
+fn an_owner_whose_certificate_has_ended_hands_the_address_to_a_node_that_can_serve() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.expired.extend([GRA_1, GRA_2]);
+    let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert!((3 * SECOND..5 * SECOND).contains(&took), "{took:?}");
+    cluster.run_until("the end of the move", Cluster::is_settled);
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+    cluster.expired.extend(CANDIDATES);
+    let owner = cluster.owner();
+    cluster.run(60 * SECOND);
+    assert_eq!(cluster.owner(), owner, "no node is better");
+}
+
+#[test]
+fn leadership_is_not_handed_over_while_no_stranger_reaches_an_address() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.run(6 * SECOND);
+    assert!(cluster.transfers > 0, "another node is a better leader");
+    let mut cluster = Cluster::new(|_| {});
+    cluster.unreachable.insert(GRA_1);
+    cluster.run(2 * SECOND);
+    cluster.elect();
+    cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert_eq!(cluster.transfers, 0);
+
+    cluster.unreachable.extend(CANDIDATES);
+    cluster.run(60 * SECOND);
+    cluster.transfers = 0;
+    cluster.run(30 * SECOND);
+    assert!(cluster.transfers > 0, "an address that is reached nowhere does not keep leadership in place");
+}
+
+#[test]
+fn hosts_that_are_lost_in_a_row_say_nothing_of_the_program() {
+    let mut cluster = Cluster::new(|_| {});
+    for _ in 0..3 {
+        let owner = cluster.owner_node().unwrap();
+        cluster.silent.insert(owner);
+        let took = cluster.run_until("the next owner", |cluster| {
+            cluster.owner_node() != Some(owner) && cluster.is_settled()
+        });
+        assert!(took < 3 * SECOND, "{took:?}");
+    }
+}
+
+#[test]
+fn an_address_that_is_reached_nowhere_moves_once_to_each_node_and_stays() {
+    let mut cluster = Cluster::new(|_| {});
+    let before = cluster.state.history.len();
+    cluster.unreachable.extend(CANDIDATES);
+    cluster.run(60 * SECOND);
+    assert_eq!(owners_since(&cluster, before).len(), 3);
+    let owner = cluster.owner();
+    cluster.run(5 * 60 * SECOND);
+    assert_eq!(cluster.owner(), owner);
+}
+
+#[test]
+fn a_cluster_that_never_reached_the_address_does_not_move_it_for_that() {
+    let mut cluster = Cluster::unplaced(|_| {});
+    cluster.unreachable.extend(CANDIDATES);
+    cluster.run_until("the placement", Cluster::is_settled);
+    let owner = cluster.owner();
+    cluster.run(60 * SECOND);
+    assert_eq!(cluster.owner(), owner);
+}
+
+#[test]
+fn after_two_owners_that_died_at_once_all_voters_are_heard_first() {
+    let mut cluster = Cluster::new(|_| {});
+    let lose = |cluster: &mut Cluster| {
+        let owner = cluster.owner().unwrap();
+        cluster.silent.insert(owner.node);
+        cluster.release(&ip(), &owner, ReleasedBy::Guardian);
+        cluster.run(SECOND / 2);
+        assert!(cluster.owner().unwrap().token >= owner.token);
+    };
+    lose(&mut cluster);
+    lose(&mut cluster);
+    assert!(!cluster.silent.contains(&cluster.owner_node().unwrap()), "one that died is replaced at once");
+    lose(&mut cluster);
+    let (owner, ended) = (cluster.owner(), cluster.now);
+    cluster.run(10 * SECOND);
+    assert_eq!(cluster.owner(), owner, "voters are missing");
+    cluster.run_until("the next owner", |cluster| cluster.owner() != owner);
+    let took = cluster.since(ended);
+    assert!((25 * SECOND..31 * SECOND).contains(&took), "{took:?}");
+}
+
+#[test]
+fn a_node_that_is_heard_and_hears_nothing_gets_no_address() {
+    let mut cluster = Cluster::new(|spec| spec.floating_ips[0].failback = Failback::Manual);
+    cluster.deaf.insert(GRA_2);
+    cluster.run(2 * SECOND);
+    cluster.lives(WITNESS, 501);
+    cluster.run(2 * SECOND);
+    cluster.silent.insert(GRA_1);
+    cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert_eq!(cluster.owner_node(), Some(SBG_1), "gra-2 is nearer, and does not hear what is agreed");
+    let alarm = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NoStandby { .. }));
+    assert!(!cluster.notices.iter().any(alarm));
+    assert!(Incarnation(501) <= cluster.state.nodes[&WITNESS].incarnation);
+}

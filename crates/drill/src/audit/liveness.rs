@@ -1,0 +1,330 @@
+//! The liveness rule: while a fixed majority of the voters and a node that could serve the address are well, clients are
+//! served within a stated time.
+//!
+//! "Fixed" means that it is the same majority and the same node for the whole time. A majority at each moment is not
+//! enough: its members may change faster than any of them can act.
+
+use crate::layout::{InstancePlace, Layout, NodePlace};
+use crate::measure::hosts::Period;
+use crate::measure::{Answer, Kind};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+use twinsite_model::{NodeName, SiteName, Timing, UpstreamName};
+
+/// Conditions that were not looked at for longer are unknown in between.
+const BLIND: Duration = Duration::from_secs(1);
+
+/// Condition of a node, with its guardian and its host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NodeCondition {
+    /// It can serve the address.
+    Well,
+    /// It votes, and cannot serve the address: clients do not reach its port, or its interface or certificate is wrong.
+    Unfit,
+    /// It runs outside of the timings: it has just started, or its disk is full.
+    Impaired,
+    /// It ended in good order and released what it held.
+    Released,
+    /// It does not run, or nothing passes to and from its host.
+    Gone,
+}
+
+impl NodeCondition {
+    /// Whether it counts for a quorum.
+    const fn votes(self) -> bool {
+        matches!(self, Self::Well | Self::Unfit)
+    }
+
+    const fn runs(self) -> bool {
+        matches!(self, Self::Well | Self::Unfit | Self::Impaired)
+    }
+}
+
+/// Condition of one direction between two sites.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LinkCondition {
+    /// Messages arrive, and late or not all of them.
+    Impaired,
+    /// Nothing arrives.
+    Cut,
+}
+
+/// Reasons for which nobody has to be served. There are no others: neither the breaker nor a verdict is one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Excuse {
+    /// The policy says `observe_only`.
+    ObserveOnly,
+    /// Automatic moves are paused by a person. An address that its owner released is placed all the same.
+    Paused,
+    /// A person moves the address, or has applied a specification.
+    Person,
+    /// The cluster was recovered by force: its majority is another one from then on.
+    Recovered,
+    /// The provider of the address does not do what it is asked.
+    Provider,
+    /// The conditions were not looked at.
+    Unknown,
+}
+
+/// Conditions of a cluster's parts at a moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Conditions {
+    /// Every node.
+    pub nodes: BTreeMap<NodeName, NodeCondition>,
+    /// Directions between sites that are not whole: from, to.
+    pub links: BTreeMap<(SiteName, SiteName), LinkCondition>,
+    /// Meeting instances that answer well.
+    pub instances: BTreeSet<UpstreamName>,
+    /// Why nobody has to be served.
+    pub excuse: Option<Excuse>,
+}
+
+/// Conditions in the order of time.
+#[derive(Debug, Clone, Default)]
+pub struct History(Vec<(Period, Conditions)>);
+
+impl History {
+    /// Adds what is so now. A change happened at some moment since the last call, so both conditions count for that time.
+    pub fn note(&mut self, now: Instant, conditions: Conditions) {
+        let Some((period, last)) = self.0.last_mut() else {
+            self.0.push((Period { from: now, to: now }, conditions));
+            return;
+        };
+        let seen = period.to;
+        if now.duration_since(seen) > BLIND {
+            let unknown = Conditions { excuse: Some(Excuse::Unknown), ..Conditions::default() };
+            self.0.push((Period { from: seen, to: now }, unknown));
+            self.0.push((Period { from: now, to: now }, conditions));
+            return;
+        }
+        period.to = now;
+        if *last != conditions {
+            self.0.push((Period { from: seen, to: now }, conditions));
+        }
+    }
+
+    /// Conditions that were so at some moment between two moments.
+    fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Conditions> + Clone {
+        // What was over at `from` was not so after it.
+        let touches = move |period: &Period| period.from <= to && (period.to > from || period.from >= from);
+        self.0.iter().filter(move |(period, _)| touches(period)).map(|(_, conditions)| conditions)
+    }
+}
+
+/// Times within which clients are served again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds {
+    /// When the owner is gone: its fence, and the elections of a leader.
+    takeover: Duration,
+    /// More, when the owner lives and clients do not reach it.
+    detection: Duration,
+    /// More, for each node that is tried first and cannot serve.
+    attempt: Duration,
+}
+
+/// The least time for which a move waits until the address is seen from outside.
+const VERIFY_MIN: Duration = Duration::from_secs(5);
+/// The least time for which clients do not reach an owner before it is replaced.
+const DETECTION_MIN: Duration = Duration::from_secs(3);
+
+impl Bounds {
+    /// The bounds of these timings.
+    pub fn of(timing: &Timing) -> Self {
+        Self {
+            takeover: timing.election_max * 6 + timing.lease * 2 + timing.wait(),
+            detection: (timing.lease * 3).max(DETECTION_MIN),
+            attempt: (timing.lease * 2).max(VERIFY_MIN) + timing.wait(),
+        }
+    }
+}
+
+/// A time in which nobody was served although somebody could have been.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Unserved {
+    /// Since when: the last answer, or the moment from which on everything needed was well.
+    pub since: Instant,
+    /// How long.
+    pub lasted: Duration,
+    /// How long it may be.
+    pub allowed: Duration,
+    /// The nodes that were well.
+    pub quorum: Vec<NodeName>,
+    /// One of them, which could have served the address.
+    pub candidate: NodeName,
+}
+
+impl Unserved {
+    /// By how much it was too long.
+    pub fn excess(&self) -> Duration {
+        self.lasted.saturating_sub(self.allowed)
+    }
+}
+
+/// The worst violation of the rule in a drill. `provider`: how long the provider of the address was at work in a period.
+pub fn unserved(
+    answers: &[Answer],
+    observed: Period,
+    history: &History,
+    layout: &Layout,
+    bounds: &Bounds,
+    provider: impl Fn(Period) -> Duration,
+) -> Option<Unserved> {
+    let mut worst: Option<Unserved> = None;
+    for (dark, owner) in dark(answers, observed, bounds.takeover) {
+        let changes =
+            history.0.iter().map(|(period, _)| period.to).filter(|at| (dark.from..dark.to).contains(at));
+        for since in std::iter::once(dark.from).chain(changes) {
+            let left = Period { from: since, to: dark.to };
+            let takeover = bounds.takeover + provider(left);
+            let Some(found) = violation(left, takeover, owner, history, layout, bounds) else { continue };
+            if worst.as_ref().is_none_or(|worst| worst.excess() < found.excess()) {
+                worst = Some(found);
+            }
+        }
+    }
+    worst
+}
+
+/// Whether the time from `dark.from` on is too long. The time that is allowed depends on what the nodes could do in it.
+fn violation(
+    dark: Period,
+    takeover: Duration,
+    owner: Option<&NodeName>,
+    history: &History,
+    layout: &Layout,
+    bounds: &Bounds,
+) -> Option<Unserved> {
+    let mut allowed = takeover;
+    while dark.lasts() > allowed {
+        let conditions: Vec<_> = history.between(dark.from, dark.from + allowed).collect();
+        let (quorum, candidate) = could_serve(&conditions, owner, layout)?;
+        let needed = takeover + more_time(&conditions, owner, &quorum, layout, bounds);
+        if needed <= allowed {
+            return Some(Unserved { since: dark.from, lasted: dark.lasts(), allowed, quorum, candidate });
+        }
+        allowed = needed;
+    }
+    None
+}
+
+/// Time for an owner that lives and is not reached, and for nodes that are tried in vain.
+fn more_time(
+    conditions: &[&Conditions],
+    owner: Option<&NodeName>,
+    quorum: &[NodeName],
+    layout: &Layout,
+    bounds: &Bounds,
+) -> Duration {
+    let is_unfit =
+        |name: &NodeName| conditions.iter().any(|now| now.nodes.get(name) == Some(&NodeCondition::Unfit));
+    let may_own = |name: &&NodeName| layout.node(name).is_some_and(|node| node.kind.may_own());
+    let unfit: Vec<_> = quorum.iter().filter(may_own).filter(|name| is_unfit(name)).collect();
+    let detection =
+        if unfit.iter().any(|name| Some(*name) == owner) { bounds.detection } else { Duration::ZERO };
+    let tried = unfit.iter().filter(|name| Some(**name) != owner).count();
+    detection + bounds.attempt * u32::try_from(tried).unwrap_or(u32::MAX)
+}
+
+/// Finds a majority and a node that were well under all of these conditions, and heard each other.
+fn could_serve(
+    conditions: &[&Conditions],
+    owner: Option<&NodeName>,
+    layout: &Layout,
+) -> Option<(Vec<NodeName>, NodeName)> {
+    let is_excused = |now: &&Conditions| match now.excuse {
+        None => false,
+        Some(Excuse::Paused) => {
+            owner.is_none_or(|owner| now.nodes.get(owner) != Some(&NodeCondition::Released))
+        }
+        Some(_) => true,
+    };
+    if conditions.is_empty() || conditions.iter().any(is_excused) {
+        return None;
+    }
+    let always = |node: &NodePlace, wanted: fn(NodeCondition) -> bool| {
+        conditions.iter().all(|now| now.nodes.get(&node.name).is_some_and(|condition| wanted(*condition)))
+    };
+    let link = |now: &Conditions, from: &SiteName, to: &SiteName| {
+        now.links.get(&(from.clone(), to.clone())).copied()
+    };
+    let both =
+        |now: &Conditions, one: &SiteName, other: &SiteName| [link(now, one, other), link(now, other, one)];
+    let is_whole = |one: &SiteName, other: &SiteName| {
+        one == other || conditions.iter().all(|now| both(now, one, other) == [None, None])
+    };
+    let voters = layout.nodes.iter().filter(|node| node.kind.votes()).count();
+    // Nodes of a site hear the same, so a majority is all well nodes of some sites.
+    for chosen in 1..1_u32 << layout.sites.len() {
+        let is_chosen = |site: &SiteName| {
+            layout.sites.iter().position(|known| known == site).is_some_and(|at| chosen >> at & 1 == 1)
+        };
+        let members: Vec<_> = layout
+            .nodes
+            .iter()
+            .filter(|node| is_chosen(&node.site) && always(node, NodeCondition::votes))
+            .collect();
+        let sites: BTreeSet<_> = members.iter().map(|node| &node.site).collect();
+        if members.iter().filter(|node| node.kind.votes()).count() * 2 <= voters
+            || !sites.iter().all(|one| sites.iter().all(|other| is_whole(one, other)))
+        {
+            continue;
+        }
+        // A node that hears only some of them can keep disturbing their elections.
+        let disturbs = |other: &NodePlace| {
+            conditions.iter().filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs())).any(
+                |now| {
+                    let links: BTreeSet<_> = sites
+                        .iter()
+                        .flat_map(|site| both(now, site, &other.site))
+                        .map(|link| link.map(|link| link as u8))
+                        .collect();
+                    links.len() > 1 || links.contains(&Some(LinkCondition::Impaired as u8))
+                },
+            )
+        };
+        if layout.nodes.iter().filter(|node| !sites.contains(&node.site)).any(disturbs) {
+            continue;
+        }
+        let answers =
+            |instance: &InstancePlace| conditions.iter().all(|now| now.instances.contains(&instance.name));
+        let serves = |node: &&&NodePlace| {
+            node.kind.may_own()
+                && always(node, |condition| condition == NodeCondition::Well)
+                && layout.instances.iter().any(|one| answers(one) && is_whole(&node.site, &one.site))
+        };
+        if let Some(candidate) = members.iter().find(serves) {
+            let candidate = candidate.name.clone();
+            return Some((members.iter().map(|node| node.name.clone()).collect(), candidate));
+        }
+    }
+    None
+}
+
+/// Periods without an answer to a new connection that are longer than `than`, each with the node that answered last.
+fn dark(answers: &[Answer], observed: Period, than: Duration) -> Vec<(Period, Option<&NodeName>)> {
+    let is_seen = |answer: &&Answer| {
+        answer.kind == Kind::NewConnection
+            && answer.floating
+            && (observed.from..=observed.to).contains(&answer.received)
+    };
+    let mut seen: Vec<_> = answers.iter().filter(is_seen).collect();
+    seen.sort_by_key(|answer| answer.received);
+    let mut found = Vec::new();
+    let (mut last, mut owner) = (observed.from, None);
+    let ends =
+        seen.iter().map(|answer| (answer.received, answering_node(answer))).chain([(observed.to, None)]);
+    for (at, by) in ends {
+        if at.duration_since(last) > than {
+            found.push((Period { from: last, to: at }, owner));
+        }
+        (last, owner) = (at, by.or(owner));
+    }
+    found
+}
+
+fn answering_node(answer: &Answer) -> Option<&NodeName> {
+    answer.identity.as_ref().map(|identity| &identity.node)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,200 @@
+use super::*;
+use crate::layout::{Ground, Shape, Store};
+use crate::measure::Identity;
+use twinsite_model::Profile;
+
+const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
+
+/// A drill of 30 s in `lan`, in which clients get no answer between two moments. `gra-1` owned the address.
+struct Drill {
+    start: Instant,
+    layout: Layout,
+    conditions: Conditions,
+    history: History,
+    now_ms: u64,
+}
+
+impl Drill {
+    fn new() -> Self {
+        let layout = Layout::on(Ground::Lab, 64, Profile::Lan, &Shape::default(), Store::Embedded);
+        let conditions = Conditions {
+            nodes: layout.nodes.iter().map(|node| (node.name.clone(), NodeCondition::Well)).collect(),
+            instances: layout.instances.iter().map(|instance| instance.name.clone()).collect(),
+            ..Conditions::default()
+        };
+        let mut drill =
+            Self { start: Instant::now(), layout, conditions, history: History::default(), now_ms: 0 };
+        drill.history.note(drill.start, drill.conditions.clone());
+        drill
+    }
+
+    fn at(&self, ms: u64) -> Instant {
+        self.start + Duration::from_millis(ms)
+    }
+
+    /// Looks at the conditions every 100 ms, as a drill does.
+    fn until(&mut self, ms: u64) -> &mut Self {
+        while self.now_ms + 100 <= ms {
+            self.now_ms += 100;
+            self.history.note(self.at(self.now_ms), self.conditions.clone());
+        }
+        self
+    }
+
+    /// The nodes are in this condition from now on.
+    fn set(&mut self, condition: NodeCondition, nodes: &[&str]) -> &mut Self {
+        for node in nodes {
+            self.conditions.nodes.insert(node.parse().unwrap(), condition);
+        }
+        self
+    }
+
+    fn link(&mut self, from: &str, to: &str, condition: LinkCondition) -> &mut Self {
+        self.conditions.links.insert((from.parse().unwrap(), to.parse().unwrap()), condition);
+        self
+    }
+
+    fn excuse(&mut self, excuse: Option<Excuse>) -> &mut Self {
+        self.conditions.excuse = excuse;
+        self
+    }
+
+    /// Milliseconds by which the address was dark for too long.
+    fn excess(&mut self, dark: std::ops::Range<u64>) -> Option<u64> {
+        self.until(30_000);
+        let answer = |ms| Answer {
+            kind: Kind::NewConnection,
+            sent: None,
+            received: self.at(ms),
+            identity: Some(Identity { node: "gra-1".parse().unwrap(), token: None }),
+            floating: true,
+        };
+        let answers: Vec<_> =
+            (0..30_000).step_by(50).filter(|ms| *ms <= dark.start || *ms >= dark.end).map(answer).collect();
+        let observed = Period { from: self.start, to: self.at(30_000) };
+        let bounds = Bounds::of(&Timing::of(Profile::Lan));
+        let found = unserved(&answers, observed, &self.history, &self.layout, &bounds, |_| Duration::ZERO);
+        found.map(|found| u64::try_from(found.excess().as_millis()).unwrap())
+    }
+}
+
+#[test]
+fn the_bounds_are_those_of_the_design() {
+    let takeover = |profile| Bounds::of(&Timing::of(profile)).takeover.as_millis();
+    assert_eq!((takeover(Profile::Wan), takeover(Profile::Lan)), (13_906, 1_640));
+}
+
+#[test]
+fn a_dead_owner_is_replaced_in_time_or_the_rule_is_broken() {
+    let dies = || {
+        let mut drill = Drill::new();
+        drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
+        drill
+    };
+    assert_eq!(dies().excess(5_000..6_600), None);
+    assert_eq!(dies().excess(5_000..8_650), Some(2_009));
+    let found = dies().excess(5_000..30_000);
+    assert!(found.is_some_and(|excess| excess > 20_000), "{found:?}: it was dark to the end");
+}
+
+#[test]
+fn without_a_majority_nobody_is_served_and_the_time_begins_with_it() {
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1", "gra-2", "wit-1"]);
+    assert_eq!(drill.excess(5_000..25_000), None);
+
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1", "gra-2", "wit-1"]);
+    drill.until(20_000).set(NodeCondition::Well, &["wit-1"]);
+    assert_eq!(drill.excess(5_000..21_500), None);
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1", "gra-2", "wit-1"]);
+    drill.until(20_000).set(NodeCondition::Well, &["wit-1"]);
+    assert!(drill.excess(5_000..23_000).is_some());
+}
+
+/// There is a majority at each moment, and each is another one.
+#[test]
+fn a_majority_that_changes_all_the_time_is_none() {
+    let mut drill = Drill::new();
+    for turn in 0..20_u64 {
+        drill.until(5_000 + turn * 1_000).set(NodeCondition::Well, &NODES);
+        let at = usize::try_from(turn).unwrap();
+        drill.set(NodeCondition::Gone, &[NODES[at % 5], NODES[(at + 2) % 5]]);
+    }
+    assert_eq!(drill.excess(5_000..24_000), None);
+}
+
+#[test]
+fn a_site_that_is_cut_off_excuses_nothing_and_one_that_is_half_heard_does() {
+    let cut = |links: &[(&str, &str)]| {
+        let mut drill = Drill::new();
+        drill.until(5_000);
+        for (from, to) in links {
+            drill.link(from, to, LinkCondition::Cut);
+        }
+        drill.excess(5_000..25_000)
+    };
+    assert!(cut(&[("gra", "sbg"), ("sbg", "gra"), ("gra", "wit"), ("wit", "gra")]).is_some());
+    assert_eq!(cut(&[("gra", "sbg"), ("gra", "wit")]), None, "it hears the others, and they do not hear it");
+    let mut slow = Drill::new();
+    slow.until(5_000)
+        .link("sbg", "wit", LinkCondition::Impaired)
+        .set(NodeCondition::Gone, &["gra-1", "gra-2"]);
+    assert_eq!(slow.excess(5_000..25_000), None);
+}
+
+#[test]
+fn an_owner_that_lives_and_is_not_reached_takes_longer() {
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Unfit, &["gra-1"]);
+    assert_eq!(drill.excess(5_000..9_600), None, "3 s more");
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Unfit, &["gra-1"]);
+    assert!(drill.excess(5_000..9_750).is_some());
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Unfit, &["gra-1", "gra-2"]);
+    assert_eq!(drill.excess(5_000..14_900), None, "and one was tried in vain");
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Unfit, &["gra-1", "gra-2", "sbg-1", "sbg-2"]);
+    assert_eq!(drill.excess(5_000..30_000), None, "nobody can serve");
+}
+
+/// Proxies relay to the other site.
+#[test]
+fn one_living_instance_anywhere_is_enough() {
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1", "gra-2"]);
+    drill.conditions.instances = std::iter::once("gra-meet-1".parse().unwrap()).collect();
+    assert!(drill.excess(5_000..25_000).is_some());
+    let mut drill = Drill::new();
+    drill.until(5_000).conditions.instances.clear();
+    assert_eq!(drill.excess(5_000..25_000), None);
+}
+
+#[test]
+fn only_the_excuses_of_the_list_count_and_a_pause_not_for_a_released_address() {
+    let excused = |excuse, condition| {
+        let mut drill = Drill::new();
+        drill.until(5_000).excuse(Some(excuse)).set(condition, &["gra-1"]);
+        drill.excess(5_000..25_000).is_none()
+    };
+    for excuse in [Excuse::ObserveOnly, Excuse::Recovered, Excuse::Provider, Excuse::Unknown] {
+        assert!(excused(excuse, NodeCondition::Gone), "{excuse:?}");
+    }
+    assert!(excused(Excuse::Paused, NodeCondition::Gone));
+    assert!(!excused(Excuse::Paused, NodeCondition::Released));
+    // A person's act gives the cluster its time once more.
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
+    drill.until(6_000).excuse(Some(Excuse::Person)).until(6_100).excuse(None);
+    assert_eq!(drill.excess(5_000..7_700), None);
+}
+
+#[test]
+fn conditions_that_nobody_looked_at_prove_nothing() {
+    let mut drill = Drill::new();
+    drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
+    drill.now_ms = 25_000;
+    assert_eq!(drill.excess(5_000..25_000), None);
+}

@@ -1,0 +1,142 @@
+//! What a drill does to the cluster, as the liveness rule needs it: conditions in the order of time, and excuses.
+
+use super::Backend;
+use super::run::Run;
+use crate::audit::liveness::{
+    Bounds, Conditions, Excuse, History, LinkCondition, NodeCondition, Unserved, unserved,
+};
+use crate::measure::hosts::Period;
+use crate::scenario::{Action, PolicyChange};
+use crate::wan::{Percent, Shape};
+use std::time::{Duration, Instant};
+
+/// What was noted during a run.
+#[derive(Debug, Default)]
+pub(super) struct Circumstances {
+    history: History,
+    observe_only: bool,
+    paused_until: Option<Instant>,
+    recovered: bool,
+    provider_fails: bool,
+    /// Whether no node can serve the address by the specification in force.
+    nobody_can: bool,
+}
+
+impl Circumstances {
+    fn excuse(&self, now: Instant) -> Option<Excuse> {
+        let excuses = [
+            (self.recovered, Excuse::Recovered),
+            (self.observe_only, Excuse::ObserveOnly),
+            (self.provider_fails, Excuse::Provider),
+            // Last, because it excuses least.
+            (self.paused_until.is_some_and(|until| now < until), Excuse::Paused),
+        ];
+        excuses.into_iter().find_map(|(is_so, excuse)| is_so.then_some(excuse))
+    }
+
+    /// Takes a step into account. Returns whether it is one after which the cluster has its time once more, because a
+    /// person moves the address or changes the specification.
+    fn take(&mut self, action: &Action) -> bool {
+        match action {
+            Action::Pause(duration) => self.paused_until = Some(Instant::now() + duration.0),
+            Action::Resume => self.paused_until = None,
+            Action::Provider(_) => self.provider_fails = true,
+            Action::HealProvider => self.provider_fails = false,
+            Action::Recover(_) => self.recovered = true,
+            Action::Apply(change) => {
+                let PolicyChange { observe_only, .. } = change.policy;
+                self.observe_only = observe_only.unwrap_or(self.observe_only);
+                self.nobody_can |= change.leaves_nobody();
+            }
+            Action::Rollback => self.nobody_can = false,
+            _ => {}
+        }
+        matches!(
+            action,
+            Action::Apply(_)
+                | Action::Rollback
+                | Action::Switchover(_)
+                | Action::Failover(_)
+                | Action::RestartRolling
+        )
+    }
+}
+
+impl Run<'_> {
+    /// Notes the conditions as they are.
+    pub(super) fn look(&mut self) {
+        let now = Instant::now();
+        let excuse = self.circumstances.excuse(now);
+        let mut conditions = Conditions { excuse, ..conditions(self.backend, self.timing.round_trip_max()) };
+        if self.circumstances.nobody_can {
+            let well = conditions.nodes.values_mut().filter(|condition| **condition == NodeCondition::Well);
+            well.for_each(|condition| *condition = NodeCondition::Unfit);
+        }
+        self.circumstances.history.note(now, conditions);
+    }
+
+    /// Notes what a step has done.
+    pub(super) fn look_after(&mut self, action: &Action) {
+        if self.circumstances.take(action) {
+            self.look_at_person();
+        }
+        self.look();
+    }
+
+    /// Notes that a person has moved the address, or has changed the specification.
+    pub(super) fn look_at_person(&mut self) {
+        let conditions = Conditions { excuse: Some(Excuse::Person), ..Conditions::default() };
+        self.circumstances.history.note(Instant::now(), conditions);
+    }
+
+    /// Notes that the way back has undone what excuses.
+    pub(super) fn forget_excuses(&mut self) {
+        let history = std::mem::take(&mut self.circumstances.history);
+        let recovered = self.circumstances.recovered;
+        self.circumstances = Circumstances { history, recovered, ..Circumstances::default() };
+        self.look_at_person();
+        self.look();
+    }
+
+    /// The worst time in which nobody was served although somebody could have been.
+    pub(super) fn unserved(&self, observed: Period) -> Option<Unserved> {
+        let provider = self.backend.provider();
+        let worked = |period| provider.map_or(Duration::ZERO, |provider| provider.worked_in(period));
+        let answers = self.recorder.recording().answers;
+        let bounds = Bounds::of(&self.timing);
+        unserved(&answers, observed, &self.circumstances.history, &self.layout, &bounds, worked)
+    }
+}
+
+/// The conditions now. `round_trip_max`: more than this, and nodes do not hear each other in time.
+fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions {
+    let layout = backend.layout().clone();
+    let mut found = Conditions::default();
+    for node in &layout.nodes {
+        found.nodes.insert(node.name.clone(), backend.node_condition(&node.name));
+    }
+    for instance in layout.instances.iter().filter(|instance| backend.instance_is_well(&instance.name)) {
+        found.instances.insert(instance.name.clone());
+    }
+    let pairs = layout.sites.iter().flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
+    for (from, to) in pairs.filter(|(from, to)| from != to) {
+        let (there, back) = (backend.link(from, to), backend.link(to, from));
+        if let Some(condition) = link_condition(there, back, round_trip_max) {
+            found.links.insert((from.clone(), to.clone()), condition);
+        }
+    }
+    found
+}
+
+/// Condition of one direction; `None` if it is whole. What delays one direction delays the answers to the other one.
+fn link_condition(there: Shape, back: Shape, round_trip_max: Duration) -> Option<LinkCondition> {
+    let delay = |shape: Shape| shape.delay + shape.jitter;
+    let is_narrow = |shape: Shape| shape.loss != Percent::ZERO || shape.rate.is_some();
+    if there.cut {
+        Some(LinkCondition::Cut)
+    } else if is_narrow(there) || is_narrow(back) || delay(there) + delay(back) > round_trip_max {
+        Some(LinkCondition::Impaired)
+    } else {
+        None
+    }
+}

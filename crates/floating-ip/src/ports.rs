@@ -1,0 +1,100 @@
+//! Listeners at the ports of one address, of which some can come and go while the others serve.
+
+use crate::listen::Listening;
+use crate::provider::{Accepted, ProviderError};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use tokio::runtime::Handle;
+
+/// Socket addresses of some ports of an address.
+pub(crate) fn at(ip: IpAddr, ports: &[u16]) -> Vec<SocketAddr> {
+    ports.iter().map(|port| SocketAddr::new(ip, *port)).collect()
+}
+
+/// The listeners of one address.
+#[derive(Default)]
+pub(crate) struct PortListeners {
+    open: Vec<Listening>,
+    /// Reason why one of the ports is not open.
+    error: Option<ProviderError>,
+}
+
+impl PortListeners {
+    /// Opens whichever of these addresses is not open yet. An error is returned only if none of them is open afterwards: a port
+    /// that another program uses must not keep clients from the rest.
+    pub(crate) fn open(
+        &mut self,
+        addresses: &[SocketAddr],
+        taker: &Arc<dyn Accepted>,
+        runtime: &Handle,
+    ) -> Result<(), ProviderError> {
+        self.open.retain(Listening::is_listening);
+        let mut error = None;
+        for address in addresses {
+            if self.open.iter().any(|listening| listening.address() == *address) {
+                continue;
+            }
+            match Listening::start(*address, Arc::clone(taker), runtime) {
+                Ok(listening) => self.open.push(listening),
+                Err(refused) => error = error.or(Some(refused)),
+            }
+        }
+        let is_served = self.open.iter().any(|listening| addresses.contains(&listening.address()));
+        if !is_served && let Some(error) = error {
+            return Err(error);
+        }
+        self.note(error);
+        Ok(())
+    }
+
+    /// Keeps the reason why a port is not open, and logs it once.
+    pub(crate) fn note(&mut self, error: Option<ProviderError>) {
+        if let Some(error) = error.as_ref().filter(|error| self.error.as_ref() != Some(error)) {
+            tracing::error!(
+                %error,
+                "a port of a floating IP cannot be opened here, its other ports are served: `ss -ltnp` shows which program \\
+                 uses it"
+            );
+        }
+        self.error = error;
+    }
+
+    /// Takes out the listeners at other addresses than these; the caller stops them.
+    #[must_use]
+    pub(crate) fn take_others(&mut self, addresses: &[SocketAddr]) -> Vec<Listening> {
+        self.open.extract_if(.., |listening| !addresses.contains(&listening.address())).collect()
+    }
+
+    /// Takes out all listeners.
+    #[must_use]
+    pub(crate) fn take_all(&mut self) -> Vec<Listening> {
+        self.error = None;
+        std::mem::take(&mut self.open)
+    }
+
+    /// Where something is open.
+    pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.open.iter().map(Listening::address)
+    }
+
+    /// Whether nothing is open.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.open.is_empty()
+    }
+
+    /// Whether something is open, and the kernel has all of it as listeners.
+    pub(crate) fn are_listening(&self) -> bool {
+        !self.open.is_empty() && self.open.iter().all(Listening::is_listening)
+    }
+
+    /// Whether exactly these are open.
+    pub(crate) fn are_at(&self, addresses: &[SocketAddr]) -> bool {
+        self.open.len() == addresses.len()
+            && self.open.iter().all(|one| one.is_listening() && addresses.contains(&one.address()))
+    }
+
+    /// Reason why one of the ports is not open.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.as_ref().map(ToString::to_string)
+    }
+}

@@ -1,0 +1,63 @@
+//! Rules for members: a node id stands for one machine for ever; a certificate that was withdrawn stays so.
+
+use super::{Handled, Refusal};
+use crate::apply::Effect;
+use crate::certificates::{CertificateSerial, REASON_LENGTH_MAX, WITHDRAWN_MAX, Withdrawal};
+use crate::event::Event;
+use crate::spec::{ClusterSpec, NodeSpec};
+use crate::state::{Format, State};
+use crate::time::WallTime;
+
+/// Reason why a single node that is put into the specification cannot have its id: another member has it.
+pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
+    let member = known.node(node.id).filter(|member| member.name != node.name)?;
+    Some(Refusal::NodeIdInUse { id: node.id, name: member.name.clone() })
+}
+
+/// The same for a node of a whole specification, where a member may get another name: one with another address, too, is
+/// another machine.
+fn stands_for_another(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
+    let has_moved = known.node(node.id).is_some_and(|member| member.peer != node.peer);
+    id_in_use(known, node).filter(|_| has_moved)
+}
+
+impl State {
+    /// Refuses a node with the id of another member. Older formats replaced the member.
+    pub(super) fn id_is_free(&self, known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
+        let knows = self.format >= Format::AVAILABILITY;
+        id_in_use(known, node).filter(|_| knows).map_or(Ok(()), Err)
+    }
+
+    /// Refuses a specification in which the id of a member stands for another machine.
+    pub(super) fn ids_keep_their_machines(
+        &self,
+        known: &ClusterSpec,
+        new: &ClusterSpec,
+    ) -> Result<(), Refusal> {
+        if self.format < Format::AVAILABILITY {
+            return Ok(());
+        }
+        new.nodes.iter().find_map(|node| stands_for_another(known, node)).map_or(Ok(()), Err)
+    }
+
+    pub(super) fn withdraw_certificate(
+        &mut self,
+        now: WallTime,
+        by: &str,
+        serial: &CertificateSerial,
+        reason: &str,
+    ) -> Handled {
+        if self.withdrawn_certificates.contains_key(serial) {
+            return Ok((Effect::Unchanged, Vec::new()));
+        }
+        if self.withdrawn_certificates.len() >= WITHDRAWN_MAX {
+            return Err(Refusal::TooManyWithdrawn);
+        }
+        let reason: String = reason.chars().take(REASON_LENGTH_MAX).collect();
+        let event =
+            Event::CertificateWithdrawn { serial: serial.clone(), by: by.to_owned(), reason: reason.clone() };
+        let withdrawal = Withdrawal { since: now, by: by.to_owned(), reason };
+        self.withdrawn_certificates.insert(serial.clone(), withdrawal);
+        Ok((Effect::Done, vec![event]))
+    }
+}

@@ -1,0 +1,125 @@
+//! What the state remembers of owners that failed, so that an address neither moves in circles nor opens the breaker once for
+//! each address that a lost node held.
+
+use crate::ids::{Incarnation, NodeId};
+use crate::state::Owner;
+use crate::time::WallTime;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// Time after which an owner that was never seen from outside counts as a success all the same.
+pub(crate) const SUCCESS_AFTER: Duration = Duration::from_mins(10);
+/// Time within which several addresses that leave one living owner are one failover.
+const SAME_LOSS: Duration = Duration::from_mins(1);
+/// Pause before an address that no node could hold is tried again, after the first round and at most.
+const HOLD_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
+/// Pause before an address that strangers reached at no node is moved again, after the first round and at most.
+const REACH_PAUSE: (Duration, Duration) = (Duration::from_mins(10), Duration::from_hours(1));
+
+/// The lives of nodes that were given an address and did not serve it.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct FailedOwners {
+    /// Each node with the life that failed. A later life is a new candidate.
+    pub lives: BTreeMap<NodeId, Incarnation>,
+    /// Number of times that every candidate had failed.
+    pub rounds: u32,
+    /// When the last of them failed.
+    pub last: WallTime,
+}
+
+impl FailedOwners {
+    /// Whether this life of a node failed.
+    pub fn contains(&self, node: NodeId, life: Incarnation) -> bool {
+        self.lives.get(&node).is_some_and(|failed| *failed >= life)
+    }
+
+    /// Notes the failure of an owner. One that failed before begins a new round.
+    pub fn add(&mut self, owner: &Owner, now: WallTime) {
+        if self.contains(owner.node, owner.incarnation) {
+            self.rounds = self.rounds.saturating_add(1);
+            self.lives.clear();
+        }
+        self.lives.insert(owner.node, owner.incarnation);
+        self.last = now;
+    }
+
+    /// When an address that no candidate could hold is given to one of them again.
+    pub fn next_hold(&self) -> WallTime {
+        self.last.plus(doubled(HOLD_PAUSE, self.rounds))
+    }
+
+    /// When an address that strangers reached at no candidate moves again.
+    pub fn next_reach(&self) -> WallTime {
+        self.last.plus(doubled(REACH_PAUSE, self.rounds))
+    }
+}
+
+fn doubled((first, max): (Duration, Duration), rounds: u32) -> Duration {
+    first.saturating_mul(1 << rounds.min(16)).min(max)
+}
+
+/// A life of a node that the breaker has counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LostLife {
+    /// The life.
+    pub incarnation: Incarnation,
+    /// When an address last left it.
+    pub at: WallTime,
+}
+
+impl LostLife {
+    /// Whether another address that leaves the same owner belongs to the failover that was counted. A life is lost once;
+    /// a living owner may be left again later.
+    pub fn covers(&self, owner: &Owner, lives_on: bool, now: WallTime) -> bool {
+        self.incarnation == owner.incarnation && (!lives_on || now.since(self.at) < SAME_LOSS)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Token;
+
+    fn owner(node: u64, life: u64) -> Owner {
+        Owner {
+            node: NodeId(node),
+            incarnation: Incarnation(life),
+            token: Token::new(1, 1),
+            since: WallTime(1_000),
+            revoked: false,
+        }
+    }
+
+    #[test]
+    fn a_later_life_is_a_new_candidate() {
+        let mut failed = FailedOwners::default();
+        failed.add(&owner(1, 11), WallTime(5));
+        assert!(failed.contains(NodeId(1), Incarnation(11)));
+        assert!(!failed.contains(NodeId(1), Incarnation(12)));
+        assert!(!failed.contains(NodeId(2), Incarnation(11)));
+    }
+
+    #[test]
+    fn pauses_double_with_every_round_up_to_their_limit() {
+        let mut failed = FailedOwners::default();
+        let mut pauses = Vec::new();
+        for round in 0..6 {
+            for node in [1, 2] {
+                failed.add(&owner(node, 11), WallTime(round));
+            }
+            pauses.push(failed.next_hold().since(WallTime(round)).as_secs());
+        }
+        assert_eq!(pauses, [5, 10, 20, 40, 60, 60]);
+        assert_eq!(failed.next_reach().since(failed.last), REACH_PAUSE.1);
+    }
+
+    #[test]
+    fn a_dead_life_is_lost_once_and_a_living_owner_may_be_left_again() {
+        let lost = LostLife { incarnation: Incarnation(11), at: WallTime(1_000) };
+        let later = WallTime(1_000).plus(SAME_LOSS);
+        assert!(lost.covers(&owner(1, 11), false, later));
+        assert!(lost.covers(&owner(1, 11), true, WallTime(2_000)));
+        assert!(!lost.covers(&owner(1, 11), true, later));
+        assert!(!lost.covers(&owner(1, 12), false, WallTime(2_000)));
+    }
+}

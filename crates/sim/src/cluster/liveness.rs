@@ -1,0 +1,393 @@
+//! The liveness rule, beside the safety rules: if one majority of the voters and one node that could serve an address were well for a
+//! stated time without a break, strangers are answered there.
+//!
+//! The majority is the same one all the time. "Some majority at each moment" would blame the nodes for elections that a changing
+//! network does not let them finish.
+
+use super::oracle::Oracle;
+use super::plan::Plan;
+use crate::clock::{TrueTime, nanos};
+use crate::violation::Rule;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::{FloatingIpName, Timing};
+
+/// Nodes by their place in the specification, one bit each.
+pub(super) type Places = u8;
+
+/// Most nodes that a simulated cluster has.
+pub(super) const PLACES_MAX: usize = 5;
+
+/// Condition of all nodes between two moments at which it may change.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Condition {
+    /// Nodes that have a vote.
+    pub(super) voters: Places,
+    /// Nodes that run.
+    pub(super) running: Places,
+    /// Nodes whose program has ended, on hosts that run.
+    pub(super) crashed: Places,
+    /// Nodes that run within the timings.
+    pub(super) well: Places,
+    /// Hosts that could serve strangers, if they held the address.
+    pub(super) able: Places,
+    /// Hosts that serve strangers where they hold the address.
+    pub(super) serving: Places,
+    /// For each node, the nodes with which it exchanges messages in both directions.
+    pub(super) hears: [Places; PLACES_MAX],
+    /// For each node, the nodes from and to which every message is lost.
+    pub(super) apart: [Places; PLACES_MAX],
+    /// Whether the provider of routed addresses does what it is told.
+    pub(super) provider: bool,
+}
+
+/// Time for which a routed address waits for the next life of its owner after a crash.
+const RESTART: Duration = Duration::from_secs(10);
+
+fn members(places: Places) -> impl Iterator<Item = usize> {
+    (0..PLACES_MAX).filter(move |place| places >> place & 1 == 1)
+}
+
+impl Condition {
+    /// Whether the majority and the candidate are well, and no other node disturbs their elections.
+    fn is_well(&self, quorum: Places, candidate: usize) -> bool {
+        let all = quorum | 1 << candidate;
+        let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
+        let hear_none = |place: usize| self.apart[place] & all == all;
+        quorum & self.voters == quorum
+            && all & self.well == all
+            && self.able >> candidate & 1 == 1
+            && members(all).all(hear_all)
+            // One that hears some of them can disturb their elections again and again.
+            && members(self.running & !all).all(|other| hear_all(other) || hear_none(other))
+    }
+}
+
+/// Times within which strangers are answered again.
+#[derive(Debug, Clone, Copy)]
+struct Limits {
+    /// After the owner is gone: its fence, and the elections of a leader.
+    takeover: TrueTime,
+    /// More, if the owner lives and strangers do not reach it.
+    detection: TrueTime,
+    /// The same for an address that a provider routes.
+    routed_detection: TrueTime,
+    /// More, for each node that is given the address first and cannot serve it.
+    attempt: TrueTime,
+    /// More, for an address that a provider routes.
+    provider: TrueTime,
+}
+
+impl Limits {
+    fn of(timing: &Timing) -> Self {
+        // Nodes measure them by clocks that may be slow.
+        let drift = u64::from(timing.drift_ppm);
+        let limit = |time: Duration| nanos(time) / (1_000_000 - drift) * 1_000_000;
+        let Timing { election_max, lease, provider_call, .. } = *timing;
+        Self {
+            takeover: limit(6 * election_max + 2 * lease + timing.wait()),
+            detection: limit((3 * lease).max(Duration::from_secs(3))),
+            routed_detection: limit(Duration::from_mins(1)),
+            attempt: limit((2 * lease).max(Duration::from_secs(5)) + timing.wait()),
+            // The next life of the owner is waited for. Then a call of the last owner is waited out, and another node looks, calls,
+            // and sees what came of it.
+            provider: limit(RESTART + 4 * timing.outlast(provider_call)),
+        }
+    }
+}
+
+/// A majority and a node that could serve.
+#[derive(Debug, Clone, Copy)]
+struct Group {
+    quorum: Places,
+    candidate: usize,
+    is_well: bool,
+    /// When it was last not well.
+    since: TrueTime,
+}
+
+/// Record of an address.
+#[derive(Debug, Clone)]
+struct Address {
+    /// Nodes that may own it.
+    candidates: Places,
+    is_routed: bool,
+    /// When a stranger was last answered.
+    answered: TrueTime,
+    /// The node that held it last, and since when.
+    holder: Option<(usize, TrueTime)>,
+    is_dark: bool,
+    /// Number of holders in a row whose program ended.
+    crashes: u32,
+}
+
+/// Time for which an address waits for all voters after the program of two owners in a row ended.
+const VOTERS_WAIT: TrueTime = 30_000_000_000;
+
+/// The memory of the rule.
+pub(super) struct Liveness {
+    limits: Limits,
+    condition: Condition,
+    groups: Vec<Group>,
+    addresses: BTreeMap<FloatingIpName, Address>,
+    /// When each host last could not serve strangers although it ran.
+    unable: [TrueTime; PLACES_MAX],
+    /// When the program of each was last seen to have ended.
+    crashed: [TrueTime; PLACES_MAX],
+    /// When the provider last did not do what it was told.
+    provider_failed: TrueTime,
+    /// Darkness before this time does not count: an operator moved or paused something.
+    excused: TrueTime,
+    /// Addresses that were dark for longer than a takeover takes, and the rule applied.
+    pub(super) judged: u64,
+}
+
+impl Liveness {
+    /// For all addresses of a life but those whose provider fails by chance.
+    pub(super) fn of(plan: &Plan) -> Self {
+        let spec = &plan.spec;
+        let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.habits.is_calm());
+        let addresses = ips.map(|ip| {
+            let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
+            let places = spec.nodes.iter().enumerate().filter(|(_, node)| owners.contains(&node.id));
+            let places = places.fold(0, |places, (place, _)| places | 1 << place);
+            (ip.name.clone(), places, ip.provider.is_routed())
+        });
+        Self::new(&spec.timing(), spec.nodes.len(), addresses)
+    }
+
+    /// `addresses`: each with the nodes that may own it, and whether a provider routes it.
+    fn new(
+        timing: &Timing,
+        nodes: usize,
+        addresses: impl IntoIterator<Item = (FloatingIpName, Places, bool)>,
+    ) -> Self {
+        let majorities =
+            (1..1 << nodes).filter(|places: &Places| places.count_ones() as usize == nodes / 2 + 1);
+        let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
+        let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
+        let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
+            (ip, Address { candidates, is_routed, answered: 0, holder: None, is_dark: true, crashes: 0 })
+        });
+        Self {
+            limits: Limits::of(timing),
+            condition: Condition::default(),
+            groups: groups.collect(),
+            addresses: addresses.collect(),
+            unable: [0; PLACES_MAX],
+            crashed: [0; PLACES_MAX],
+            provider_failed: 0,
+            excused: 0,
+            judged: 0,
+        }
+    }
+
+    /// How long an address may be dark after its owner is gone.
+    pub(super) const fn takeover(&self) -> TrueTime {
+        self.limits.takeover
+    }
+
+    /// Longest time for which the rule lets an address be dark. `lives`: the owner runs, and clients do not reach it.
+    pub(super) fn longest(&self, lives: bool) -> TrueTime {
+        let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
+        let routed = self.addresses.values().any(|address| address.is_routed);
+        let detection = if routed { routed_detection } else { detection };
+        let more = if lives { detection + 3 * attempt } else { 0 };
+        takeover + more + if routed { provider } else { 0 }
+    }
+
+    /// Ignores darkness before this time.
+    pub(super) fn excuse(&mut self, until: TrueTime) {
+        self.excused = self.excused.max(until);
+    }
+
+    /// Notes the condition of all nodes. The former one held until now.
+    pub(super) fn note(&mut self, condition: Condition, now: TrueTime) {
+        for group in &mut self.groups {
+            let is_well = condition.is_well(group.quorum, group.candidate);
+            if !is_well || !group.is_well {
+                (group.is_well, group.since) = (is_well, now);
+            }
+        }
+        let before = std::mem::replace(&mut self.condition, condition);
+        let unable = |condition: &Condition| condition.running & !condition.able;
+        for place in members(unable(&before) | unable(&condition)) {
+            self.unable[place] = now;
+        }
+        for place in members(before.crashed | condition.crashed) {
+            self.crashed[place] = now;
+        }
+        if !before.provider || !condition.provider {
+            self.provider_failed = now;
+        }
+    }
+
+    /// Looks at one address. `holders`: the nodes that answer for it, and to which it is routed.
+    pub(super) fn look(
+        &mut self,
+        ip: &FloatingIpName,
+        holders: Places,
+        applied: Places,
+        now: TrueTime,
+        oracle: &mut Oracle,
+    ) {
+        let Some(address) = self.addresses.get_mut(ip) else { return };
+        match (members(holders).next(), address.holder) {
+            (None, _) => address.is_dark = true,
+            (Some(holder), Some((last, _))) if holder == last && !address.is_dark => {}
+            (Some(holder), last) => {
+                let crashed = last.is_some_and(|(last, since)| self.crashed[last] >= since);
+                address.crashes = if crashed { address.crashes + 1 } else { 0 };
+                (address.holder, address.is_dark) = (Some((holder, now)), false);
+            }
+        }
+        if holders & self.condition.serving != 0 {
+            address.answered = now;
+            return;
+        }
+        let address = address.clone();
+        let dark_since = address.answered.max(self.excused);
+        let routed = if address.is_routed { self.limits.provider } else { 0 };
+        let dark_since = if address.is_routed { dark_since.max(self.provider_failed) } else { dark_since };
+        if now.saturating_sub(dark_since) <= self.limits.takeover + routed {
+            return;
+        }
+        self.judged += 1;
+        let may_own = |group: &&Group| address.candidates >> group.candidate & 1 == 1;
+        let candidates = self.groups.iter().filter(may_own).filter(|group| group.is_well);
+        let longest =
+            candidates.filter(|group| applied >> group.candidate & 1 == 1).min_by_key(|group| group.since);
+        let Some(group) = longest else { return };
+        let since = dark_since.max(group.since);
+        let Some(more) = self.more_time(&address, group.candidate, since) else { return };
+        let allowed = self.limits.takeover + routed + more;
+        if now.saturating_sub(since) <= allowed {
+            return;
+        }
+        let detail = format!(
+            "nobody is answered at {ip} for {:.3} s, of {:.3} s, though {:05b} (the nodes by their place, from the right) \
+             were well, and the one at place {} could serve it",
+            (now - since) as f64 / 1e9,
+            allowed as f64 / 1e9,
+            group.quorum,
+            group.candidate
+        );
+        oracle.report(Rule::Served, now, detail);
+    }
+
+    /// Additional time for an owner that runs without being reached, and for each failed attempt. `None`: the rule promises nothing.
+    fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> Option<TrueTime> {
+        let was_unable = |place: &usize| self.unable[*place] >= since;
+        let holder = address.holder.map(|(holder, _)| holder);
+        let tried = members(address.candidates)
+            .filter(|place| *place != candidate && Some(*place) != holder)
+            .filter(was_unable)
+            .count() as u64;
+        // The next candidate of a routed address has its turn an hour later.
+        if address.is_routed && tried > 0 {
+            return None;
+        }
+        let crashed = address.holder.is_some_and(|(holder, since)| self.crashed[holder] >= since);
+        let voters = if address.crashes + u32::from(crashed) >= 2 { VOTERS_WAIT } else { 0 };
+        let detection = match holder.filter(was_unable) {
+            Some(_) if address.is_routed => self.limits.routed_detection,
+            Some(_) => self.limits.detection,
+            None => 0,
+        };
+        Some(voters + detection + self.limits.attempt * tried)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::Profile;
+
+    const MS: TrueTime = 1_000_000;
+    const WHOLE: Places = 0b11111;
+
+    fn ip() -> FloatingIpName {
+        "public".parse().unwrap()
+    }
+
+    /// All five nodes are well, the last one is a witness.
+    fn well() -> Condition {
+        Condition {
+            voters: WHOLE,
+            running: WHOLE,
+            crashed: 0,
+            well: WHOLE,
+            able: 0b01111,
+            serving: 0b01111,
+            hears: [WHOLE; PLACES_MAX],
+            apart: [0; PLACES_MAX],
+            provider: true,
+        }
+    }
+
+    fn liveness() -> Liveness {
+        Liveness::new(&Timing::of(Profile::Lan), 5, [(ip(), 0b01111, false)])
+    }
+
+    /// How long the address was dark under this condition when the rule was broken.
+    fn broken_after(liveness: &mut Liveness, condition: Condition, holders: Places) -> Option<TrueTime> {
+        let mut oracle = Oracle::default();
+        let began = 10_000 * MS;
+        liveness.note(well(), 0);
+        liveness.look(&ip(), 1, WHOLE, began, &mut oracle);
+        liveness.note(condition, began);
+        let mut moments = (1..60_000).map(|ms| began + ms * MS);
+        moments.find_map(|now| {
+            liveness.look(&ip(), holders, WHOLE, now, &mut oracle);
+            oracle.violation().map(|_| now - began)
+        })
+    }
+
+    #[test]
+    fn a_dark_address_breaks_the_rule_while_a_majority_and_a_candidate_are_well() {
+        let limits = Limits::of(&Timing::of(Profile::Lan));
+        assert!((1_600 * MS..1_700 * MS).contains(&limits.takeover), "{}", limits.takeover);
+        let after = broken_after(&mut liveness(), well(), 0).unwrap();
+        assert!(after.abs_diff(limits.takeover) <= MS, "{after}");
+
+        // Half of the nodes are no majority.
+        let two = Condition { running: 0b00011, well: 0b00011, ..well() };
+        assert_eq!(broken_after(&mut liveness(), two, 0), None);
+        let three = Condition { running: 0b10011, well: 0b10011, ..well() };
+        assert!(broken_after(&mut liveness(), three, 0).is_some());
+        // The witness and unreachable hosts are no candidates.
+        let none = Condition { able: 0, serving: 0, ..well() };
+        assert_eq!(broken_after(&mut liveness(), none, 0b00001), None);
+    }
+
+    #[test]
+    fn a_node_that_hears_some_of_a_majority_excuses_it() {
+        let mut bridged = well();
+        (bridged.hears[0], bridged.apart[0]) = (0b00010, 0b11100);
+        (bridged.hears[1], bridged.apart[1]) = (0b00001, 0b11100);
+        for place in 2..5 {
+            (bridged.hears[place], bridged.apart[place]) = (0b11100, 0b00011);
+        }
+        assert!(broken_after(&mut liveness(), bridged, 0).is_some(), "two parts, of which one is a majority");
+        (bridged.hears[1], bridged.apart[1]) = (0b00101, 0b11000);
+        (bridged.hears[2], bridged.apart[2]) = (0b11110, 0b00001);
+        assert_eq!(broken_after(&mut liveness(), bridged, 0), None);
+    }
+
+    #[test]
+    fn an_owner_that_strangers_do_not_reach_is_given_more_time() {
+        let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
+        let limits = Limits::of(&Timing::of(Profile::Lan));
+        let after = broken_after(&mut liveness(), unreached, 0b00001).unwrap();
+        assert!(after.abs_diff(limits.takeover + limits.detection) <= MS, "{after}");
+    }
+
+    #[test]
+    fn nobody_has_to_be_answered_right_after_a_person_has_moved_something() {
+        let mut excused = liveness();
+        excused.excuse(12_000 * MS);
+        let after = broken_after(&mut excused, well(), 0).unwrap();
+        let takeover = Limits::of(&Timing::of(Profile::Lan)).takeover;
+        assert!(after.abs_diff(takeover + 2_000 * MS) <= MS, "{after}");
+    }
+}

@@ -1,0 +1,195 @@
+//! Removal of a member: only while the rest keeps a quorum, and done when the consensus counts without it.
+
+use super::api::NodeBackend;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout_at};
+use twinsite_api::{ApiError, Mutation, Reason};
+use twinsite_controller::OperatorAction;
+use twinsite_model::{NodeId, Revision};
+
+/// Longest time for one answer. A client waits 1.5 s for a node, then it asks the next one.
+const ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
+/// Longest part of it for the question whether the node may go: a leader that was just elected has not heard all yet.
+const JUDGE_WITHIN: Duration = Duration::from_millis(700);
+/// Time between two looks.
+const LOOK_EVERY: Duration = Duration::from_millis(50);
+
+/// Reason why a node cannot be removed now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Obstacle {
+    /// An earlier change of the members is not done yet.
+    Changing,
+    /// There would be no voter.
+    LastVoter,
+    /// The voters that are heard would be no quorum of those that remain.
+    NoQuorum {
+        /// Voters that remain and are heard.
+        heard: Vec<NodeId>,
+        /// Voters that remain and are not heard.
+        silent: Vec<NodeId>,
+        /// Voters that a quorum of them needs.
+        needed: usize,
+    },
+}
+
+/// Judges a removal by the voters that the consensus counts now and by those that the leader hears, itself included.
+fn judge(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> Result<(), Obstacle> {
+    if !voters.contains(&node) {
+        return Ok(()); // it has no vote to lose
+    }
+    let rest = voters.iter().copied().filter(|voter| *voter != node);
+    let (heard, silent): (Vec<_>, Vec<_>) = rest.partition(|voter| heard.contains(voter));
+    let of = heard.len() + silent.len();
+    if of == 0 {
+        return Err(Obstacle::LastVoter);
+    }
+    let needed = of / 2 + 1;
+    if heard.len() >= needed { Ok(()) } else { Err(Obstacle::NoQuorum { heard, silent, needed }) }
+}
+
+impl NodeBackend {
+    /// Removes a member. Returns whether the consensus counts without it already; the same call answers again later.
+    pub(super) async fn remove_member(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        node: NodeId,
+    ) -> Result<(Revision, bool), ApiError> {
+        self.leads()?;
+        let began = Instant::now();
+        let state = self.shared.raft.state();
+        let revision = if state.retired_nodes.contains(&node) {
+            state.revision
+        } else {
+            self.may_remove(node, began + JUDGE_WITHIN).await?;
+            if node == self.shared.me {
+                // The next leader removes this node, so that no election is needed.
+                twinsite_agents::hand_leadership_over(self.shared.me, &self.shared.raft).await;
+                self.leads()?;
+            }
+            self.change(caller, mutation, OperatorAction::RetireNode(node)).await?
+        };
+        Ok((revision, self.is_gone(node, began + ANSWER_WITHIN).await))
+    }
+
+    async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {
+        loop {
+            let Err(obstacle) = self.judge_removal(node).await else { return Ok(()) };
+            if Instant::now() + LOOK_EVERY >= until {
+                return Err(self.cannot_remove(node, &obstacle));
+            }
+            sleep(LOOK_EVERY).await;
+        }
+    }
+
+    async fn judge_removal(&self, node: NodeId) -> Result<(), Obstacle> {
+        let (voters, is_changing) = {
+            let status = self.shared.raft.status();
+            let status = status.borrow();
+            (status.voters().collect::<BTreeSet<_>>(), status.is_changing)
+        };
+        let state = self.shared.raft.state();
+        let is_leaving = voters.iter().any(|voter| state.retired_nodes.contains(voter));
+        if is_changing || is_leaving {
+            return Err(Obstacle::Changing);
+        }
+        let heard = self.heard().await.unwrap_or_default();
+        judge(&voters, &heard, node)
+    }
+
+    fn cannot_remove(&self, node: NodeId, obstacle: &Obstacle) -> ApiError {
+        let state = self.shared.raft.state();
+        let name = |node: &NodeId| super::answers::node_name(&state, *node);
+        let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>().join(", ");
+        let node = name(&node);
+        match obstacle {
+            Obstacle::Changing => ApiError::new(
+                Reason::Busy,
+                "an earlier change of the members is not done yet; try again in a moment",
+            ),
+            Obstacle::LastVoter => ApiError::new(
+                Reason::Refused,
+                format!("{node} cannot be removed: it is the last node with a vote"),
+            ),
+            Obstacle::NoQuorum { heard, silent, needed } => {
+                let of = heard.len() + silent.len();
+                let heard = if heard.is_empty() { "none".to_owned() } else { names(heard) };
+                let problem = format!(
+                    "{node} cannot be removed: the cluster would lose its quorum. Of the {of} voters that remain, {needed} \
+                     are needed, and heard are: {heard}. Not heard: {}; bring them back, or remove them first",
+                    names(silent)
+                );
+                ApiError::new(Reason::Refused, problem)
+            }
+        }
+    }
+
+    /// Whether the consensus counts without a node, after a wait until this moment.
+    async fn is_gone(&self, node: NodeId, until: Instant) -> bool {
+        let mut status = self.shared.raft.status();
+        let gone = status.wait_for(|status| !status.is_changing && !status.members.contains_key(&node));
+        matches!(timeout_at(until, gone).await, Ok(Ok(_)))
+    }
+
+    /// The lowest node id above all that were ever used.
+    pub(super) fn unused_node_id(&self) -> NodeId {
+        let state = self.shared.raft.state();
+        let status = self.shared.raft.status();
+        let status = status.borrow();
+        let members = status.members.keys().copied();
+        let named = state.spec.iter().flat_map(|spec| &spec.nodes).map(|node| node.id);
+        let used = state.retired_nodes.iter().copied().chain(named).chain(members);
+        NodeId(used.map(|node| node.0).max().unwrap_or(0) + 1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn nodes(ids: impl IntoIterator<Item = u64>) -> BTreeSet<NodeId> {
+        ids.into_iter().map(NodeId).collect()
+    }
+
+    #[test]
+    fn a_removal_leaves_a_quorum_of_voters_that_are_heard() {
+        let heard = nodes([3, 4, 5]); // 1 and 2 are off
+        let refused = judge(&nodes(1..=5), &heard, NodeId(4));
+        let expected = Obstacle::NoQuorum {
+            heard: vec![NodeId(3), NodeId(5)],
+            silent: vec![NodeId(1), NodeId(2)],
+            needed: 3,
+        };
+        assert_eq!(refused, Err(expected));
+        assert_eq!(judge(&nodes(1..=5), &heard, NodeId(1)), Ok(()));
+        assert_eq!(judge(&nodes(2..=5), &heard, NodeId(2)), Ok(()));
+        assert_eq!(judge(&nodes(3..=5), &heard, NodeId(4)), Ok(()));
+    }
+
+    #[test]
+    fn a_node_without_a_vote_can_always_go_and_the_last_voter_never() {
+        assert_eq!(judge(&nodes(1..=3), &nodes([1]), NodeId(9)), Ok(()));
+        assert_eq!(judge(&nodes([1]), &nodes([1]), NodeId(1)), Err(Obstacle::LastVoter));
+        assert_eq!(judge(&nodes([1, 2]), &nodes([1]), NodeId(2)), Ok(()));
+        assert!(judge(&nodes([1, 2]), &nodes([1]), NodeId(1)).is_err());
+    }
+
+    /// Whatever is removed while it is allowed, in any order: a quorum of the rest is heard at each moment.
+    #[test]
+    fn no_order_of_allowed_removals_ends_the_quorum() {
+        for alive in 0..32_u64 {
+            let heard = nodes((0..5).filter(|node| alive >> node & 1 == 1));
+            let mut open = vec![nodes(0..5)];
+            while let Some(voters) = open.pop() {
+                if voters.intersection(&heard).count() <= voters.len() / 2 {
+                    assert_eq!(voters.len(), 5, "{heard:?}: the quorum was lost at {voters:?}");
+                    continue; // nothing can be agreed on
+                }
+                for node in voters.iter().filter(|node| judge(&voters, &heard, **node).is_ok()) {
+                    open.push(voters.iter().copied().filter(|voter| voter != node).collect());
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Certificates of a cluster over the years: the clocks of all its processes are put forward, and its folder renews them in time.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+
+use serde_json::Value;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+use twinsite_drill::layout::{Layout, Shape, Store};
+use twinsite_model::Profile;
+use twinsite_tests::{Said, left_out, program, run_command};
+
+const SOON: Duration = Duration::from_secs(60);
+/// The block of loopback addresses of this test.
+const BLOCK: u8 = 140;
+/// Debian's package `faketime`.
+const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+/// A cluster whose processes all read the same clock, which the test sets.
+struct Years {
+    folder: tempfile::TempDir,
+    layout: Layout,
+    processes: Vec<(String, Child)>,
+}
+
+impl Years {
+    /// Founds a cluster as an operator does, and starts it on copies of its hosts' files.
+    fn begin() -> Self {
+        let shape = Shape { nodes_per_site: 1, instances_per_site: 1, ..Shape::default() };
+        let layout = Layout::paired(BLOCK, Profile::Wan, &shape, Store::Embedded);
+        let mut this = Self { folder: tempfile::tempdir().unwrap(), layout, processes: Vec::new() };
+        this.set_clock(0);
+        fs::create_dir(this.path("meet")).unwrap();
+        fs::write(this.path("meet/cluster.toml"), toml::to_string(&this.layout.spec()).unwrap()).unwrap();
+        this.must(&["init", "--spec", "meet/cluster.toml"]);
+        for instance in this.layout.instances.clone() {
+            let name = instance.name.to_string();
+            let listen = instance.address.to_string();
+            let announced = this.path(&name).display().to_string();
+            let start = ["--listen", &listen, "--name", &name, "--announced-file", &announced];
+            this.start(&name, &[&["meeting-instance"][..], &start].concat());
+        }
+        for node in this.layout.nodes.clone() {
+            let name = node.name.as_str();
+            copy(&this.path("meet/hosts").join(name), &this.path(name));
+            let config = this.path(name).join("node.toml");
+            let text = fs::read_to_string(&config).unwrap();
+            let data = format!("data = \"{}\"", this.path(name).join("data").display());
+            fs::write(&config, text.replace("data = \"/var/lib/twinsite\"", &data)).unwrap();
+            this.start_node(name);
+        }
+        this
+    }
+
+    fn path(&self, file: &str) -> PathBuf {
+        self.folder.path().join(file)
+    }
+
+    fn set_clock(&self, day: u32) {
+        let new = self.path("clock.new");
+        fs::write(&new, format!("+{day}d\n")).unwrap();
+        fs::rename(new, self.path("clock")).unwrap();
+    }
+
+    fn command(&self, arguments: &[&str]) -> Command {
+        let mut command = Command::new(program());
+        command.args(arguments).current_dir(self.folder.path());
+        command.env("LD_PRELOAD", FAKETIME).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_NO_CACHE", "1");
+        command
+    }
+
+    fn start(&mut self, name: &str, arguments: &[&str]) {
+        let log =
+            fs::File::options().create(true).append(true).open(self.path(&format!("{name}.log"))).unwrap();
+        let mut command = self.command(arguments);
+        command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
+        self.processes.push((name.to_owned(), command.spawn().unwrap()));
+    }
+
+    fn start_node(&mut self, name: &str) {
+        let config = self.path(name).join("node.toml").display().to_string();
+        self.start(&format!("{name}-guardian"), &["guardian", "--config", &config]);
+        self.start(name, &["node", "--config", &config]);
+    }
+
+    fn kill_node(&mut self, name: &str) {
+        for (_, process) in self.processes.iter_mut().filter(|(known, _)| known.starts_with(name)) {
+            process.kill().ok();
+            process.wait().unwrap();
+        }
+        self.processes.retain(|(known, _)| !known.starts_with(name));
+    }
+
+    fn ask(&self, arguments: &[&str]) -> Said {
+        let client = self.path("meet/people/admin/client.toml").display().to_string();
+        run_command(self.command(&[arguments, &["--client", &client]].concat()))
+    }
+
+    #[track_caller]
+    fn must(&self, arguments: &[&str]) -> String {
+        let said = run_command(self.command(arguments));
+        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
+        said.out
+    }
+
+    /// Waits until the address is held and answers, with so many nodes that are heard.
+    #[track_caller]
+    fn wait_until_served(&self, heard: usize) -> Value {
+        let deadline = Instant::now() + SOON;
+        loop {
+            let said = self.ask(&["status", "--json"]);
+            let status: Value = serde_json::from_str(&said.out).unwrap_or_default();
+            let ip = &status["floating_ips"][0];
+            let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
+            let answers = list(&ip["outside"]).iter().any(|probe| probe["node"].is_string());
+            let hears = list(&status["nodes"]).iter().filter(|node| node["heard"] == true).count();
+            if said.code == 0 && ip["owner"].is_object() && answers && hears == heard {
+                return status;
+            }
+            assert!(Instant::now() < deadline, "{status:#}\n{}", said.err);
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+}
+
+impl Drop for Years {
+    fn drop(&mut self) {
+        for (_, process) in &mut self.processes {
+            process.kill().ok();
+            process.wait().ok();
+        }
+    }
+}
+
+fn copy(from: &Path, to: &Path) {
+    let copied = Command::new("cp").arg("-r").args([from, to]).status().unwrap();
+    assert!(copied.success());
+}
+
+#[test]
+fn a_cluster_outlives_its_certificates_and_its_authority() {
+    if !Path::new(FAKETIME).exists() {
+        left_out("certificates over the years", "the Debian package faketime is not installed");
+        return;
+    }
+    let mut years = Years::begin();
+    let status = years.wait_until_served(3);
+    assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "{status:#}");
+
+    years.set_clock(770);
+    let status = years.wait_until_served(3);
+    let due = status["certificates_due"][0].as_str().unwrap();
+    assert!(due.contains("twinsite certificates renew"), "{due}");
+    let config = years.path("gra-1/node.toml").display().to_string();
+    let check = years.must(&["check", "--config", &config]);
+    assert!(check.contains("warning: the certificate ends on"), "{check}");
+
+    // The authority itself ends on day 3,650.
+    for day in [770, 1_500, 2_200, 2_900, 3_600, 4_300] {
+        years.set_clock(day);
+        let renewed = years.must(&["certificates", "renew", "--folder", "meet"]);
+        assert_eq!(renewed.matches(": in use, until ").count(), 3, "day {day}: {renewed}");
+        years.set_clock(day + 60);
+        let status = years.wait_until_served(3);
+        assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "day {day}: {status:#}");
+    }
+
+    // Whoever leads is lost, so that all others connect anew; and comes back with the files that it was founded with.
+    let leader = years.wait_until_served(3)["leader"].as_str().unwrap().to_owned();
+    years.kill_node(&leader);
+    years.wait_until_served(2);
+    years.start_node(&leader);
+    years.wait_until_served(3);
+
+    // Without a renewal it is said what is wrong, on both sides.
+    years.set_clock(4_300 + 826);
+    let said = years.ask(&["status"]);
+    said.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);
+    let said = run_command(years.command(&["check", "--config", &config]));
+    assert!(said.code == 1 && said.out.contains("problem: the certificate ended on"), "{said:?}");
+}

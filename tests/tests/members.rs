@@ -1,0 +1,125 @@
+//! Members that go: never the quorum with them, and from then on without any right.
+#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
+
+use serde_json::Value;
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+use twinsite_drill::layout::{METRICS_PORT, Store};
+use twinsite_model::{NodeName, Profile};
+use twinsite_tests::{Lab, Said, owner, run};
+
+const SOON: Duration = Duration::from_secs(60);
+
+fn name(node: &str) -> NodeName {
+    NodeName::new(node).unwrap()
+}
+
+fn members(lab: &Lab) -> Vec<Value> {
+    let said = lab.ask(&["members", "list", "--json"]);
+    if said.code == 0 { said.json().as_array().unwrap().clone() } else { Vec::new() }
+}
+
+/// A command with the certificate of a node.
+fn ask_as(lab: &Lab, node: &str, arguments: &[&str]) -> Said {
+    let folder = lab.cluster.directory();
+    let client = fs::read_to_string(folder.join("client.toml")).unwrap();
+    let own = client.replace("operator.", &format!("{node}/node."));
+    let file = folder.join(format!("{node}.toml"));
+    fs::write(&file, own).unwrap();
+    run(&[arguments, &["--client", &file.display().to_string()]].concat())
+}
+
+fn is_ready(lab: &Lab, node: &str) -> bool {
+    let place = lab.cluster.layout().nodes.iter().find(|place| place.name.as_str() == node).unwrap();
+    let mut stream = TcpStream::connect(SocketAddr::new(place.ip, METRICS_PORT)).unwrap();
+    stream.write_all(b"GET /ready HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).unwrap();
+    answer.starts_with("HTTP/1.1 200")
+}
+
+#[track_caller]
+fn wait(what: &str, wanted: impl Fn() -> bool) {
+    let deadline = Instant::now() + SOON;
+    while !wanted() {
+        assert!(Instant::now() < deadline, "{what}: not within {SOON:?}");
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
+    let mut lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+    assert!(is_ready(&lab, "gra-2"));
+
+    // It lives on after its removal: its certificate is good, and opens nothing any more.
+    let said = ask_as(&lab, "gra-2", &["pause", "--for", "1m"]);
+    assert_eq!(said.code, 0, "{said:?}");
+    assert_eq!(lab.ask(&["resume"]).code, 0);
+    let said = lab.ask(&["members", "remove", "gra-2"]);
+    assert_eq!(said.code, 0, "{said:?}");
+    assert!(
+        members(&lab).iter().all(|member| member["name"] != "gra-2"),
+        "the command returned before it was done"
+    );
+    for command in [&["pause", "--for", "1m"][..], &["switchover", "--to", "sbg"], &["status"]] {
+        ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
+    }
+    wait("the removed node is not ready", || !is_ready(&lab, "gra-2"));
+    let log = fs::read_to_string(lab.cluster.log(&Lab::node(&name("gra-2")))).unwrap();
+    assert!(log.contains("removed from the cluster: stop this node"), "{log}");
+
+    // One of the four that are left is lost. Two may go, and no third one.
+    lab.cluster.kill(&Lab::node(&name("sbg-2"))).await.unwrap();
+    wait("sbg-2 is not heard", || {
+        members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
+    });
+    let said = lab.ask(&["members", "remove", "wit-1"]);
+    assert_eq!(said.code, 0, "three remain, and two are heard: {said:?}");
+    let refused = lab.ask(&["members", "remove", "sbg-1"]);
+    refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
+    let said = lab.ask(&["members", "remove", "sbg-2"]);
+    assert_eq!(said.code, 0, "{said:?}");
+
+    // The owner of the address, which leads, too.
+    let status = lab.wait("an owner", SOON, |status| owner(status).is_some());
+    let gone = owner(&status).unwrap();
+    lab.ask(&["members", "lead", &gone]);
+    let said = lab.ask(&["members", "remove", &gone]);
+    assert_eq!(said.code, 0, "{said:?}");
+    lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != gone));
+    let left = members(&lab);
+    assert_eq!(left.len(), 1, "{left:?}");
+    lab.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
+    let lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+    let fragment = lab.cluster.directory().join("copied.toml");
+    let copied = "[[node]]\nid = 1\nname = \"gra-3\"\nsite = \"gra\"\npeer = \"127.0.0.1:1\"\napi = \"127.0.0.1:2\"\nhttp = [\"127.0.0.1:3\"]\n";
+    fs::write(&fragment, copied).unwrap();
+    let refused = lab.ask(&["members", "add", &fragment.display().to_string()]);
+    refused.assert_one_line(&["id 1 is gra-1: give the new node an id that was never used"]);
+
+    let serial = |node: &str| {
+        let listed = lab.ask(&["certificates", "list", "--json"]).json();
+        let found =
+            listed.as_array().unwrap().iter().find(|one| one["note"] == format!("in use by {node}")).cloned();
+        found.map(|one| one["serial"].as_str().unwrap().to_owned())
+    };
+    wait("all certificates are reported", || serial("wit-1").is_some());
+    let serial = serial("wit-1").unwrap();
+    lab.ask(&["certificates", "withdraw", &serial]).assert_one_line(&["wit-1 uses this certificate now"]);
+    // Not before every node has said that it reads the format.
+    wait("the withdrawal", || {
+        lab.ask(&["certificates", "withdraw", &serial, "--force", "--reason", "a test"]).code == 0
+    });
+    ask_as(&lab, "wit-1", &["status"]).assert_one_line(&["was withdrawn by admin demo"]);
+    wait("wit-1 is shut out", || {
+        members(&lab).iter().any(|member| member["name"] == "wit-1" && member["heard"] == false)
+    });
+    lab.cluster.stop().await;
+}
