@@ -8,12 +8,14 @@ mod lab_ground;
 mod lone;
 mod machine;
 mod managed_redis;
+mod probe;
 mod socketio;
 
 pub use lab_ground::{connections_noted, in_namespace, lab_is_possible, lab_namespaces, metric};
 pub use lone::LoneNode;
 pub use machine::Machine;
 pub use managed_redis::{PATIENCE, RedisClient, admitted};
+pub use probe::{http_get, http_ok, wait_until};
 pub use socketio::SocketIo;
 
 use serde_json::Value;
@@ -186,7 +188,24 @@ impl Lab {
             store,
             lab: None,
         };
-        Self::start_as(options).await
+        let lab = Self::start_as(options).await;
+        wait_until("every standby is ready", Duration::from_mins(1), || lab.is_ready_for_moves());
+        lab
+    }
+
+    /// Whether the leader accepts a move to any node. The address is served earlier, as soon as one node is ready.
+    fn is_ready_for_moves(&self) -> bool {
+        let all = |list: &Value, holds: &dyn Fn(&Value) -> bool| {
+            list.as_array().is_some_and(|list| list.iter().all(holds))
+        };
+        let explained = self.ask(&["explain", "--json"]);
+        explained.code == 0
+            && all(&explained.json(), &|ip| {
+                ip["moving"].is_null() && all(&ip["candidates"], &|node| node["unfit"].is_null())
+            })
+            && self
+                .status()
+                .is_some_and(|status| all(&status["upstreams"], &|upstream| upstream["verdict"] == "healthy"))
     }
 
     /// The same as these options say.

@@ -179,3 +179,17 @@ async fn reflection_lists_every_service() {
     assert_eq!(services, expected);
     lab.cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn evidence_follows_the_probes_while_the_verdict_stays() {
+    let mut lab = Lab::start(Store::Embedded).await;
+    let instance =
+        twinsite_drill::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
+    lab.cluster.freeze(&instance).unwrap();
+    lab.wait("the verdict", SOON, |status| status["upstreams"][0]["verdict"] == "unhealthy");
+    lab.cluster.kill(&instance).await.unwrap();
+    lab.wait("the new cause", SOON, |status| {
+        status["upstreams"][0]["evidence"].to_string().matches("refused").count() == 4
+    });
+    lab.cluster.stop().await;
+}

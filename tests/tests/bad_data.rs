@@ -3,14 +3,13 @@
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_certificates::Authority;
 use twinsite_drill::layout::{METRICS_PORT, Store};
 use twinsite_model::ClusterName;
-use twinsite_tests::{Lab, LoneNode, left_out};
+use twinsite_tests::{Lab, LoneNode, http_get, left_out, wait_until};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(30);
@@ -142,11 +141,7 @@ fn a_damaged_or_missing_count_of_lives() {
 
 /// What `/ready` says of a node.
 fn ready(node: SocketAddr) -> String {
-    let mut stream = TcpStream::connect(node).unwrap();
-    stream.write_all(b"GET /ready HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer
+    http_get(node, "/ready").unwrap_or_default()
 }
 
 /// It hears everything, and the others let it do nothing: what it had agreed to is lost.
@@ -159,16 +154,9 @@ async fn an_emptied_disk_under_the_old_id() {
     lab.cluster.kill_all(&[Lab::node(&node.name)]).await.unwrap();
     fs::remove_dir_all(lab.cluster.directory().join(node.name.as_str()).join("data")).unwrap();
     lab.cluster.start_process(&Lab::node(&node.name)).unwrap();
-    let deadline = Instant::now() + SOON;
-    loop {
-        let said = TcpStream::connect(metrics).map(|_| ready(metrics)).unwrap_or_default();
-        if said.contains("another disk") {
-            assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("new node id"), "{said}");
-            break;
-        }
-        assert!(Instant::now() < deadline, "{said}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    wait_until("the node names the cause", SOON, || ready(metrics).contains("another disk"));
+    let said = ready(metrics);
+    assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("new node id"), "{said}");
     lab.cluster.stop().await;
 }
 
@@ -180,4 +168,32 @@ fn a_damaged_note_of_a_recovery() {
     let said = node.run();
     said.assert_one_line(&["recovery.json", "remove the file"]);
     assert_eq!(said.code, 78, "{said:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
+    let mut lab = Lab::start(Store::Embedded).await;
+    let node = lab.cluster.layout().nodes.last().unwrap().clone();
+    let process = Lab::node(&node.name);
+    let data = lab.cluster.directory().join(node.name.as_str()).join("data");
+    let life = |status: &serde_json::Value| {
+        status["nodes"].as_array().unwrap().last().unwrap()["incarnation"].clone()
+    };
+    lab.cluster.kill(&process).await.unwrap();
+    let backup = ["lives", "consensus.redb", "consensus.commits"]
+        .map(|file| (data.join(file), fs::read(data.join(file)).unwrap()));
+    for _ in 0..2 {
+        let before = life(&lab.wait("a status", SOON, |_| true));
+        lab.cluster.start_process(&process).unwrap();
+        lab.wait("the restart", SOON, |status| life(status) != before);
+        lab.cluster.kill(&process).await.unwrap();
+    }
+    for (file, content) in backup {
+        fs::write(file, content).unwrap();
+    }
+    lab.cluster.start_process(&process).unwrap();
+    wait_until("the node names the cause", SOON, || {
+        ready((node.ip, METRICS_PORT).into()).contains("an old copy")
+    });
+    lab.cluster.stop().await;
 }

@@ -6,15 +6,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Layout, Shape, Store};
-use twinsite_model::Profile;
-use twinsite_tests::{Said, left_out, program, run_command};
+use twinsite_drill::layout::{Layout, METRICS_PORT, Shape, Store};
+use twinsite_model::{Profile, Timing};
+use twinsite_tests::{Said, count, http_get, http_ok, left_out, owner, program, run_command, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 /// The block of loopback addresses of this test.
 const BLOCK: u8 = 140;
-/// Debian's package `faketime`.
-const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+
+/// The library of Debian's package `faketime`.
+fn faketime() -> PathBuf {
+    format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH).into()
+}
 
 /// A cluster whose processes all read the same clock, which the test sets.
 struct Years {
@@ -65,7 +68,7 @@ impl Years {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(program());
         command.args(arguments).current_dir(self.folder.path());
-        command.env("LD_PRELOAD", FAKETIME).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
+        command.env("LD_PRELOAD", faketime()).env("FAKETIME_TIMESTAMP_FILE", self.path("clock"));
         command.env("FAKETIME_DONT_FAKE_MONOTONIC", "1").env("FAKETIME_NO_CACHE", "1");
         command
     }
@@ -104,6 +107,15 @@ impl Years {
         said.out
     }
 
+    fn has_certificate_alarm(&self) -> bool {
+        let is_alarm = |line: &str| {
+            line.starts_with("twinsite_alarm") && line.contains("certificate-ends") && line.ends_with(" 1")
+        };
+        let mut pages =
+            self.layout.nodes.iter().filter_map(|node| http_get((node.ip, METRICS_PORT).into(), "/metrics"));
+        pages.any(|page| page.lines().any(is_alarm))
+    }
+
     /// Waits until the address is held and answers, with so many nodes that are heard.
     #[track_caller]
     fn wait_until_served(&self, heard: usize) -> Value {
@@ -140,7 +152,7 @@ fn copy(from: &Path, to: &Path) {
 
 #[test]
 fn a_cluster_outlives_its_certificates_and_its_authority() {
-    if !Path::new(FAKETIME).exists() {
+    if !faketime().exists() {
         left_out("certificates over the years", "the Debian package faketime is not installed");
         return;
     }
@@ -179,4 +191,36 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     said.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);
     let said = run_command(years.command(&["check", "--config", &config]));
     assert!(said.code == 1 && said.out.contains("problem: the certificate ended on"), "{said:?}");
+}
+
+#[test]
+fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
+    if !faketime().exists() {
+        left_out("certificates until day 900", "the Debian package faketime is not installed");
+        return;
+    }
+    let limit = Timing::of(Profile::Wan).takeover_limit();
+    for _ in 0..count("TWINSITE_ROUNDS", 1) {
+        let mut years = Years::begin();
+        let address = years.layout.floating;
+        let mut renewals = Vec::new();
+        for day in (0..=900).step_by(90) {
+            years.set_clock(day);
+            if years.wait_until_served(3)["certificates_due"][0].is_string() {
+                wait_until("the alarm", SOON, || years.has_certificate_alarm());
+                years.must(&["certificates", "renew", "--folder", "meet"]);
+                wait_until("the end of the alarm", SOON, || !years.has_certificate_alarm());
+                renewals.push(day);
+            }
+            wait_until(&format!("service on day {day}"), limit, || http_ok(address, "/health"));
+        }
+        assert_eq!(renewals, [810]);
+
+        // Open connections outlive their certificates. After its restart the witness needs new ones for the quorum.
+        years.kill_node("wit-1");
+        years.start_node("wit-1");
+        let owner = owner(&years.wait_until_served(3)).unwrap();
+        years.kill_node(&owner);
+        wait_until("service at the standby", limit, || http_ok(address, "/health"));
+    }
 }

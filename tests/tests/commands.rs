@@ -130,6 +130,8 @@ fn looking(demo: &Demo) {
     let check = run(&["check", "--config", &node, "--timing", "--json"]);
     assert_eq!(check.json()["ok"], true);
     assert_eq!(check.json()["round_trip_max_ms"], 25.0, "the heartbeat of `lan`");
+    let wan = run(&["check", "--timing", "--profile", "wan"]);
+    assert!(wan.out.contains("T = 6*election_max + 2*lease + W = 13.9 s"), "{wan:?}");
 
     for shell in ["bash", "zsh", "fish"] {
         let said = run(&["completion", shell]);

@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
-use twinsite_tests::{lab_is_possible, program};
+use twinsite_tests::{lab_is_possible, program, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
 const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
@@ -166,14 +166,28 @@ impl Hosts {
         assert!(refused.status.code() == Some(1) && said.contains("large ones do not"), "{refused:?}");
     }
 
-    /// Every host ends, and its data is gone.
-    fn lose_everything(&self) {
-        for host in HOSTS {
-            sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
-            let data = self.of(host).join("var/lib/twinsite");
-            fs::remove_dir_all(&data).unwrap();
-            fs::create_dir(&data).unwrap();
-        }
+    /// Kills all processes of a host and deletes its data.
+    fn lose(&self, host: &str) {
+        sh(&format!("ip netns pids {} | xargs -r kill -9", self.namespace(host)));
+        let data = self.of(host).join("var/lib/twinsite");
+        fs::remove_dir_all(&data).unwrap();
+        fs::create_dir(&data).unwrap();
+    }
+
+    /// Replaces a dead host with one command, and waits until the new one votes.
+    fn replace_sbg_2(&self, start: &str) {
+        self.lose("10.2.0.2");
+        let said = self.run(DESK, "twinsite members replace sbg-2 --folder meet --yes");
+        self.run(DESK, said.lines().find(|line| line.contains("scp -r")).unwrap());
+        self.run("10.2.0.2", start);
+        wait_until("the new node votes", SOON, || {
+            let listed =
+                self.shell(DESK, "twinsite members list --json --client meet/people/admin/client.toml");
+            let members: Vec<Value> = serde_json::from_slice(&listed.stdout).unwrap_or_default();
+            members
+                .iter()
+                .any(|member| member["id"] == 6 && member["votes"] == true && member["heard"] == true)
+        });
     }
 }
 
@@ -248,10 +262,14 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     let said = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(refused.status.code() == Some(1) && said.contains("viewer eva may not do this"), "{said}");
 
+    hosts.replace_sbg_2(&start);
+
     // Everything is lost but the folder.
     let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
     hosts.run(DESK, "twinsite backup --folder meet --client meet/people/admin/client.toml");
-    hosts.lose_everything();
+    for host in HOSTS {
+        hosts.lose(host);
+    }
     hosts.run(DESK, "twinsite restore --folder meet");
     hosts.run(DESK, &bring);
     let after = hosts.come_to_life(&start, &ask);

@@ -100,7 +100,8 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     fs::write(&key, other.serialize_pem()).unwrap();
     fs::write(&chain, params.self_signed(&other).unwrap().pem()).unwrap();
     let serving = lab.cluster.layout().nodes.iter().filter(|node| node.kind.serves()).count();
-    lab.wait("every node is unable", SOON, |status| unable(status).len() == serving);
+    let status = lab.wait("every node is unable", SOON, |status| unable(status).len() == serving);
+    assert_eq!(status["floating_ips"][0]["failover"]["possible"], false, "{status:#}");
     let planned = lab.ask(&["switchover", "--plan"]);
     let said = format!("{}{}", planned.out, planned.err);
     assert!(said.contains("`clients` has ended: renew it"), "{planned:?}");

@@ -3,12 +3,12 @@
 
 use serde_json::Value;
 use std::fs;
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::net::SocketAddr;
+use std::time::Duration;
 use twinsite_drill::layout::{METRICS_PORT, Store};
+use twinsite_drill::wan::Shape;
 use twinsite_model::{NodeName, Profile};
-use twinsite_tests::{Lab, Said, owner, run};
+use twinsite_tests::{Lab, Said, http_ok, owner, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -33,20 +33,7 @@ fn ask_as(lab: &Lab, node: &str, arguments: &[&str]) -> Said {
 
 fn is_ready(lab: &Lab, node: &str) -> bool {
     let place = lab.cluster.layout().nodes.iter().find(|place| place.name.as_str() == node).unwrap();
-    let mut stream = TcpStream::connect(SocketAddr::new(place.ip, METRICS_PORT)).unwrap();
-    stream.write_all(b"GET /ready HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).unwrap();
-    answer.starts_with("HTTP/1.1 200")
-}
-
-#[track_caller]
-fn wait(what: &str, wanted: impl Fn() -> bool) {
-    let deadline = Instant::now() + SOON;
-    while !wanted() {
-        assert!(Instant::now() < deadline, "{what}: not within {SOON:?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    http_ok(SocketAddr::new(place.ip, METRICS_PORT), "/ready")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -67,13 +54,13 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     for command in [&["pause", "--for", "1m"][..], &["switchover", "--to", "sbg"], &["status"]] {
         ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
     }
-    wait("the removed node is not ready", || !is_ready(&lab, "gra-2"));
+    wait_until("the removed node is not ready", SOON, || !is_ready(&lab, "gra-2"));
     let log = fs::read_to_string(lab.cluster.log(&Lab::node(&name("gra-2")))).unwrap();
     assert!(log.contains("removed from the cluster: stop this node"), "{log}");
 
     // One of the four that are left is lost. Two may go, and no third one.
     lab.cluster.kill(&Lab::node(&name("sbg-2"))).await.unwrap();
-    wait("sbg-2 is not heard", || {
+    wait_until("sbg-2 is not heard", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
     });
     let said = lab.ask(&["members", "remove", "wit-1"]);
@@ -110,16 +97,33 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
             listed.as_array().unwrap().iter().find(|one| one["note"] == format!("in use by {node}")).cloned();
         found.map(|one| one["serial"].as_str().unwrap().to_owned())
     };
-    wait("all certificates are reported", || serial("wit-1").is_some());
+    wait_until("all certificates are reported", SOON, || serial("wit-1").is_some());
     let serial = serial("wit-1").unwrap();
     lab.ask(&["certificates", "withdraw", &serial]).assert_one_line(&["wit-1 uses this certificate now"]);
     // Not before every node has said that it reads the format.
-    wait("the withdrawal", || {
+    wait_until("the withdrawal", SOON, || {
         lab.ask(&["certificates", "withdraw", &serial, "--force", "--reason", "a test"]).code == 0
     });
     ask_as(&lab, "wit-1", &["status"]).assert_one_line(&["was withdrawn by admin demo"]);
-    wait("wit-1 is shut out", || {
+    wait_until("wit-1 is shut out", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "wit-1" && member["heard"] == false)
     });
+    lab.cluster.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_wrong_removal_with_two_voters_away_names_them() {
+    let lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+    // Clients try this node first.
+    wait_until("gra-1 leads", SOON, || lab.ask(&["members", "lead", "gra-1"]).code == 0);
+    let (gra, others) = lab.cluster.layout().sites.split_first().unwrap();
+    for other in others {
+        for (from, to) in [(gra, other), (other, gra)] {
+            lab.cluster.set_link(from, to, Shape { cut: true, ..Shape::default() }).unwrap();
+        }
+    }
+    lab.wait("the failover", SOON, |status| owner(status).is_some_and(|owner| owner.starts_with("sbg")));
+    let refused = lab.ask(&["members", "remove", "sbg-2"]);
+    refused.assert_one_line(&["lose its quorum", "heard are: sbg-1, wit-1. Not heard: gra-1, gra-2;"]);
     lab.cluster.stop().await;
 }

@@ -159,7 +159,10 @@ fn configured_and_started(machine: &Machine) {
     machine.must("cp --recursive /mnt/*.toml /mnt/credentials /etc/twinsite");
     machine.must("cp /usr/share/doc/twinsite/examples/node.toml /etc/twinsite");
     machine.must("chmod 700 /etc/twinsite/credentials && chmod 600 /etc/twinsite/credentials/*");
-    machine.must("twinsite check --config /etc/twinsite/node.toml");
+    // `check` runs as root, and the service does not.
+    let closed = machine.run("chmod 700 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
+    assert!(closed.code == 1 && closed.out.contains("chmod g+rx /etc/twinsite"), "{closed:?}");
+    machine.must("chmod 750 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
     machine.must("systemctl enable --now twinsite-guardian twinsite-node");
     // A meeting instance is somebody else, and reads what it is to announce.
     machine.must(

@@ -125,7 +125,7 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
         let seen = Sight {
             held: |ip: &FloatingIpName| self.hands.of(ip).and_then(|hands| hands.observe().attached),
             outside: self.outside.answers(&spec.cluster),
-            routed_to: |ip: &FloatingIpName| match self.errands.of(ip).routing {
+            routed_to: |ip: &FloatingIpName| match self.errands.of::<M>(ip).routing {
                 Some(seen) => seen.to,
                 None => self.routes.of::<M>(ip, spec.timing().lease),
             },
@@ -244,7 +244,7 @@ mod tests {
     }
 
     fn silent() -> OutsideView {
-        OutsideView::Silent { detail: String::new() }
+        OutsideView::Silent { port: None, detail: String::new() }
     }
 
     /// A node here and one at another site.

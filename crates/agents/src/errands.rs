@@ -38,6 +38,8 @@ pub struct Errands(Arc<Mutex<BTreeMap<FloatingIpName, Said>>>);
 pub struct Said {
     /// What its provider said last, if it answered.
     pub routing: Option<RoutingView>,
+    /// End of the validity of `routing`. A running node has queried the provider again by then; a suspended one has not.
+    routing_expires: BootTime,
     /// The last errand that ended, and how.
     pub errand: Option<(ErrandId, ErrandEnd)>,
     /// Why the provider did not answer the last question.
@@ -49,6 +51,11 @@ pub struct Said {
 }
 
 impl Said {
+    /// A copy without expired routing.
+    fn at(&self, now: BootTime) -> Self {
+        Self { routing: self.routing.clone().filter(|_| now < self.routing_expires), ..self.clone() }
+    }
+
     /// Whether this node could move the address, as far as it knows.
     pub fn provider(&self) -> ProviderView {
         let why: Vec<_> =
@@ -63,13 +70,13 @@ impl Errands {
     }
 
     /// What is said of an address.
-    pub fn of(&self, ip: &FloatingIpName) -> Said {
-        self.all().get(ip).cloned().unwrap_or_default()
+    pub fn of<M: Machine>(&self, ip: &FloatingIpName) -> Said {
+        self.all().get(ip).map(|said| said.at(M::boot_now())).unwrap_or_default()
     }
 
     /// What is said of every address that this node has a way to the provider of.
-    pub fn each(&self) -> BTreeMap<FloatingIpName, Said> {
-        self.all().clone()
+    pub fn each<M: Machine>(&self) -> BTreeMap<FloatingIpName, Said> {
+        self.all().iter().map(|(ip, said)| (ip.clone(), said.at(M::boot_now()))).collect()
     }
 
     /// An examination of the way to the provider found this; nothing if it is empty.
@@ -89,7 +96,7 @@ impl Errands {
         let said = all.entry(ip.clone()).or_default();
         let before = said.clone();
         change(said);
-        *said != before
+        *said != Said { routing_expires: said.routing_expires, ..before }
     }
 }
 
@@ -156,7 +163,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
     fn sent_on(&self, state: &State) -> Option<Errand> {
         let errand = state.floating_ips.get(&self.ip)?.errand.as_ref()?;
         let mine = (errand.by, errand.incarnation) == (self.me, self.incarnation);
-        let gone = self.errands.of(&self.ip).errand.is_some_and(|(last, _)| last >= errand.id);
+        let gone = self.errands.of::<M>(&self.ip).errand.is_some_and(|(last, _)| last >= errand.id);
         (mine && !gone).then(|| errand.clone())
     }
 
@@ -172,7 +179,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
     fn is_awaited(&self, state: &State) -> bool {
         let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
         let owner = entry.owner.as_ref().map(|owner| owner.node);
-        let seen = self.errands.of(&self.ip).routing;
+        let seen = self.errands.of::<M>(&self.ip).routing;
         entry.errand.is_some() || seen.is_none_or(|seen| seen.busy || seen.to != owner)
     }
 
@@ -180,6 +187,8 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         let (errands, under_way, owner) = self.standing(state);
         // What is seen during an errand says nothing about what comes of it.
         let after = if under_way.is_some() { ErrandId(errands.0.saturating_sub(1)) } else { errands };
+        // Time for this query, the pause, a call and the next query.
+        let expires = M::boot_now() + (3 * within + self.api.pause(false).max(within / LOOK_SHARE));
         let seen = match M::timeout(within, self.api.routing()).await {
             Ok(Ok(routing)) => Ok(RoutingView { to: routing.to, busy: routing.busy, after }),
             Ok(Err(error)) => Err(error.to_string()),
@@ -192,6 +201,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
             }
             let is_done = seen.as_ref().is_ok_and(|seen| seen.to.is_some() && seen.to == owner);
             said.undone = said.undone.take().filter(|_| !is_done);
+            said.routing_expires = expires;
             (said.routing, said.unseen) = match seen {
                 Ok(seen) => (Some(seen), None),
                 Err(why) => (None, Some(why)),

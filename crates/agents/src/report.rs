@@ -173,7 +173,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
     /// `full`: what to note when a report with all opinions was taken.
     fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<Sent>, timing: &Timing) {
         let Some(leader) = leader else { return };
-        let routes = self.routes.clone();
+        let (routes, requested) = (self.routes.clone(), M::boot_now());
         if leader == self.me {
             if let (Ok(()), Some(full)) = (self.brain.report(report), full) {
                 full.taken();
@@ -181,7 +181,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
             let (brain, raft) = (self.brain.clone(), self.raft.clone());
             drop(M::spawn(async move {
                 if let Ok(to) = brain.routes(&raft).await {
-                    routes.told::<M>(to);
+                    routes.told(requested, to);
                 }
             }));
             return;
@@ -196,7 +196,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
                 if let Some(full) = full {
                     full.taken();
                 }
-                routes.told::<M>(heard.routes);
+                routes.told(requested, heard.routes);
             }
         }));
     }

@@ -18,10 +18,10 @@ struct Told {
 }
 
 impl Routes {
-    /// A leader said so now.
-    pub fn told<M: Machine>(&self, to: BTreeMap<FloatingIpName, NodeId>) {
+    /// Stores the leader's response. Its age counts from the request, because this node may have been suspended in between.
+    pub fn told(&self, requested: BootTime, to: BTreeMap<FloatingIpName, NodeId>) {
         self.0.send_if_modified(|told| {
-            told.at = M::boot_now();
+            told.at = requested;
             let changed = told.to != to;
             told.to = to;
             changed
@@ -52,16 +52,16 @@ mod tests {
         let long = Duration::from_secs(60);
         assert_eq!(known(long), None);
         let changes = routes.changes();
-        routes.told::<TokioRuntime>(BTreeMap::from([(ip.clone(), NodeId(3))]));
+        routes.told(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), Some(NodeId(3)));
         std::thread::sleep(Duration::from_millis(5));
         assert_eq!(known(Duration::from_millis(1)), None, "said too long ago");
 
         let changes = routes.changes();
-        routes.told::<TokioRuntime>(BTreeMap::from([(ip.clone(), NodeId(3))]));
+        routes.told(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
         assert!(!changes.has_changed().unwrap(), "as before");
-        routes.told::<TokioRuntime>(BTreeMap::new());
+        routes.told(TokioRuntime::boot_now(), BTreeMap::new());
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), None);
     }

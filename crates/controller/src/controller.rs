@@ -22,7 +22,7 @@ use crate::view::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::Faults;
-use twinsite_model::{BootTime, FloatingIpName, NodeId, Profile, State, Timing, WallTime};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, Profile, State, Timing, UpstreamName, WallTime};
 
 /// Decides, while its node leads. It lives on every node and keeps nothing that must survive.
 #[derive(Debug, Clone)]
@@ -173,6 +173,19 @@ impl Controller {
             known.collect()
         });
         heard.unwrap_or_default()
+    }
+
+    /// The newest probe results for each upstream. Empty on a follower.
+    pub fn upstream_evidence(
+        &self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+    ) -> BTreeMap<UpstreamName, Vec<String>> {
+        self.with_view(now, wall, state, |view, _| {
+            view.tenure.opinions.evidence(&view.observers(), |node| view.name(node))
+        })
+        .unwrap_or_default()
     }
 
     /// A look at everything; a node that does not lead has no evidence.

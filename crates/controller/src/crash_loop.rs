@@ -4,7 +4,7 @@
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{BootTime, Operation, Owner, Reason};
+use twinsite_model::{BootTime, Owner, Reason};
 
 /// An owner that ends within this time after it took the address over did not survive that.
 const SHORT_LIFE: Duration = Duration::from_mins(1);
@@ -22,7 +22,7 @@ pub(crate) fn fatal_version<'a>(
     let before = replaced(view, ip, owner)?;
     replaced(view, ip, before)?;
     let ended = view.wall();
-    let made = made_by(view, ip, owner)?;
+    let made = view.state.move_to(&ip.name, owner)?;
     if !program_ended(reason) || !program_ended(made.reason) {
         return None;
     }
@@ -37,15 +37,9 @@ const fn program_ended(reason: Reason) -> bool {
 
 /// The owner before this one, if it was lost. `breaker reset` forgets those.
 fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&'a Owner> {
-    let before = made_by(view, ip, owner)?.from.as_ref()?;
+    let before = view.state.move_to(&ip.name, owner)?.from.as_ref()?;
     let lost = view.state.lost_lives.get(&before.node)?;
     (lost.incarnation >= before.incarnation).then_some(before)
-}
-
-/// The move that gave an owner its token.
-fn made_by<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&'a Operation> {
-    let mut moves = view.state.history.iter().rev();
-    moves.find(|made| made.ip == ip.name && made.token == Some(owner.token))
 }
 
 /// Until when the address waits for all voters to be heard; none if they are, or the time is over.

@@ -269,7 +269,8 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let can_move = nobody.is_none() && !view.spec.policy.observe_only;
     why.extend(nobody);
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
-        if let Some(unfit) = rules::absent(view, node) {
+        // An unready node gets an address as the last resort, but that promises no service.
+        if let Some(unfit) = rules::unfit(view, ip, node) {
             why.push(unfit);
             continue;
         }

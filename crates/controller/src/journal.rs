@@ -28,11 +28,6 @@ pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
 }
 
-/// How long the proof from outside may take before the move ends without it.
-pub(crate) fn verify_limit(view: &View<'_>) -> Duration {
-    (2 * view.timing.lease).max(Duration::from_secs(5))
-}
-
 /// What a running operation needs now.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Next {
@@ -185,7 +180,7 @@ impl Journal<'_> {
     /// Another node reached the address from outside and saw the new token.
     fn verify(&self) -> Next {
         let target = self.operation.target;
-        self.settle(Step::Verify, None, verify_limit(self.view), || {
+        self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
             let saw = |node: NodeId| {
                 let outside = self.view.heard(node)?.floating_ips.get(&self.ip.name)?.outside.as_ref()?;
                 (outside.token() == self.operation.token).then_some(())

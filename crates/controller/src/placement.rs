@@ -132,16 +132,21 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> Outlook {
         None => cause,
     };
     match choose(view, ip, owner, &cause) {
-        Ok(target) if becomes_ready(view, ip, &target) => Outlook::Listen(view.ready_at()),
+        Ok(target) if awaits_probes(view, ip, &target) => Outlook::Listen(view.ready_at()),
         Ok(target) => Outlook::Move(Box::new(Move { cause, target })),
         Err((rules, unfit)) => Outlook::Blocked(Box::new(Blocked { cause, rules, unfit })),
     }
 }
 
-/// Whether no node is ready, and the best one may have started with the cluster: upstreams are not probed yet then.
-fn becomes_ready(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
-    let node = view.node(target.node);
-    view.now < view.ready_at() && node.is_some_and(|node| rules::unready(view, ip, node).is_some())
+/// Whether the move waits for nodes that may have started with the cluster and have not probed their upstreams yet.
+///
+/// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
+fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
+    let is_starting = |node: &NodeSpec| view.heard(node.id).is_some_and(|report| report.not_ready.is_some());
+    let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
+    let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
+    let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_starting));
+    view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
 }
 
 /// A routed address waits a while for the next life of its node after a crash: that one needs no call at the provider, which takes

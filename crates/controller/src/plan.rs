@@ -133,7 +133,7 @@ fn steps(
     steps.push(step(
         Step::Verify,
         "another node reaches it and sees the new token",
-        journal::verify_limit(view),
+        view.timing.verify_timeout(),
     ));
     steps
 }

@@ -16,7 +16,7 @@ const ROUTED_PAUSE: Duration = Duration::from_hours(1);
 
 /// Time for which an address must be silent before it moves.
 pub(crate) fn silence_limit(timing: &Timing, ip: &FloatingIpSpec) -> Duration {
-    if ip.provider.is_routed() { ROUTED_SILENCE } else { (3 * timing.lease).max(Duration::from_secs(3)) }
+    if ip.provider.is_routed() { ROUTED_SILENCE } else { timing.detection_time() }
 }
 
 /// Whether a node can look at an address from outside. Nodes that may own a routed address carry it themselves.
@@ -34,7 +34,9 @@ pub(crate) fn unreached(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> 
         return None;
     }
     let name = view.name(owner.node);
-    if let Some(why) = &served.unable {
+    if let Some(why) = &served.unable
+        && !Faults::here().has(Fault::UnableOwnerStays)
+    {
         return Some(format!("{name} holds the address and cannot serve it: {why}"));
     }
     let silent = silent_observers(view, ip, owner, served)?.join("; ");
@@ -59,9 +61,7 @@ fn silent_observers(
     let moved_lately = ended
         .clone()
         .any(|(reason, (at, _))| reason == Reason::Unreachable && view.wall().since(at) < ROUTED_PAUSE);
-    // The measurement starts again with every client, so a short look back is enough.
-    let has_clients = served.last_client.is_some_and(|age| age < view.timing.lease.min(CLIENT_COUNTS));
-    if !was_reached || has_clients || (is_routed && moved_lately) {
+    if !was_reached || (is_routed && moved_lately) {
         return None;
     }
     let owner_site = view.site_of(owner.node);
@@ -70,7 +70,9 @@ fn silent_observers(
         let Some(report) = view.heard(node.id) else { continue };
         match report.floating_ips.get(&ip.name).and_then(|seen| seen.outside.as_ref()) {
             Some(OutsideView::Answered { .. }) if Some(&node.site) != owner_site => return None,
-            Some(OutsideView::Silent { detail }) if report.peers_heard.contains(&owner.node) => {
+            Some(OutsideView::Silent { port, detail })
+                if report.peers_heard.contains(&owner.node) && !has_clients(view, served, *port) =>
+            {
                 silent.push(format!("{}: {detail}", node.name));
             }
             Some(_) | None => {}
@@ -79,4 +81,11 @@ fn silent_observers(
     let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).count();
     let needed = if is_routed { 1 } else { voters / 2 + 1 };
     (silent.len() >= needed).then_some(silent)
+}
+
+/// Whether clients still arrive at this port of the owner, or at any port if none is given.
+fn has_clients(view: &View<'_>, served: &FloatingIpView, port: Option<u16>) -> bool {
+    // Every client restarts the measurement of the silence, so a short window is enough.
+    let window = view.timing.lease.min(CLIENT_COUNTS);
+    served.last_clients.iter().any(|(at, age)| port.is_none_or(|port| port == *at) && *age < window)
 }

@@ -12,13 +12,15 @@ use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, Fault, Faults, Format, NodeId, RedisCommand, RedisLoss, RedisMode, RedisPrimary,
-    RedisSwitch, Token,
+    BootTime, Command, Fault, Faults, Format, NodeId, Reason, RedisCommand, RedisLoss, RedisMode,
+    RedisPrimary, RedisSwitch, Token,
 };
 
 /// How long two servers may take to change their parts in good order, before the first one goes on. With what comes before, commands
 /// then wait no longer than they do by default: a change that does not come about is no error to anybody.
 const CHANGE_MAX: Duration = Duration::from_secs(3);
+/// Time that an owner must hold the floating IP after an automatic move before the primary follows. Each change pauses all commands.
+const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 /// A replica that has said nothing for longer does not count for its primary (`min-replicas-max-lag`).
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
@@ -198,8 +200,11 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> Next {
 fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let ip = view.spec.floating_ips.first()?;
     let is_moving = view.operation(&ip.name).is_some();
-    let has_moved = view.owner(&ip.name).is_some_and(|owner| owner.since > primary.since);
-    if !has_moved || is_moving || is_at_owner(view, primary.node) {
+    let owner = view.owner(&ip.name).filter(|owner| owner.since > primary.since)?;
+    // An operator may be about to shut the former site down.
+    let is_manual = view.state.move_to(&ip.name, owner).is_some_and(|made| made.reason == Reason::Operator);
+    let is_stable = is_manual || view.wall().since(owner.since) >= FOLLOW_DELAY;
+    if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;
     }
     let follows = |server: &RedisServerView| server.part == RedisPart::Replica { linked: true };

@@ -164,8 +164,8 @@ pub struct FloatingIpView {
     pub outside: Option<OutsideView>,
     /// A host that is no node and answers for the address too, as its holder sees it.
     pub stranger: Option<HardwareAddress>,
-    /// How long ago this node last accepted a client at the address that is no node of the cluster; none: it is not known.
-    pub last_client: Option<Duration>,
+    /// Time since this node last accepted a client at each port of the address. Nodes of the cluster are no clients.
+    pub last_clients: BTreeMap<u16, Duration>,
     /// Which instances media that comes to it reaches, where nodes send it on and this one has asked from outside.
     pub media: Option<MediaView>,
     /// Why this node could not serve this address now: one line with the remedy. `None`: it could, or does not know. It is
@@ -220,6 +220,8 @@ pub enum OutsideView {
     },
     /// Nothing usable came back.
     Silent {
+        /// The silent port, if the observer names one.
+        port: Option<u16>,
         /// One line about it.
         detail: String,
     },

@@ -70,7 +70,9 @@ fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool
     let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
     match healthy >= wanted {
         true => (true, found),
-        false if urgency.dark => (true, found + BETTER_THAN_NOBODY),
+        false if urgency.dark && !Faults::here().has(Fault::UnhealthySiteNeverOwns) => {
+            (true, found + BETTER_THAN_NOBODY)
+        }
         false => (false, found),
     }
 }

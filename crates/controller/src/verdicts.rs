@@ -107,13 +107,33 @@ impl Opinions {
         if health == known {
             return None;
         }
-        let line = |(node, vote): (&NodeId, &Vote)| {
-            let word = if vote.healthy { "good" } else { "bad" };
-            format!("{}: {word} ({})", name(*node), vote.detail)
-        };
-        let evidence = counted().take(EVIDENCE_MAX).map(line).collect();
-        Some(NewVerdict { upstream: upstream.clone(), health, evidence })
+        Some(NewVerdict { upstream: upstream.clone(), health, evidence: evidence(votes, observers, name) })
     }
+
+    /// The newest probe results of these observers, for each upstream.
+    pub(crate) fn evidence(
+        &self,
+        observers: &BTreeSet<NodeId>,
+        name: impl Fn(NodeId) -> String,
+    ) -> BTreeMap<UpstreamName, Vec<String>> {
+        self.votes
+            .iter()
+            .map(|(upstream, votes)| (upstream.clone(), evidence(votes, observers, &name)))
+            .collect()
+    }
+}
+
+/// One line for each observer.
+fn evidence(
+    votes: &BTreeMap<NodeId, Vote>,
+    observers: &BTreeSet<NodeId>,
+    name: &impl Fn(NodeId) -> String,
+) -> Vec<String> {
+    let line = |(node, vote): (&NodeId, &Vote)| {
+        let word = if vote.healthy { "good" } else { "bad" };
+        format!("{}: {word} ({})", name(*node), vote.detail)
+    };
+    votes.iter().filter(|(node, _)| observers.contains(node)).take(EVIDENCE_MAX).map(line).collect()
 }
 
 /// The opinion of a majority of the observers that can be heard; none while there is no majority either way, and

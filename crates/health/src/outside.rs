@@ -38,6 +38,8 @@ pub enum OutsideAnswer {
     },
     /// Nobody did, or nobody who knows of twinsite.
     Silent {
+        /// The silent port. `None`: the whole address.
+        port: Option<u16>,
         /// What happened instead, for people. Equal causes read equal.
         detail: String,
     },
@@ -50,7 +52,7 @@ impl OutsideAnswer {
     pub fn for_cluster(&self, ours: &ClusterName) -> Self {
         match self {
             Self::Answered { cluster, .. } if cluster != ours.as_str() => {
-                Self::Silent { detail: format!("a node of another cluster, {cluster}, answers") }
+                Self::Silent { port: None, detail: format!("a node of another cluster, {cluster}, answers") }
             }
             other => other.clone(),
         }
@@ -185,21 +187,26 @@ async fn closed_port(connector: &Connector, pace: &Pace) -> Option<OutsideAnswer
     for port in &pace.others {
         let target = Target::in_clear(SocketAddr::new(pace.address.ip(), *port).to_string());
         if let Err(error) = connector.connect(&target, Purpose::Requests, pace.timeout).await {
-            return Some(OutsideAnswer::Silent { detail: format!("port {port}: {error}") });
+            return Some(OutsideAnswer::Silent {
+                port: Some(*port),
+                detail: format!("port {port}: {error}"),
+            });
         }
     }
     None
 }
 
 async fn ask(connector: &Connector, pace: &Pace) -> OutsideAnswer {
+    let port = Some(pace.address.port());
     let trace = (http::HeaderName::from_static("x-twinsite-trace"), HeaderValue::from_static("1"));
     match get(connector, &Target::in_clear(pace.address.to_string()), WHO_PATH, &[trace], pace.timeout).await
     {
-        Err(error) => OutsideAnswer::Silent { detail: error.to_string() },
+        Err(error) => OutsideAnswer::Silent { port, detail: error.to_string() },
         Ok(answer) if !answer.status.is_success() => {
-            OutsideAnswer::Silent { detail: format!("answers {}", answer.status) }
+            OutsideAnswer::Silent { port, detail: format!("answers {}", answer.status) }
         }
         Ok(answer) => who(&answer.body).unwrap_or_else(|| OutsideAnswer::Silent {
+            port,
             detail: "something that is no twinsite answers".to_owned(),
         }),
     }
@@ -232,7 +239,7 @@ mod tests {
         assert_eq!(who(body), Some(answered.clone()));
         let cluster = |name: &str| ClusterName::new(name).unwrap();
         assert_eq!(answered.for_cluster(&cluster("demo")), answered);
-        let OutsideAnswer::Silent { detail } = answered.for_cluster(&cluster("other")) else {
+        let OutsideAnswer::Silent { detail, .. } = answered.for_cluster(&cluster("other")) else {
             panic!("another cluster's answer counted");
         };
         assert!(detail.contains("demo"), "{detail}");

@@ -148,8 +148,9 @@ impl Probe {
                 outcome = self.look() => outcome,
             };
             let changed = judge.take(outcome.is_ok(), self.health.rise, self.health.fall);
-            if changed && !stop.is_cancelled() {
-                self.publish(&judge, outcome);
+            // The cause of a failure can change while the upstream stays unhealthy.
+            if judge.healthy() == Some(outcome.is_ok()) && !stop.is_cancelled() {
+                self.publish(outcome, changed);
             }
             let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
@@ -204,15 +205,19 @@ impl Probe {
         }
     }
 
-    fn publish(&self, judge: &Judge, outcome: Result<(), String>) {
-        let Some(healthy) = judge.healthy() else { return };
+    /// Publishes a result that agrees with this node's opinion. `changed`: it has changed the opinion.
+    fn publish(&self, outcome: Result<(), String>, changed: bool) {
+        let healthy = outcome.is_ok();
         let mut detail = outcome.err().unwrap_or_else(|| "answers".to_owned());
         while detail.len() > DETAIL_BYTES_MAX {
             detail.pop();
         }
+        if !changed && self.opinions.borrow().get(&self.name).is_some_and(|known| known.detail == detail) {
+            return;
+        }
         if healthy {
             tracing::info!(upstream = %self.name, "answers its probes");
-        } else {
+        } else if changed {
             tracing::warn!(upstream = %self.name, %detail, "fails its probes");
         }
         metrics::gauge!("twinsite_upstream_probe_healthy", "upstream" => self.name.to_string())

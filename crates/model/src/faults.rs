@@ -75,11 +75,15 @@ pub enum Fault {
     SilenceMovesNothing,
     /// Controller: an owner that did not serve the address is not remembered.
     FailedOwnersForgotten,
+    /// Controller: a site with too few healthy upstreams gets no address, even one without an owner.
+    UnhealthySiteNeverOwns,
+    /// Controller: an owner that reports an expired certificate keeps the address.
+    UnableOwnerStays,
 }
 
 impl Fault {
     /// All of them.
-    pub const ALL: [Self; 34] = [
+    pub const ALL: [Self; 36] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -114,6 +118,8 @@ impl Fault {
         Self::LostOwnerWaitsForBreaker,
         Self::SilenceMovesNothing,
         Self::FailedOwnersForgotten,
+        Self::UnhealthySiteNeverOwns,
+        Self::UnableOwnerStays,
     ];
 
     /// Those of the controller and the holder, which the simulation without consensus can notice.

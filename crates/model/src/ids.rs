@@ -4,6 +4,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 /// The longest name that a person may give to anything in the cluster, in bytes.
 pub const NAME_LENGTH_MAX: usize = 48;
@@ -343,7 +344,7 @@ impl FromStr for RoomKey {
 
 /// The caller's name for a mutation, so that a repetition of it is recognised (design section 12).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(String);
+pub struct RequestId(Arc<str>);
 
 impl RequestId {
     /// The longest accepted id, in bytes.
@@ -352,7 +353,7 @@ impl RequestId {
     /// Wraps an id of 1 to 64 bytes; `None` if it is empty or too long.
     pub fn new(id: impl Into<String>) -> Option<Self> {
         let id = id.into();
-        (!id.is_empty() && id.len() <= Self::LENGTH_MAX).then_some(Self(id))
+        (!id.is_empty() && id.len() <= Self::LENGTH_MAX).then(|| Self(id.into()))
     }
 
     /// The id as text.

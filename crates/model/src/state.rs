@@ -422,11 +422,14 @@ impl State {
             && lost.is_some_and(|lost| lost.covers(owner, reason.leaves_living_owner(), now))
     }
 
+    /// The finished move that gave an owner its token, if the history still has it.
+    pub fn move_to(&self, ip: &FloatingIpName, owner: &Owner) -> Option<&Operation> {
+        self.history.iter().rev().find(|made| made.token == Some(owner.token) && made.ip == *ip)
+    }
+
     /// Whether the owner of an address was seen to serve it, or has had it for long.
     pub fn has_served(&self, ip: &FloatingIpName, owner: &Owner, now: WallTime) -> bool {
-        let mut moves = self.history.iter().rev();
-        let made_by = moves.find(|made| made.token == Some(owner.token) && made.ip == *ip);
-        let outcome = made_by.and_then(|made| made.ended).map(|(_, outcome)| outcome);
+        let outcome = self.move_to(ip, owner).and_then(|made| made.ended).map(|(_, outcome)| outcome);
         outcome == Some(Outcome::Verified) || now.since(owner.since) >= SUCCESS_AFTER
     }
 

@@ -86,6 +86,27 @@ impl Timing {
         self.outlast(self.lease)
     }
 
+    /// `T` of the liveness rule: longest time without service after the loss of an owner, while a quorum and a candidate are healthy.
+    pub fn takeover_limit(&self) -> Duration {
+        let elections = self.election_max.saturating_mul(6);
+        elections.saturating_add(self.lease.saturating_mul(2)).saturating_add(self.wait())
+    }
+
+    /// `D` of the liveness rule: time for which a running owner must be unreachable before its address moves.
+    pub fn detection_time(&self) -> Duration {
+        self.lease.saturating_mul(3).max(Duration::from_secs(3))
+    }
+
+    /// Time that a move waits for another node to reach the address at its new owner.
+    pub fn verify_timeout(&self) -> Duration {
+        self.lease.saturating_mul(2).max(Duration::from_secs(5))
+    }
+
+    /// Time that the liveness rule adds for each candidate that gets the address and fails to serve it.
+    pub fn attempt_limit(&self) -> Duration {
+        self.verify_timeout().saturating_add(self.wait())
+    }
+
     /// How long to wait so that a time of this length is over on every clock within the bound. Rounded up.
     pub fn outlast(&self, time: Duration) -> Duration {
         const MILLION: u128 = 1_000_000;

@@ -1,5 +1,4 @@
-//! When a client last came to each floating IP: a sign that strangers still arrive there. Touched when a connection begins, never by
-//! a request.
+//! Time of the newest client at each port of a floating IP. Updated for each connection, never for a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,7 +13,7 @@ pub(crate) struct LastClients(Mutex<Clients>);
 #[derive(Debug, Default)]
 struct Clients {
     nodes: BTreeSet<IpAddr>,
-    came: BTreeMap<FloatingIpName, Instant>,
+    came: BTreeMap<FloatingIpName, BTreeMap<u16, Instant>>,
 }
 
 impl LastClients {
@@ -24,21 +23,21 @@ impl LastClients {
     }
 
     /// Notes a client.
-    pub(crate) fn note(&self, ip: &FloatingIpName, client: IpAddr) {
+    pub(crate) fn note(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
         let mut clients = self.clients();
         if clients.nodes.contains(&client.to_canonical()) {
             return;
         }
         let now = Instant::now();
         match clients.came.get_mut(ip) {
-            Some(came) => *came = now,
-            None => drop(clients.came.insert(ip.clone(), now)),
+            Some(ports) => drop(ports.insert(port, now)),
+            None => drop(clients.came.insert(ip.clone(), [(port, now)].into())),
         }
     }
 
-    /// Time since the last client came to a floating IP.
-    pub(crate) fn age(&self, ip: &FloatingIpName) -> Option<Duration> {
-        self.clients().came.get(ip).map(Instant::elapsed)
+    /// Time since the last client came to each port of a floating IP.
+    pub(crate) fn ages(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
+        self.clients().came.get(ip).into_iter().flatten().map(|(port, at)| (*port, at.elapsed())).collect()
     }
 
     fn clients(&self) -> MutexGuard<'_, Clients> {
@@ -54,9 +53,8 @@ mod tests {
     fn nodes_are_no_clients() {
         let (clients, ip) = (LastClients::default(), FloatingIpName::new("public").unwrap());
         clients.set_nodes(["10.1.0.1".parse().unwrap()].into());
-        clients.note(&ip, "::ffff:10.1.0.1".parse().unwrap());
-        assert_eq!(clients.age(&ip), None);
-        clients.note(&ip, "192.0.2.7".parse().unwrap());
-        assert!(clients.age(&ip).is_some());
+        clients.note(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());
+        clients.note(&ip, 80, "192.0.2.7".parse().unwrap());
+        assert_eq!(clients.ages(&ip).into_keys().collect::<Vec<_>>(), [80]);
     }
 }

@@ -264,11 +264,11 @@ impl Proxy {
         let table = self.inner.table.table.load();
         let max = table.limits.connections_max;
         let Some(core) = self.inner.cores.least_busy() else { return };
-        let scheme =
-            stream.local_addr().map_or(Scheme::Http, |at| table.scheme_at(authority.ip(), at.port()));
+        let port = stream.local_addr().ok().map(|at| at.port());
+        let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
         drop(table);
-        if let Ok(client) = stream.peer_addr() {
-            self.inner.clients.note(authority.ip(), client.ip());
+        if let (Some(port), Ok(client)) = (port, stream.peer_addr()) {
+            self.inner.clients.note(authority.ip(), port, client.ip());
         }
         let is_clear = scheme == Scheme::Http;
         let Some(seat) = self.inner.admission.seat(&core.taken, &stream, max, is_clear) else { return };
@@ -384,9 +384,9 @@ impl Proxy {
         self.inner.clients.set_nodes(nodes);
     }
 
-    /// Time since a client last came to a floating IP; none: there was none in this life.
-    pub fn last_client(&self, ip: &FloatingIpName) -> Option<Duration> {
-        self.inner.clients.age(ip)
+    /// Time since a client last came to each port of a floating IP.
+    pub fn last_clients(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
+        self.inner.clients.ages(ip)
     }
 
     /// The floating IPs that something came in at, and the token under which it may be answered.

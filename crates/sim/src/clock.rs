@@ -43,7 +43,10 @@ impl HostClock {
 
     /// What it would show had it never stood still: the measure of how long a lease lasts for everybody else.
     pub(crate) fn undisturbed(&self, now: TrueTime) -> u64 {
-        let passed = u128::from(now.abs_diff(self.since)) * self.rate() / MILLION;
+        let passed = u128::from(now.abs_diff(self.since)) * self.rate();
+        // Every poll reads the clock, and a division of 128 bits is slow.
+        let passed =
+            u64::try_from(passed).map_or_else(|_| passed / MILLION, |small| (small / 1_000_000).into());
         // A stand-still may have begun before the rate was last changed; the present rate is near enough for its length.
         if now >= self.since { self.counted + passed as u64 } else { self.counted - passed as u64 }
     }

@@ -19,10 +19,6 @@ const WITHIN: u64 = 150_000;
 /// Seeds of whole clusters within which each must.
 const WITHIN_CLUSTERS: u64 = 1_000;
 
-/// Shows in fewer than one of several hundred lives: an answer must be late by more than the slack of the timings, just when the
-/// primary changes. It is looked for only when `TWINSITE_MISTAKE` names it.
-const RARE: Mistake = Mistake::Rule(Fault::PermitFromReceipt);
-
 /// A seed that showed each mistake once, by the simulation's name and the mistake's.
 struct Remembered(BTreeMap<String, BTreeMap<String, u64>>);
 
@@ -62,7 +58,6 @@ fn every_other_mistake_is_noticed_in_the_cluster() {
     let shown = Fault::ALL[..Fault::OF_CONTROLLER].iter().copied().map(Mistake::Rule).collect::<Vec<_>>();
     let mut mistakes = Mistake::all();
     mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&asked));
-    mistakes.retain(|mistake| *mistake != RARE || !asked.is_empty());
     assert_ne!(mistakes, [], "there is no {asked}");
     let remembered = Remembered::read();
     let next = AtomicUsize::new(0);

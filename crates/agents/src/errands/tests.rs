@@ -5,6 +5,7 @@ use crate::alone::{Lead, Nobody, becomes};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use tokio::sync::watch;
+use twinsite_consensus::TokioRuntime;
 use twinsite_floating_ip::Work;
 use twinsite_floating_ip::routed::Routing;
 use twinsite_model::spec::{HumanDuration, ProviderKind};
@@ -118,7 +119,7 @@ impl Away {
     }
 
     fn said(&self) -> Said {
-        self.errands.of(&self.lead.ip())
+        self.errands.of::<TokioRuntime>(&self.lead.ip())
     }
 
     async fn ends(&self, errand: ErrandId, end: ErrandEnd) {
@@ -228,4 +229,15 @@ async fn what_was_recalled_or_lost_its_owner_is_not_begun() {
     let called: BTreeSet<_> = away.told.calls().into_iter().collect();
     assert_eq!(called, BTreeSet::from([first, third]));
     assert_eq!(away.told.calls().len(), 2);
+}
+
+/// A host that resumes from a suspend must not announce an address by what it saw before.
+#[test]
+fn routing_expires_and_the_result_of_a_call_does_not() {
+    let at = |seconds| BootTime(Duration::from_secs(seconds));
+    let routing = Some(RoutingView { to: Some(NodeId(1)), busy: false, after: ErrandId(1) });
+    let errand = Some((ErrandId(1), ErrandEnd::Accepted));
+    let said = Said { routing, routing_expires: at(35), errand, ..Said::default() };
+    assert_eq!(said.at(at(34)), said);
+    assert_eq!(said.at(at(35)), Said { routing: None, ..said });
 }

@@ -35,9 +35,15 @@ impl ClusterService for Service {
         // What a quorum has just confirmed needs no other proof that there is one.
         let has_quorum = knows_quorum || !local;
         let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
+        let (mut shown, mut newest) = (state_to_pb(&state), backend.upstream_evidence().await);
+        for upstream in &mut shown.upstreams {
+            if let Some(evidence) = newest.remove(&upstream.name) {
+                upstream.evidence = evidence;
+            }
+        }
         Ok(Response::new(v1::GetStateResponse {
             revision: state.revision.0,
-            state: Some(state_to_pb(&state)),
+            state: Some(shown),
             consistency: consistency.into(),
             has_quorum,
             quorum_age_ms: age.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),

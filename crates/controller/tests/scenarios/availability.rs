@@ -32,8 +32,10 @@ fn a_cluster_that_starts_waits_until_its_nodes_are_ready_and_not_for_ever() {
     cluster.run(3 * SECOND);
     assert_eq!(cluster.owner_node(), None);
     cluster.unprobed.remove(&SBG_2);
+    cluster.run(SECOND / 2);
+    cluster.unprobed.clear();
     cluster.run_until("an owner", Cluster::is_settled);
-    assert_eq!(cluster.owner_node(), Some(SBG_2), "the one that is ready");
+    assert_eq!(cluster.owner_node(), Some(GRA_1), "the preferred node, not the fastest one");
 
     let mut cluster = Cluster::unplaced(|_| {});
     cluster.unprobed.extend(CANDIDATES);
@@ -206,4 +208,17 @@ fn a_node_that_is_heard_and_hears_nothing_gets_no_address() {
     let alarm = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NoStandby { .. }));
     assert!(!cluster.notices.iter().any(alarm));
     assert!(Incarnation(501) <= cluster.state.nodes[&WITNESS].incarnation);
+}
+
+#[test]
+fn clients_veto_a_move_only_at_the_silent_port() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.unreachable.insert(GRA_1);
+    cluster.client_port = Some(443);
+    cluster.run(30 * SECOND);
+    assert_eq!(cluster.owner_node(), Some(GRA_1), "only the observers are blocked");
+    // Browsers still get their redirect to HTTPS.
+    cluster.client_port = Some(80);
+    let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
+    assert!(took < 5 * SECOND, "{took:?}");
 }

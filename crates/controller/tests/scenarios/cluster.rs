@@ -79,6 +79,8 @@ pub(crate) struct Cluster {
     pub(crate) deaf: BTreeSet<NodeId>,
     /// Nodes at which no stranger reaches the address.
     pub(crate) unreachable: BTreeSet<NodeId>,
+    /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find port 443 silent.
+    pub(crate) client_port: Option<u16>,
     /// Nodes whose certificate for clients has ended.
     pub(crate) expired: BTreeSet<NodeId>,
     /// Number of times that the leader wanted to hand leadership over.
@@ -162,6 +164,7 @@ impl Cluster {
             unprobed: BTreeSet::new(),
             deaf: BTreeSet::new(),
             unreachable: BTreeSet::new(),
+            client_port: None,
             expired: BTreeSet::new(),
             transfers: 0,
             unable: BTreeSet::new(),
@@ -387,11 +390,15 @@ impl Cluster {
             }
             if owner.node == node {
                 seen.stranger = self.stranger;
+                seen.last_clients.extend(self.client_port.map(|port| (port, Duration::ZERO)));
                 seen.held = Some(owner.token).filter(|_| !owner.revoked && !self.unable.contains(&node));
                 let draining = entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
                 seen.drained = Some(owner.token).filter(|_| draining && self.drains);
             } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner)) {
-                seen.outside = Some(OutsideView::Silent { detail: "no answer within 1000 ms".to_owned() });
+                seen.outside = Some(OutsideView::Silent {
+                    port: Some(443),
+                    detail: "no answer within 1000 ms".to_owned(),
+                });
             } else if self.outside {
                 seen.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
             }

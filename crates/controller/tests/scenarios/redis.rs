@@ -282,3 +282,15 @@ fn a_lone_primary_and_none_at_all_are_alarms() {
             && said(cluster, Notice::AlarmCleared(missing.clone()))
     });
 }
+
+#[test]
+fn the_primary_follows_an_automatic_move_after_ten_minutes() {
+    let mut cluster = managed();
+    cluster.fall_sick("gra");
+    cluster.run_until("the move", |cluster| cluster.owner_node() == Some(SBG_1));
+    let took = cluster.run_until_within("the primary", Duration::from_mins(11), |cluster| {
+        primary(cluster).is_some_and(|(node, _)| node == SBG_1)
+    });
+    assert!(took > Duration::from_secs(599), "{took:?}");
+    assert_eq!(cluster.state.redis.moves.back().unwrap().loss, None);
+}

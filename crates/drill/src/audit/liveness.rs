@@ -122,18 +122,13 @@ pub struct Bounds {
     attempt: Duration,
 }
 
-/// The least time for which a move waits until the address is seen from outside.
-const VERIFY_MIN: Duration = Duration::from_secs(5);
-/// The least time for which clients do not reach an owner before it is replaced.
-const DETECTION_MIN: Duration = Duration::from_secs(3);
-
 impl Bounds {
     /// The bounds of these timings.
     pub fn of(timing: &Timing) -> Self {
         Self {
-            takeover: timing.election_max * 6 + timing.lease * 2 + timing.wait(),
-            detection: (timing.lease * 3).max(DETECTION_MIN),
-            attempt: (timing.lease * 2).max(VERIFY_MIN) + timing.wait(),
+            takeover: timing.takeover_limit(),
+            detection: timing.detection_time(),
+            attempt: timing.attempt_limit(),
         }
     }
 }

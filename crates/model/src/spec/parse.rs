@@ -65,7 +65,7 @@ impl SpecError {
             let line_start = before.rfind('\n').map_or(0, |at| at + 1);
             Place { line: before.matches('\n').count() + 1, column: before[line_start..].chars().count() + 1 }
         });
-        Self::Syntax { place, problem: one_line(error.message()) }
+        Self::Syntax { place, problem: with_remedy(one_line(error.message())) }
     }
 
     fn in_json(error: &serde_json::Error) -> Self {
@@ -123,6 +123,24 @@ fn validated(spec: ClusterSpec) -> Result<ClusterSpec, SpecError> {
     if findings.is_empty() { Ok(spec) } else { Err(SpecError::Invalid(findings)) }
 }
 
+/// Adds the remedy to messages of the TOML reader that name none.
+fn with_remedy(problem: String) -> String {
+    const REMEDIES: [(&str, &str); 5] = [
+        (
+            "invalid socket address syntax",
+            "write an IP address and a port, such as \"10.1.0.1:7100\", not a host name",
+        ),
+        ("invalid IP address syntax", "write an IP address alone, such as \"203.0.113.10\", not a host name"),
+        ("map, expected a sequence", "write this table with double brackets, such as [[site]]"),
+        ("expected a sequence", "write a list in brackets, such as [80]"),
+        ("duplicate key", "write each key once, and repeated tables with double brackets, such as [[site]]"),
+    ];
+    match REMEDIES.iter().find(|(message, _)| problem.ends_with(message)) {
+        Some((_, remedy)) => format!("{problem}: {remedy}"),
+        None => problem,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -131,6 +149,19 @@ mod tests {
 
     fn error(text: &str) -> String {
         from_toml(text).unwrap_err().in_file("cluster.toml")
+    }
+
+    #[test]
+    fn common_mistakes_get_a_remedy() {
+        for (right, wrong, remedy) in [
+            ("peer = ", "peer = \"gra1.example.org:7100\" # ", "an IP address and a port"),
+            ("\nports = ", "\nports = 80 # ", "a list in brackets"),
+            ("[[site]]", "[site]", "double brackets"),
+            ("[[floating_ip]]", "[floating_ip]", "double brackets"),
+        ] {
+            let message = error(&sound_text().replace(right, wrong));
+            assert!(message.contains(remedy), "{message}");
+        }
     }
 
     #[test]

@@ -5,15 +5,18 @@ use super::instances::{Files, Written};
 use super::oracle::Oracle;
 use super::provider::SimProvider;
 use super::sight::Sight;
-use crate::clock::TrueTime;
+use crate::clock::{TrueTime, nanos};
 use crate::violation::Rule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::time::Duration;
 use twinsite_model::spec::AnnounceMode;
-use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, Token};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, Timing, Token};
 
-/// How old what a node saw at a provider may be when it is written down, at most.
-const SEEN_WITHIN: TrueTime = 8_000_000_000;
+/// Greatest age of the routing that an announcement follows: its validity at the observer, and its way through the leader.
+fn routing_age_max(timing: &Timing) -> TrueTime {
+    nanos(4 * timing.provider_call + 2 * timing.lease + Duration::from_secs(3))
+}
 
 /// Under which token every address was owned, by the token that counts all moves.
 #[derive(Default)]
@@ -34,15 +37,16 @@ impl Agreed {
     }
 }
 
-/// Looks at what was written.
+/// Checks a write. `clock_gap`: longest time for which a clock was stopped, which its node cannot measure.
 pub(super) fn look(
     written: &Written,
     spec: &ClusterSpec,
     (provider, sight): (&SimProvider, &Sight),
+    clock_gap: TrueTime,
     now: TrueTime,
     oracle: &mut Oracle,
 ) {
-    let Written { upstream, site, by, wanted, newest, answered } = written;
+    let Written { upstream, site, by, wanted, decided, newest, answered } = written;
     if let Some(newest) = newest.filter(|newest| *newest > wanted.token) {
         let detail = format!("{upstream}: {by} writes under {} after {newest}", wanted.token);
         oracle.report(Rule::AnnouncedGrows, now, detail);
@@ -50,7 +54,11 @@ pub(super) fn look(
     let Some(ip) = spec.floating_ips.iter().find(|ip| ip.address == wanted.address) else { return };
     if provider.routes(&ip.name) {
         let is_there = |node: NodeId| sight.is_at(node, site);
-        if !provider.has_routed(&ip.name, now.saturating_sub(SEEN_WITHIN), is_there) {
+        if !provider.has_routed(
+            &ip.name,
+            decided.saturating_sub(routing_age_max(&spec.timing()) + clock_gap),
+            is_there,
+        ) {
             let detail = format!("{upstream} is told {} by {by}, and it was not routed to {site}", ip.name);
             oracle.report(Rule::AnnouncedFollows, now, detail);
         }

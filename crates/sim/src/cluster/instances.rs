@@ -3,6 +3,7 @@
 
 use super::process::Raft;
 use super::sight::Sight;
+use crate::clock::TrueTime;
 use crate::runtime::{Executor, SimRuntime};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,6 +33,8 @@ pub(super) struct Written {
     pub(super) site: SiteName,
     pub(super) by: NodeId,
     pub(super) wanted: Announcement,
+    /// Start of the delivery. A node can be frozen between its decision and the write.
+    pub(super) decided: TrueTime,
     /// The newest token that was ever beside the file, since somebody had a hand in it.
     pub(super) newest: Option<Token>,
     /// The newest token under which a node of the site had answered for the address before.
@@ -160,9 +163,9 @@ pub(super) struct Writer {
 
 impl Instances for Writer {
     async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<Reconciled>> {
-        let mut done = Vec::new();
+        let (decided, mut done) = (Executor::now(), Vec::new());
         for upstream in self.files.of(&self.site).into_keys() {
-            let result = self.write(&upstream, wanted).await;
+            let result = self.write(&upstream, wanted, decided).await;
             done.push(Reconciled { upstream, result });
         }
         Some(done)
@@ -175,21 +178,31 @@ impl Instances for Writer {
 
 impl Writer {
     /// As it is done with real files: under a lock, but not for ever, the token first.
-    async fn write(&mut self, upstream: &UpstreamName, wanted: Announcement) -> Result<bool, AnnounceError> {
+    async fn write(
+        &mut self,
+        upstream: &UpstreamName,
+        wanted: Announcement,
+        decided: TrueTime,
+    ) -> Result<bool, AnnounceError> {
         let lock = self.files.shelf().files.get(upstream).map(|file| Arc::clone(&file.lock));
         let lock = lock.unwrap_or_default();
         let _held = SimRuntime::timeout(LOCK_PATIENCE, lock.lock_owned()).await.ok();
-        let missing = self.write_token(upstream, wanted)?;
+        let missing = self.write_token(upstream, wanted, decided)?;
         if missing.token || missing.address {
             SimRuntime::sleep(up_to(&mut self.random, WRITTEN_WITHIN)).await;
         }
         if missing.address {
-            self.write_address(upstream, wanted);
+            self.write_address(upstream, wanted, decided);
         }
         Ok(missing.address)
     }
 
-    fn write_token(&self, upstream: &UpstreamName, wanted: Announcement) -> Result<Missing, AnnounceError> {
+    fn write_token(
+        &self,
+        upstream: &UpstreamName,
+        wanted: Announcement,
+        decided: TrueTime,
+    ) -> Result<Missing, AnnounceError> {
         let mut shelf = self.files.shelf();
         let Some(file) = shelf.files.get_mut(upstream) else {
             return Ok(Missing { token: false, address: false });
@@ -207,12 +220,12 @@ impl Writer {
             file.newest = newest.max(Some(wanted.token));
             let answered = self.sight.has_answered(&site, wanted.address);
             let (upstream, by) = (upstream.clone(), self.me);
-            shelf.written.push(Written { upstream, site, by, wanted, newest, answered });
+            shelf.written.push(Written { upstream, site, by, wanted, decided, newest, answered });
         }
         Ok(missing)
     }
 
-    fn write_address(&self, upstream: &UpstreamName, wanted: Announcement) {
+    fn write_address(&self, upstream: &UpstreamName, wanted: Announcement, decided: TrueTime) {
         let mut shelf = self.files.shelf();
         let Some(file) = shelf.files.get_mut(upstream) else { return };
         file.there.address = Some(wanted.address);
@@ -220,6 +233,6 @@ impl Writer {
         let (site, by) = (file.site.clone(), self.me);
         let answered = self.sight.has_answered(&site, wanted.address);
         let upstream = upstream.clone();
-        shelf.written.push(Written { upstream, site, by, wanted, newest: None, answered });
+        shelf.written.push(Written { upstream, site, by, wanted, decided, newest: None, answered });
     }
 }

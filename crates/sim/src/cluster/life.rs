@@ -64,6 +64,8 @@ pub(super) struct Life {
     /// What is undone later: at a time, on a node.
     pub(super) later: BTreeMap<(TrueTime, u64), (usize, Undo)>,
     pub(super) numbers: u64,
+    /// Longest time for which the clock of a machine was stopped.
+    pub(super) clock_gap: TrueTime,
     pub(super) disaster: Disaster,
     pub(super) replacement: Option<Replacement>,
     /// Whether somebody has been asked to go on with it, and has not answered.
@@ -147,6 +149,7 @@ impl Life {
             requests: 0,
             later: BTreeMap::new(),
             numbers: 0,
+            clock_gap: 0,
             disaster: Disaster::default(),
             replacement: None,
             replacing: false,
@@ -246,15 +249,18 @@ impl Life {
             let next = self.later.keys().next().map_or(until, |(at, _)| until.min(*at));
             let Self { executor, oracle, addresses, nodes, provider, managed, plan, trace, .. } = self;
             let drift_ppm = plan.spec.timing().drift_ppm;
-            executor.run_until(next, || {
+            executor.run_until(next, |polled| {
                 let now = Executor::now();
-                oracle.look(nodes, now, trace);
+                // Only a node's own tasks change its state.
+                let active =
+                    nodes.iter().filter(|node| node.process.is_some_and(|process| polled.contains(&process)));
+                oracle.look(active.clone(), now, trace);
                 addresses.look(nodes, now, trace, oracle);
                 if let Some(violation) = provider.look(now, trace) {
                     oracle.found(violation);
                 }
                 if let Some(managed) = managed {
-                    managed.look(nodes, drift_ppm, now, oracle);
+                    managed.look(active, drift_ppm, now, oracle);
                 }
             });
             self.hear();
@@ -296,7 +302,14 @@ impl Life {
             self.trace.mix(&[now, by.0, wanted.token.epoch.0]);
             self.trace
                 .note(now, || format!("{by} tells {upstream} {} under {}", wanted.address, wanted.token));
-            announced::look(written, &self.plan.spec, (&self.provider, &self.sight), now, &mut self.oracle);
+            announced::look(
+                written,
+                &self.plan.spec,
+                (&self.provider, &self.sight),
+                self.clock_gap,
+                now,
+                &mut self.oracle,
+            );
         }
         self.count("announcements written", written.len() as u64);
         self.count("announcements that came too late", late);

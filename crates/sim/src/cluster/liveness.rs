@@ -83,15 +83,14 @@ impl Limits {
         // Nodes measure them by clocks that may be slow.
         let drift = u64::from(timing.drift_ppm);
         let limit = |time: Duration| nanos(time) / (1_000_000 - drift) * 1_000_000;
-        let Timing { election_max, lease, provider_call, .. } = *timing;
         Self {
-            takeover: limit(6 * election_max + 2 * lease + timing.wait()),
-            detection: limit((3 * lease).max(Duration::from_secs(3))),
+            takeover: limit(timing.takeover_limit()),
+            detection: limit(timing.detection_time()),
             routed_detection: limit(Duration::from_mins(1)),
-            attempt: limit((2 * lease).max(Duration::from_secs(5)) + timing.wait()),
+            attempt: limit(timing.attempt_limit()),
             // The next life of the owner is waited for. Then a call of the last owner is waited out, and another node looks, calls,
             // and sees what came of it.
-            provider: limit(RESTART + 4 * timing.outlast(provider_call)),
+            provider: limit(RESTART + 4 * timing.outlast(timing.provider_call)),
         }
     }
 }

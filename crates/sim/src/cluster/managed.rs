@@ -193,7 +193,13 @@ impl Managed {
     }
 
     /// Looks at what was answered, and agreed.
-    pub(super) fn look(&mut self, nodes: &[Node], drift_ppm: u32, now: TrueTime, oracle: &mut Oracle) {
+    pub(super) fn look<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a Node>,
+        drift_ppm: u32,
+        now: TrueTime,
+        oracle: &mut Oracle,
+    ) {
         let story = std::mem::take(&mut *self.story.lock().unwrap_or_else(PoisonError::into_inner));
         let (acknowledged, late) = story;
         self.late += late;

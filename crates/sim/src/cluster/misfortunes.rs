@@ -7,7 +7,7 @@ use super::node::Node;
 use super::obstacles::Obstacle;
 use super::people::Replacement;
 use super::plan::Misfortune;
-use crate::clock::TrueTime;
+use crate::clock::{TrueTime, nanos};
 use crate::runtime::Executor;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -335,6 +335,7 @@ impl Life {
     pub(super) fn go_on(&mut self, node: usize) {
         let missed = Executor::go_on(self.nodes[node].machine);
         if missed > Duration::ZERO {
+            self.clock_gap = self.clock_gap.max(nanos(missed));
             let timing = self.plan.spec.timing();
             self.nodes[node].kernel.excuse(timing.lease);
             self.managed.iter_mut().for_each(|managed| managed.excuse(node, timing.permit()));

@@ -7,6 +7,7 @@ mod announced;
 mod conditions;
 mod disaster;
 mod disk;
+mod fingerprints;
 mod guardian;
 mod holding;
 mod instances;
@@ -104,7 +105,10 @@ impl Mistake {
 
     /// Whether it can only show where strangers do not reach an owner that lives.
     const fn is_about_hidden_owners(self) -> bool {
-        matches!(self, Self::Rule(Fault::SilenceMovesNothing | Fault::FailedOwnersForgotten))
+        matches!(
+            self,
+            Self::Rule(Fault::SilenceMovesNothing | Fault::FailedOwnersForgotten | Fault::UnableOwnerStays)
+        )
     }
 
     /// All that this build can make.

@@ -43,7 +43,7 @@ struct Links {
     weather: Weather,
     /// From whom nothing reaches whom.
     cut: BTreeSet<(NodeId, NodeId)>,
-    nodes: BTreeMap<NodeId, (ProcessId, Door)>,
+    nodes: BTreeMap<NodeId, (ProcessId, Arc<Door>)>,
     random: fastrand::Rng,
     /// Notified when the network is healed: connections with lost messages break then.
     healed: Arc<Notify>,
@@ -88,7 +88,7 @@ impl Net {
 
     /// A node answers from now on.
     pub(super) fn attach(&self, node: NodeId, process: ProcessId, door: Door) {
-        self.links().nodes.insert(node, (process, door));
+        self.links().nodes.insert(node, (process, Arc::new(door)));
     }
 
     /// A node's process is gone: whoever calls hears so at once.
@@ -154,7 +154,7 @@ impl Net {
         &self,
         from: NodeId,
         to: NodeId,
-        ask: impl Fn(Door) -> F + Clone + Send + 'static,
+        ask: impl Fn(Arc<Door>) -> F + Clone + Send + 'static,
     ) -> Result<A, TransportError>
     where
         A: Send + 'static,
@@ -242,7 +242,7 @@ impl End {
     {
         let answer = self.net.carry(self.node, to, move |door| {
             let ask = ask.clone();
-            async move { ask(door.desk).await.ok_or_else(busy) }
+            async move { ask(door.desk.clone()).await.ok_or_else(busy) }
         });
         SimRuntime::timeout(within, answer).await.unwrap_or_else(|_| Err(silent()))
     }
@@ -351,7 +351,7 @@ impl Transport for End {
         message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
-        let ask = move |door: Door| {
+        let ask = move |door: Arc<Door>| {
             let message = message.clone();
             async move { Ok(door.inbound.exchange(message).await?) }
         };
@@ -364,7 +364,7 @@ impl Transport for End {
         snapshot: SnapshotTransfer,
         _: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let ask = move |door: Door| {
+        let ask = move |door: Arc<Door>| {
             let snapshot = snapshot.clone();
             async move { Ok(door.inbound.install_snapshot(snapshot).await?) }
         };

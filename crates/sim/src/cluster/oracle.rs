@@ -2,6 +2,7 @@
 //! is older than what was acknowledged before it began.
 
 use super::announced::Agreed;
+use super::fingerprints::Fingerprints;
 use super::node::Node;
 use super::process::Raft;
 use crate::clock::TrueTime;
@@ -10,7 +11,7 @@ use crate::violation::{Rule, Violation};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_model::state::FloatingIpState;
-use twinsite_model::{Generation, NodeId, Pin, RequestId, Revision, RoomKey, State, WallTime, encoding};
+use twinsite_model::{Generation, NodeId, Pin, RequestId, Revision, RoomKey, State};
 
 /// What a node was last seen to be.
 struct Seen {
@@ -37,6 +38,7 @@ pub(super) struct Oracle {
     /// When somebody first had each of the newest revisions.
     reached: BTreeMap<(Generation, Revision), TrueTime>,
     violation: Option<Violation>,
+    fingerprints: Fingerprints,
     /// Who owned what, move by move.
     pub(super) agreed: Agreed,
     /// Terms that had a leader.
@@ -79,8 +81,13 @@ impl Oracle {
         newest
     }
 
-    /// Looks at everybody.
-    pub(super) fn look(&mut self, nodes: &[Node], now: TrueTime, trace: &mut Trace) {
+    /// Checks the present state of these nodes.
+    pub(super) fn look<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a Node>,
+        now: TrueTime,
+        trace: &mut Trace,
+    ) {
         for node in nodes {
             let Some((generation, leads, term, state)) = node.peek(seen) else { continue };
             if self.seen.get(&node.id).is_some_and(|seen| seen.life != node.lives) {
@@ -116,6 +123,9 @@ impl Oracle {
         let before = self.seen.get(&id);
         if before.is_none_or(|before| before.state.revision != state.revision) {
             let was = before.map(|before| before.state.revision);
+            if let Some(before) = before.filter(|_| leads.is_some()) {
+                trace_moves(&before.state, &state, now, trace);
+            }
             let stale = before.and_then(|before| stale_pin(&before.state, &state));
             if let Some(detail) = stale {
                 self.report(Rule::SessionTokens, now, detail);
@@ -130,7 +140,7 @@ impl Oracle {
         id: NodeId,
         generation: Generation,
         was: Option<Revision>,
-        state: &State,
+        state: &Arc<State>,
         now: TrueTime,
         trace: &mut Trace,
     ) {
@@ -140,7 +150,7 @@ impl Oracle {
         }
         self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
-        let print = fingerprint(state);
+        let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
         let newest = state.requests.back().filter(|(_, at)| *at == revision).map(|(request, _)| request);
         let era = self.eras.entry(generation).or_default();
@@ -223,11 +233,19 @@ fn stale_pin(before: &State, after: &State) -> Option<String> {
     Some(format!("a room was placed under {stale} after {reached} had been reached"))
 }
 
-/// A number for a state, without its clock, which commands move that change nothing else.
-fn fingerprint(state: &State) -> u64 {
-    let state = State { wall: WallTime::default(), ..state.clone() };
-    let bytes = encoding::encode_state(&state);
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| {
-        (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+/// Traces each step of a move, as a leader applies it.
+fn trace_moves(before: &State, after: &State, now: TrueTime, trace: &mut Trace) {
+    let step = |ip: &FloatingIpState| {
+        ip.operation.as_ref().map(|moving| (moving.reason, moving.target, moving.current()))
+    };
+    for (name, ip) in &after.floating_ips {
+        if before.floating_ips.get(name).and_then(step) != step(ip) {
+            trace.note(now, || match step(ip) {
+                Some((reason, target, Some(step))) => {
+                    format!("{name} moves to {target} ({reason:?}): {step:?}")
+                }
+                _ => format!("the move of {name} ends"),
+            });
+        }
+    }
 }

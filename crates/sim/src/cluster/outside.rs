@@ -42,7 +42,7 @@ pub(super) fn probe(
             let now: Answers = asked
                 .map(|ip| {
                     let answered = sight.answers(&ip.name, me, |holder| net.is_open(me, holder));
-                    let silent = || OutsideView::Silent { detail: "nobody answers".to_owned() };
+                    let silent = || OutsideView::Silent { port: None, detail: "nobody answers".to_owned() };
                     let answered = answered.map(|(node, token)| OutsideView::Answered { node, token });
                     (ip.name.clone(), answered.unwrap_or_else(silent))
                 })

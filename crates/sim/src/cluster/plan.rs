@@ -15,7 +15,7 @@ use std::time::Duration;
 use twinsite_model::spec::{
     AnnounceMode, Failback, HumanDuration, ProviderKind, ServerName, SessionStoreKind,
 };
-use twinsite_model::{ClusterSpec, Format, Profile};
+use twinsite_model::{ClusterSpec, Fault, Format, Profile};
 
 const MS: TrueTime = 1_000_000;
 /// The longest way of the quickest message between sites that are far apart. There and back it must fit into the round
@@ -226,6 +226,10 @@ impl Plan {
         } else {
             (delay_min, if far { random.u64(MS..=40 * MS) } else { random.u64(..=3 * MS) })
         };
+        if let Some(call) = spec.timing.provider_call.as_mut().filter(|_| spec.profile == Profile::Wan) {
+            // The time of a call includes its confirmation by a quorum, which takes a follower up to three round trips.
+            call.0 += Duration::from_nanos(6 * delay_min);
+        }
         let mut trouble = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
         let managed = (trouble.u32(..3) == 0 && manages).then(|| ManagedPlan {
             lag_max: Duration::from_millis(trouble.u64(5..=800)),
@@ -322,7 +326,20 @@ impl Plan {
             ];
             (plan.lasting, plan.every, plan.habits.restless) = (None, Duration::from_millis(400), 6);
         }
-        plan
+        match mistake {
+            // An answer must be in flight when its node stops, and the node must learn late of the next primary.
+            Mistake::Rule(Fault::PermitFromReceipt) => {
+                plan.misfortunes = vec![Misfortune::Freeze, Misfortune::Suspend, Misfortune::SiteIsolation];
+                plan.every = Duration::from_millis(700);
+                plan.weather = Weather { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
+                plan
+            }
+            Mistake::Rule(Fault::UnhealthySiteNeverOwns) => {
+                plan.misfortunes = vec![Misfortune::Upstreams, Misfortune::SiteIsolation];
+                plan.without_chance()
+            }
+            _ => plan,
+        }
     }
 
     /// Whether a provider routes an address.

@@ -165,7 +165,7 @@ impl Observations for Eyes {
             detail: String::new(),
         });
         let (hands, outside) = (self.hands.now(), self.outside.borrow());
-        let errands = self.errands.each();
+        let errands = self.errands.each::<SimRuntime>();
         let obstacle = self.kernel.obstacle();
         let views = state.floating_ips.keys().map(|ip| {
             let own = hands.get(ip);
@@ -182,7 +182,8 @@ impl Observations for Eyes {
                 stranger: None,
                 media: None, // no datagrams of media here
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
-                last_client: held.filter(|_| lets_in).map(|_| Duration::ZERO), // clients come all the time
+                // Clients arrive all the time.
+                last_clients: held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect(),
             };
             (ip.clone(), view)
         });

@@ -1,6 +1,7 @@
 //! Whose turn it is, and what time it is.
 
 use crate::clock::{HostClock, TrueTime};
+use slab::Slab;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -30,15 +31,20 @@ impl ProcessId {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct TaskId(u64);
+pub(super) struct TaskId {
+    /// Unique, in the order of creation.
+    number: u64,
+    /// Key in the table of tasks, which a later task may use again.
+    slot: usize,
+}
 
 type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 struct Task {
+    id: TaskId,
     process: ProcessId,
     /// None while it is being polled.
-    work: Option<Work>,
-    waker: Waker,
+    work: Option<(Work, Waker)>,
 }
 
 struct Machine {
@@ -50,7 +56,6 @@ struct Machine {
 struct Process {
     machine: MachineId,
     frozen: bool,
-    tasks: BTreeSet<TaskId>,
     /// Tasks that were woken while nothing could run here.
     parked: BTreeSet<TaskId>,
 }
@@ -61,7 +66,7 @@ struct State {
     random: fastrand::Rng,
     /// Whether the next task is drawn by lot, not taken in the order of waking.
     shuffles: bool,
-    tasks: BTreeMap<TaskId, Task>,
+    tasks: Slab<Task>,
     processes: BTreeMap<ProcessId, Process>,
     machines: BTreeMap<MachineId, Machine>,
     timers: BTreeMap<(TrueTime, u64), TaskId>,
@@ -134,10 +139,11 @@ impl Drop for TimerKey {
 /// Adds a task to a process that lives.
 pub(super) fn add(process: ProcessId, work: Work) {
     with(|state| {
-        let id = TaskId(state.number());
-        let Some(living) = state.processes.get_mut(&process) else { return };
-        living.tasks.insert(id);
-        state.tasks.insert(id, Task { process, work: Some(work), waker: Arc::new(Wakeup(id)).into() });
+        let id = TaskId { number: state.number(), slot: state.tasks.vacant_key() };
+        if !state.processes.contains_key(&process) {
+            return;
+        }
+        state.tasks.insert(Task { id, process, work: Some((work, Arc::new(Wakeup(id)).into())) });
         WOKEN.with_borrow_mut(|woken| woken.push(id));
     });
 }
@@ -146,6 +152,15 @@ impl State {
     fn number(&mut self) -> u64 {
         self.next += 1;
         self.next
+    }
+
+    fn task(&mut self, id: TaskId) -> Option<&mut Task> {
+        self.tasks.get_mut(id.slot).filter(|task| task.id == id)
+    }
+
+    /// Tasks of a process, the oldest first.
+    fn tasks_of(&self, process: ProcessId) -> BTreeSet<TaskId> {
+        self.tasks.iter().filter(|(_, task)| task.process == process).map(|(_, task)| task.id).collect()
     }
 
     fn clock(&self, process: ProcessId) -> &HostClock {
@@ -165,20 +180,17 @@ impl State {
             }
             let at = if self.shuffles { self.random.usize(..ready.len()) } else { 0 };
             let id = ready.remove(at);
-            let Some(task) = self.tasks.get(&id) else { continue };
-            let process = &self.processes[&task.process];
-            if !self.runs(process) {
-                let process = task.process;
+            let Some(&mut Task { process, .. }) = self.task(id) else { continue };
+            if !self.runs(&self.processes[&process]) {
                 self.processes.get_mut(&process)?.parked.insert(id);
                 continue;
             }
-            let task = self.tasks.get_mut(&id)?;
-            let work = task.work.take()?;
-            self.current = task.process;
+            let (work, waker) = self.task(id)?.work.take()?;
+            self.current = process;
             self.polling = Some(id);
             self.polls_at_once += 1;
             assert!(self.polls_at_once < POLLS_AT_ONCE_MAX, "the tasks run in a circle at {}", self.now);
-            return Some((id, work, task.waker.clone()));
+            return Some((id, work, waker));
         }
     }
 
@@ -200,8 +212,8 @@ impl State {
     }
 
     fn wake_all_of(&mut self, machine: MachineId) {
-        let tasks = self.processes.values().filter(|process| process.machine == machine);
-        let tasks: Vec<_> = tasks.flat_map(|process| process.tasks.iter().copied()).collect();
+        let processes = self.processes.iter().filter(|(_, process)| process.machine == machine);
+        let tasks: Vec<_> = processes.flat_map(|(id, _)| self.tasks_of(*id)).collect();
         WOKEN.with_borrow_mut(|woken| woken.extend(tasks));
     }
 }
@@ -209,6 +221,8 @@ impl State {
 /// One simulation on this thread. Another one begins when this is dropped.
 pub(crate) struct Executor {
     ready: Vec<TaskId>,
+    /// Processes that ran at this instant.
+    polled: Vec<ProcessId>,
 }
 
 impl Executor {
@@ -216,14 +230,13 @@ impl Executor {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let clock = HostClock::new(BOOT_START, 0);
-        let world =
-            Process { machine: MachineId(0), frozen: false, tasks: BTreeSet::new(), parked: BTreeSet::new() };
+        let world = Process { machine: MachineId(0), frozen: false, parked: BTreeSet::new() };
         let state = State {
             now: 0,
             next: 0,
             shuffles: random.bool(),
             random,
-            tasks: BTreeMap::new(),
+            tasks: Slab::new(),
             processes: BTreeMap::from([(ProcessId::WORLD, world)]),
             machines: BTreeMap::from([(MachineId(0), Machine { clock, still: false })]),
             timers: BTreeMap::new(),
@@ -234,7 +247,7 @@ impl Executor {
         let before = STATE.replace(Some(state));
         assert!(before.is_none(), "one simulation at a time on a thread");
         WOKEN.take();
-        Self { ready: Vec::new() }
+        Self { ready: Vec::new(), polled: Vec::new() }
     }
 
     /// True time, in nanoseconds since the beginning.
@@ -261,7 +274,7 @@ impl Executor {
     pub(crate) fn add_process(machine: MachineId) -> ProcessId {
         with(|state| {
             let id = ProcessId(u32::try_from(state.number()).unwrap_or(u32::MAX));
-            let process = Process { machine, frozen: false, tasks: BTreeSet::new(), parked: BTreeSet::new() };
+            let process = Process { machine, frozen: false, parked: BTreeSet::new() };
             state.processes.insert(id, process);
             id
         })
@@ -270,9 +283,8 @@ impl Executor {
     /// Ends a process where it stands.
     pub(crate) fn kill(process: ProcessId) {
         let tasks = with(|state| {
-            let ended = state.processes.remove(&process);
-            let ids = ended.into_iter().flat_map(|process| process.tasks);
-            ids.filter_map(|id| state.tasks.remove(&id)).collect::<Vec<_>>()
+            state.processes.remove(&process);
+            state.tasks_of(process).into_iter().map(|id| state.tasks.remove(id.slot)).collect::<Vec<_>>()
         });
         // With the state free: what a task holds may wake others, or give a timer up.
         drop(tasks);
@@ -339,11 +351,11 @@ impl Executor {
     }
 
     /// Runs until true time `until`, and calls `look` at every instant at which something happened, when nobody has
-    /// anything left to do there.
-    pub(crate) fn run_until(&mut self, until: TrueTime, mut look: impl FnMut()) {
+    /// anything left to do there. `look` gets the processes that ran.
+    pub(crate) fn run_until(&mut self, until: TrueTime, mut look: impl FnMut(&[ProcessId])) {
         loop {
             self.run_ready();
-            look();
+            look(&self.polled);
             if !with(|state| state.advance(until)) {
                 return;
             }
@@ -352,8 +364,9 @@ impl Executor {
 
     /// Runs everything that can run at this instant.
     fn run_ready(&mut self) {
+        self.polled.clear();
         loop {
-            self.ready.extend(WOKEN.take());
+            WOKEN.with_borrow_mut(|woken| self.ready.append(woken));
             let Some((id, mut work, waker)) = with(|state| state.next_task(&mut self.ready)) else {
                 with(|state| (state.current, state.polling) = (ProcessId::WORLD, None));
                 if WOKEN.with_borrow(Vec::is_empty) {
@@ -364,18 +377,16 @@ impl Executor {
             let poll = work.as_mut().poll(&mut Context::from_waker(&waker));
             let over = with(|state| {
                 state.polling = None;
-                let is_over = poll.is_ready();
-                match state.tasks.get_mut(&id) {
-                    Some(task) if !is_over => {
-                        task.work = Some(work);
+                if !self.polled.contains(&state.current) {
+                    self.polled.push(state.current);
+                }
+                match state.task(id) {
+                    Some(task) if poll.is_pending() => {
+                        task.work = Some((work, waker));
                         return None;
                     }
-                    // It has ended, or has ended its own process.
-                    _ => state.tasks.remove(&id),
-                };
-                let process = state.current;
-                if let Some(process) = state.processes.get_mut(&process) {
-                    process.tasks.remove(&id);
+                    Some(_) => drop(state.tasks.remove(id.slot)),
+                    None => {} // it has ended its own process
                 }
                 Some(work)
             });
@@ -392,7 +403,8 @@ impl Executor {
             }
         }
         let mut future = pin!(future);
-        let root = Arc::new(Root(AtomicBool::new(true), TaskId(with(State::number))));
+        let root =
+            Arc::new(Root(AtomicBool::new(true), TaskId { number: with(State::number), slot: usize::MAX }));
         let waker = Waker::from(Arc::clone(&root));
         loop {
             // Its timers name a task that is not in the list: it is asked again after every one of them.

@@ -1,6 +1,7 @@
 //! Spawned tasks and how they are waited for.
 
 use super::executor::{self, ProcessId};
+use futures_util::FutureExt;
 use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -30,11 +31,7 @@ where
     F::Output: Send + 'static,
 {
     let (done, is_done) = oneshot::channel();
-    executor::add(
-        process,
-        Box::pin(async move {
-            let _nobody_waits = done.send(future.await);
-        }),
-    );
+    // An `async` block would hold the future twice.
+    executor::add(process, Box::pin(future.map(|value| drop(done.send(value)))));
     JoinHandle(is_done)
 }

@@ -31,13 +31,13 @@ fn a_frozen_process_catches_up_and_its_clock_has_run() {
     let process = Executor::add_process(Executor::add_machine(0));
     let notes = Notes::default();
     ticks(process, 10, "tick", &notes);
-    executor.run_until(25 * MS, || ());
+    executor.run_until(25 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick"), (20, "tick")]);
     Executor::freeze(process, true);
-    executor.run_until(95 * MS, || ());
+    executor.run_until(95 * MS, |_| ());
     assert_eq!(noted(&notes), []);
     Executor::freeze(process, false);
-    executor.run_until(110 * MS, || ());
+    executor.run_until(110 * MS, |_| ());
     assert_eq!(noted(&notes), [(95, "tick"), (105, "tick")]);
 }
 
@@ -47,11 +47,11 @@ fn a_machine_that_stands_still_misses_the_time() {
     let machine = Executor::add_machine(0);
     let notes = Notes::default();
     ticks(Executor::add_process(machine), 10, "tick", &notes);
-    executor.run_until(15 * MS, || ());
+    executor.run_until(15 * MS, |_| ());
     Executor::hold_still(machine, true);
-    executor.run_until(100 * MS, || ());
+    executor.run_until(100 * MS, |_| ());
     Executor::go_on(machine);
-    executor.run_until(110 * MS, || ());
+    executor.run_until(110 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick"), (105, "tick")]);
 }
 
@@ -62,10 +62,10 @@ fn a_fast_clock_ticks_sooner() {
     let notes = Notes::default();
     ticks(Executor::add_process(right), 11, "right", &notes);
     ticks(Executor::add_process(fast), 11, "fast", &notes);
-    executor.run_until(21 * MS, || ());
+    executor.run_until(21 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "fast"), (11, "right"), (20, "fast")]);
     Executor::change_clock(fast, |clock, now| clock.set_rate(now, 0));
-    executor.run_until(32 * MS, || ());
+    executor.run_until(32 * MS, |_| ());
     assert_eq!(noted(&notes), [(22, "right"), (30, "fast")]);
 }
 
@@ -76,9 +76,9 @@ fn a_killed_process_is_gone_and_whoever_waits_for_it_hears_so() {
     let notes = Notes::default();
     ticks(process, 10, "tick", &notes);
     let never = spawn(process, std::future::pending::<()>());
-    executor.run_until(15 * MS, || ());
+    executor.run_until(15 * MS, |_| ());
     Executor::kill(process);
-    executor.run_until(50 * MS, || ());
+    executor.run_until(50 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick")]);
     assert_eq!(executor.block_on(never), Err(JoinError));
     assert_eq!(executor.block_on(spawn(process, async { 1 })), Err(JoinError));
@@ -92,7 +92,7 @@ fn the_same_seed_gives_the_same_order_and_another_one_another() {
         for name in ["a", "b", "c", "d", "e"] {
             ticks(ProcessId::WORLD, 10, name, &notes);
         }
-        executor.run_until(100 * MS, || ());
+        executor.run_until(100 * MS, |_| ());
         noted(&notes)
     };
     let orders: std::collections::BTreeSet<_> = (0..20).map(order).collect();

@@ -113,7 +113,7 @@ impl World {
             Some((other, token)) if self.passes(node, other) && self.passes(other, node) => {
                 OutsideView::Answered { node: self.hosts[other].id, token }
             }
-            _ => OutsideView::Silent { detail: String::new() },
+            _ => OutsideView::Silent { port: None, detail: String::new() },
         }
     }
 

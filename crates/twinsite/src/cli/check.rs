@@ -101,7 +101,10 @@ fn show(
         let round_trip_max_ms = timing.round_trip_max().as_secs_f64() * 1e3;
         super::output::json(&json!({
             "ok": holds, "reached": reached, "problems": problems, "warnings": warnings, "wait_ms": wait_ms,
-            "round_trip_max_ms": round_trip_max_ms, "timing": rules
+            "round_trip_max_ms": round_trip_max_ms, "timing": rules,
+            "takeover_limit_ms": timing.takeover_limit().as_secs_f64() * 1e3,
+            "detection_time_ms": timing.detection_time().as_secs_f64() * 1e3,
+            "attempt_limit_ms": timing.attempt_limit().as_secs_f64() * 1e3
         }))?;
     } else {
         if let Some((loaded, fits)) = of {
@@ -205,12 +208,17 @@ fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
     super::output::line(&table.to_string())?;
     super::output::line(&format!(
         "\nA silent owner is waited out for W = lease*(1+r)/(1-r) + slack = {:.1} ms (r = {} ppm).\n\
+         With a healthy quorum and standby, clients are served again within T = 6*election_max + 2*lease + W = {:.1} s.\n\
+         Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, and a provider's time.\n\
          A message between any two nodes and its answer must take less than {:.1} ms, or nobody can lead.\n\
          Assumed of every machine: no clock is wrong in rate by more than r; disks keep what they have synced; the\n\
          kernel ends a process within the slack after SIGKILL; all holders of a loopback address share one network\n\
          namespace. A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer lease.",
         timing.wait().as_secs_f64() * 1e3,
         timing.drift_ppm,
+        timing.takeover_limit().as_secs_f64(),
+        timing.detection_time().as_secs_f64(),
+        timing.attempt_limit().as_secs_f64(),
         timing.round_trip_max().as_secs_f64() * 1e3
     ))
 }

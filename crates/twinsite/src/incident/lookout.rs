@@ -220,7 +220,7 @@ impl Lookout {
                     let name = self.names.name(*node);
                     (format!("{ip}: {name} answers ({token})"), Some(name))
                 }
-                OutsideAnswer::Silent { detail } => (format!("{ip}: no answer: {detail}"), None),
+                OutsideAnswer::Silent { detail, .. } => (format!("{ip}: no answer: {detail}"), None),
             };
             self.outside.insert(ip.clone(), answer.clone());
             self.note(at, "probes", what, LineKind::Answers(ip.clone(), answers));

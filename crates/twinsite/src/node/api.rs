@@ -72,7 +72,9 @@ impl NodeBackend {
             let status = status.borrow();
             (status.is_leader, status.leader)
         };
-        if leads { Ok(()) } else { Err(self.not_leader(leader)) }
+        // An isolated leader does not know of its successor. Its refusals would be wrong, and clients take them as final.
+        let is_isolated = !self.quorum().0 && !self.voters().are_quorum();
+        if leads && !is_isolated { Ok(()) } else { Err(self.not_leader(leader)) }
     }
 
     async fn operate(
@@ -245,6 +247,15 @@ impl Backend for NodeBackend {
                 .map(|node| node.0)
                 .collect(),
         }
+    }
+
+    async fn upstream_evidence(&self) -> BTreeMap<String, Vec<String>> {
+        let state = self.shared.raft.state();
+        let look = move |controller: &twinsite_controller::Controller| {
+            controller.upstream_evidence(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+        };
+        let evidence = self.shared.brain.look(look).await.unwrap_or_default();
+        evidence.into_iter().map(|(upstream, lines)| (upstream.to_string(), lines)).collect()
     }
 
     fn quorum(&self) -> (bool, Option<Duration>) {

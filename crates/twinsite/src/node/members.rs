@@ -18,7 +18,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Reason why a node cannot be removed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Obstacle {
-    /// An earlier change of the members is not done yet.
+    /// An earlier change of the members or of the leader is not done yet.
     Changing,
     /// There would be no voter.
     LastVoter,
@@ -76,6 +76,7 @@ impl NodeBackend {
     async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {
         loop {
             let Err(obstacle) = self.judge_removal(node).await else { return Ok(()) };
+            self.leads()?;
             if Instant::now() + LOOK_EVERY >= until {
                 return Err(self.cannot_remove(node, &obstacle));
             }
@@ -94,7 +95,8 @@ impl NodeBackend {
         if is_changing || is_leaving {
             return Err(Obstacle::Changing);
         }
-        let heard = self.heard().await.unwrap_or_default();
+        // `None`: leadership is being handed over.
+        let heard = self.heard().await.ok_or(Obstacle::Changing)?;
         judge(&voters, &heard, node)
     }
 

@@ -119,7 +119,7 @@ impl Observations for Sources {
 pub fn outside_view(answer: OutsideAnswer) -> OutsideView {
     match answer {
         OutsideAnswer::Answered { node, token, .. } => OutsideView::Answered { node, token },
-        OutsideAnswer::Silent { detail } => OutsideView::Silent { detail },
+        OutsideAnswer::Silent { port, detail } => OutsideView::Silent { port, detail },
     }
 }
 
@@ -187,9 +187,9 @@ impl Sources {
             let seen = hands.observe();
             (view.held, view.stranger) = (seen.attached, seen.stranger);
             view.drained = hands.drained();
-            view.last_client = self.proxy.as_ref().and_then(|proxy| proxy.last_client(ip));
+            view.last_clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
         }
-        for (ip, said) in self.errands.each() {
+        for (ip, said) in self.errands.each::<TokioRuntime>() {
             let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));
             if named.is_some_and(|ip| ip.provider.is_routed()) {
                 let provider = said.provider();

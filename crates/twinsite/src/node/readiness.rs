@@ -27,6 +27,9 @@ const ALONE_MAX: Duration = Duration::from_secs(5);
 const ASK_EVERY: Duration = Duration::from_secs(5);
 /// Time between two lines in the journal.
 const LOG_EVERY: Duration = Duration::from_mins(1);
+/// Reason for a node that started less often than the cluster has recorded.
+const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
+                        empty the directory, and give the host a new id with `twinsite members replace`";
 
 /// Whether this node should be given work. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -90,7 +93,9 @@ impl Watcher {
             let state = self.shared.raft.state();
             let unable = || nothing_to_serve(&state, self.shared.me, &self.obstacles.borrow());
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
-            let problem = removed.or_else(|| isolated.clone()).or_else(unable);
+            let recorded = state.nodes.get(&self.shared.me).map(|life| life.incarnation);
+            let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
+            let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
             self.readiness.find(problem.clone());
             report.tell(&self.about, problem, now);
             tokio::select! {

@@ -60,7 +60,7 @@ pub fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingIpTruth>
                     token: Some(pb(*token)),
                     silent: String::new(),
                 },
-                OutsideView::Silent { detail } => {
+                OutsideView::Silent { detail, .. } => {
                     v1::OutsideProbe { asked_by, silent: detail.clone(), ..v1::OutsideProbe::default() }
                 }
             })

@@ -24,7 +24,8 @@ fn report() -> Vec<u8> {
             lost: vec![pb::LostMedia { upstream: upstream(), detail: "no answer".to_owned() }],
         }),
         unable: Some("another program listens on port 80".to_owned()),
-        last_client_ms: Some(1_200),
+        last_clients: vec![pb::LastClient { port: 443, age_ms: 1_200 }],
+        silent_port: None,
         ..Default::default()
     };
     let announced = pb::ReportedAnnouncement {

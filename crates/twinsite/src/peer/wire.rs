@@ -101,10 +101,10 @@ pub fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
 }
 
 fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
-    let (outside_node, outside_token, outside_silent) = match view.outside {
-        None => (None, None, None),
-        Some(OutsideView::Answered { node, token }) => (Some(node.0), Some(token_to_pb(token)), None),
-        Some(OutsideView::Silent { detail }) => (None, None, Some(detail)),
+    let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
+        None => (None, None, None, None),
+        Some(OutsideView::Answered { node, token }) => (Some(node.0), Some(token_to_pb(token)), None, None),
+        Some(OutsideView::Silent { port, detail }) => (None, None, Some(detail), port.map(u32::from)),
     };
     pb::ReportedAddress {
         ip: ip.to_string(),
@@ -137,7 +137,15 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
                 .collect(),
         }),
         unable: view.unable,
-        last_client_ms: view.last_client.map(|age| u64::try_from(age.as_millis()).unwrap_or(u64::MAX)),
+        silent_port,
+        last_clients: view
+            .last_clients
+            .into_iter()
+            .map(|(port, age)| pb::LastClient {
+                port: port.into(),
+                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            })
+            .collect(),
     }
 }
 
@@ -268,11 +276,17 @@ fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, Malformed>
     })
 }
 
+fn port_number(number: u32) -> Result<u16, Malformed> {
+    u16::try_from(number).map_err(|_| Malformed("not a port"))
+}
+
 fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), Malformed> {
     let ended = errand_end(m.errand_end());
     let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
         (Some(node), Some(seen), _) => Some(OutsideView::Answered { node: NodeId(node), token: token(seen) }),
-        (_, _, Some(detail)) => Some(OutsideView::Silent { detail }),
+        (_, _, Some(detail)) => {
+            Some(OutsideView::Silent { port: m.silent_port.map(port_number).transpose()?, detail })
+        }
         _ => None,
     };
     let view = FloatingIpView {
@@ -291,7 +305,11 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
         stranger: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
         unable: m.unable.map(|why| why.chars().take(UNABLE_LENGTH_MAX).collect()),
-        last_client: m.last_client_ms.map(Duration::from_millis),
+        last_clients: m
+            .last_clients
+            .iter()
+            .map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms))))
+            .collect::<Result<_, Malformed>>()?,
     };
     Ok((ip_name(m.ip)?, view))
 }

@@ -109,7 +109,7 @@ fn answered(node: u64, epoch: u64) -> OutsideAnswer {
 fn a_failover_is_reported_with_what_was_seen_around_it() {
     let mut watched = Watched::new();
     watched.outside(0, answered(1, 1));
-    watched.outside(3, OutsideAnswer::Silent { detail: "refused".to_owned() });
+    watched.outside(3, OutsideAnswer::Silent { port: None, detail: "refused".to_owned() });
     watched.moved(OperationKind::Failover, Outcome::Verified);
     watched.outside(70, answered(2, 2));
     assert!(watched.lookout.take_due(at(1_000)).is_none(), "it is looked on for a while");
@@ -214,7 +214,7 @@ fn near_and_forbidden_failovers_are_reported_too() {
 #[test]
 fn what_is_kept_is_bounded_and_what_is_due_is_not_lost() {
     let mut watched = Watched::new();
-    let answers = [answered(1, 1), OutsideAnswer::Silent { detail: "refused".to_owned() }];
+    let answers = [answered(1, 1), OutsideAnswer::Silent { port: None, detail: "refused".to_owned() }];
     for round in 0..2_000 {
         watched.outside(round, answers[usize::from(round % 2 == 0)].clone());
     }

@@ -1,0 +1,37 @@
+//! Plain HTTP requests, and waiting for a condition.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpStream};
+use std::time::{Duration, Instant};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Sends a GET on a new connection. Returns head and body of the response, or `None` if the request fails.
+pub fn http_get(address: SocketAddr, path: &str) -> Option<String> {
+    let mut stream = TcpStream::connect_timeout(&address, REQUEST_TIMEOUT).ok()?;
+    stream.set_read_timeout(Some(REQUEST_TIMEOUT)).ok()?;
+    let request = format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n");
+    stream.write_all(request.as_bytes()).ok()?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response).ok()?;
+    Some(response)
+}
+
+/// Whether a GET returns status 200.
+pub fn http_ok(address: SocketAddr, path: &str) -> bool {
+    http_get(address, path).is_some_and(|response| response.starts_with("HTTP/1.1 200"))
+}
+
+/// Polls a condition until it holds.
+///
+/// # Panics
+/// If it times out.
+#[track_caller]
+pub fn wait_until(description: &str, timeout: Duration, condition: impl Fn() -> bool) {
+    let deadline = Instant::now() + timeout;
+    while !condition() {
+        assert!(Instant::now() < deadline, "{description}: not within {timeout:?}");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
