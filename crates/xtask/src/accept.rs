@@ -18,7 +18,7 @@ use twinsite_machine::Awake;
 /// Which parts.
 #[derive(Args)]
 pub struct Arguments {
-    /// The part: exercises, scenarios, provider, rooms, logins, kills, overload, freezes, flips, fuzz, simulation; all of them if none is named
+    /// The part: exercises, scenarios, availability, stress, provider, rooms, logins, kills, overload, freezes, flips, fuzz, simulation; all of them if none is named
     name: Option<String>,
     /// How often each holder of an address is frozen, in the part `freezes`
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -41,6 +41,16 @@ const LAB_RUNS: u32 = 3;
 const WITH_A_PROVIDER: [&str; 2] = ["provider-site-loss", "provider-switchover"];
 /// Runs in a row of each.
 const PROVIDER_RUNS: u32 = 100;
+
+/// Scenarios in which a healthy standby must take over within the limit of the liveness rule.
+const AVAILABILITY: [&str; 6] = [
+    "address-taken-out",
+    "interface-wrong",
+    "owners-killed",
+    "port-dropped",
+    "proxies-and-instances-down",
+    "standby-certificate-ended",
+];
 
 /// How often a drill is run again because this machine stood still.
 const DISTURBED_MAX: u32 = 10;
@@ -94,6 +104,8 @@ pub fn run_parts(arguments: &Arguments) -> Result<(), TaskError> {
     let parts = [
         "exercises",
         "scenarios",
+        "availability",
+        "stress",
         "provider",
         "rooms",
         "logins",
@@ -202,6 +214,22 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
     Ok(match part {
         "exercises" => exercises()?,
         "scenarios" => scenarios(DRILL_RUNS, |_| true)?,
+        "availability" => {
+            let mut jobs = scenarios(CORE_RUNS, |name| AVAILABILITY.contains(&name))?;
+            jobs.push(tests(
+                "900 days, 20 times",
+                &["--test", "certificates"],
+                "day_900",
+                ("TWINSITE_ROUNDS", "20"),
+            ));
+            jobs
+        }
+        "stress" => vec![tests(
+            "all processors busy for 10 minutes, lan and wan",
+            &["--test", "busy_host"],
+            "busy",
+            ("TWINSITE_STRESS_SECONDS", "600"),
+        )],
         "provider" => scenarios(PROVIDER_RUNS, |name| WITH_A_PROVIDER.contains(&name))?,
         "rooms" => vec![tests("rooms, 20", &["--test", "rooms"], "rooms", ("TWINSITE_ROUNDS", "20"))],
         "logins" => {
@@ -223,7 +251,7 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
             "clients",
             ("TWINSITE_OVERLOAD_SECONDS", "60"),
         )],
-        "fuzz" => vec![Job {
+        "fuzz" => vec![optimised(Job {
             item: "3,000,000 inputs for every decoder".to_owned(),
             command: {
                 let mut command =
@@ -232,19 +260,25 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
                 command
             },
             json: false,
-        }],
+        })],
         "freezes" => {
             let count = freezes.to_string();
             let item =
                 format!("{count} frozen holders of an address of each kind, with each layer of the dead-man");
             vec![tests(&item, &["--test", "netlink"], "frozen", ("TWINSITE_FREEZES", &count))]
         }
-        "flips" => vec![tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all"))],
+        "flips" => vec![optimised(tests("every byte", &["--lib"], "flip", ("TWINSITE_FLIPS", "all")))],
         _ => vec![
             seeds("20,000 seeds of whole clusters", CLUSTERS, 20_000),
             seeds("200,000 seeds of the controller", CONTROLLER, 200_000),
         ],
     })
+}
+
+/// Builds in a separate directory, because `cargo xtask test` leaves unoptimised unit tests in the usual one.
+fn optimised(mut job: Job) -> Job {
+    job.command.env("CARGO_TARGET_DIR", target().join("optimised"));
+    job
 }
 
 /// Seeds that were never used. The report names the command that repeats them.

@@ -5,7 +5,7 @@
 //! counts. So are tests of whole clusters, as exercises are: such machines are slow without standing still, too. But what must
 //! never happen fails at once, and so does any other test that failed on a machine that ran.
 
-use crate::run::{TRIES, TaskError, cargo, run, target};
+use crate::run::{TRIES, TaskError, cargo_for_tests, run, target};
 use regex_lite::Regex;
 use std::fs;
 use std::path::Path;
@@ -53,7 +53,7 @@ pub fn run_all(left_out: &Path) -> Result<Vec<String>, TaskError> {
 }
 
 fn nextest(left_out: &Path) -> Command {
-    let mut command = cargo(&["nextest", "run", "--workspace", "--release", "--no-fail-fast"]);
+    let mut command = cargo_for_tests(&["nextest", "run", "--workspace", "--release", "--no-fail-fast"]);
     // Its report has the times of the tests in the time zone of whoever runs it.
     command.env("TWINSITE_LEFT_OUT", left_out).env("TZ", "UTC");
     command

@@ -48,6 +48,9 @@ pub fn for_clusters() {
         ("ip", "iproute2"),
         ("nft", "nftables"),
         ("keepalived", "keepalived"),
+        ("faketime", "faketime"),
+        ("stress", "stress"),
+        ("groff", "groff-base"),
     ] {
         ensure(program, package);
     }

@@ -104,6 +104,13 @@ pub fn build() -> Command {
     cargo(&["build", "--workspace", "--release"])
 }
 
+/// Like [`cargo`], and compiles test executables without optimisation.
+pub fn cargo_for_tests(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env("RUSTC_WRAPPER", root().join(".cargo/rustc-for-tests"));
+    command
+}
+
 /// Whether a program is on the path.
 pub fn found(program: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();

@@ -4,7 +4,7 @@ use crate::exercises;
 use crate::judged::run_judging;
 use crate::nextest;
 use crate::prerequisites::{advisories, debian_root, ensure, for_clusters, lab};
-use crate::run::{Checks, TaskError, build, cargo, found, output, run, settle_disk, target};
+use crate::run::{Checks, TaskError, build, cargo, cargo_for_tests, found, output, run, settle_disk, target};
 use crate::simulate::{CLUSTERS, CONTROLLER, sweep};
 use std::process::Command;
 use std::time::Duration;
@@ -129,8 +129,8 @@ pub fn run_all() -> Result<(), TaskError> {
 /// All tests of the workspace, without nextest, which would give each a process and a deadline.
 fn workspace_tests() -> Vec<(&'static str, Command)> {
     // What .config/nextest.toml says of whole clusters, `cargo test` must be told: one after the other.
-    let mut units = cargo(&["test", "--workspace", "--release", "--no-fail-fast"]);
-    let mut clusters = cargo(&["test", "--release", "--no-fail-fast"]);
+    let mut units = cargo_for_tests(&["test", "--workspace", "--release", "--no-fail-fast"]);
+    let mut clusters = cargo_for_tests(&["test", "--release", "--no-fail-fast"]);
     for package in WITH_CLUSTERS {
         units.args(["--exclude", package]);
         clusters.args(["--package", package]);
