@@ -139,12 +139,12 @@ fn a_damaged_or_missing_count_of_lives() {
     assert_eq!(node.start_and_stop(), 0, "what is whole again is used again");
 }
 
-/// What `/ready` says of a node.
+/// A node's response to `/ready`.
 fn ready(node: SocketAddr) -> String {
     http_get(node, "/ready").unwrap_or_default()
 }
 
-/// It hears everything, and the others let it do nothing: what it had agreed to is lost.
+/// The node receives all messages, but the others refuse it: it has lost the state that it had agreed to.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_disk_under_the_old_id() {
     let mut lab = Lab::start(Store::Embedded).await;

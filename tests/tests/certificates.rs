@@ -116,7 +116,7 @@ impl Years {
         pages.any(|page| page.lines().any(is_alarm))
     }
 
-    /// Waits until the address is held and answers, with so many nodes that are heard.
+    /// Waits until the address is held and answers, with this many nodes reporting.
     #[track_caller]
     fn wait_until_served(&self, heard: usize) -> Value {
         let deadline = Instant::now() + SOON;
@@ -178,14 +178,14 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
         assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "day {day}: {status:#}");
     }
 
-    // Whoever leads is lost, so that all others connect anew; and comes back with the files that it was founded with.
+    // Kills the leader, so that all others reconnect. It restarts with the files that it was founded with.
     let leader = years.wait_until_served(3)["leader"].as_str().unwrap().to_owned();
     years.kill_node(&leader);
     years.wait_until_served(2);
     years.start_node(&leader);
     years.wait_until_served(3);
 
-    // Without a renewal it is said what is wrong, on both sides.
+    // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
     let said = years.ask(&["status"]);
     said.assert_one_line(&["the certificate ended on", "twinsite certificates renew"]);

@@ -93,7 +93,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
         std::thread::sleep(PAUSE);
     }
     ask_until_answered(at, &trusting(&root.join("ca.pem")));
-    // One that has ended serves nobody, and every node says so before anybody is moved to it.
+    // An expired certificate serves no client. Every node reports that before clients are moved to it.
     let other = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2025, 4, 1);

@@ -41,7 +41,7 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     let mut lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
     assert!(is_ready(&lab, "gra-2"));
 
-    // It lives on after its removal: its certificate is good, and opens nothing any more.
+    // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
     let said = ask_as(&lab, "gra-2", &["pause", "--for", "1m"]);
     assert_eq!(said.code, 0, "{said:?}");
     assert_eq!(lab.ask(&["resume"]).code, 0);
@@ -100,7 +100,7 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     wait_until("all certificates are reported", SOON, || serial("wit-1").is_some());
     let serial = serial("wit-1").unwrap();
     lab.ask(&["certificates", "withdraw", &serial]).assert_one_line(&["wit-1 uses this certificate now"]);
-    // Not before every node has said that it reads the format.
+    // Not before every node has reported that it reads the format.
     wait_until("the withdrawal", SOON, || {
         lab.ask(&["certificates", "withdraw", &serial, "--force", "--reason", "a test"]).code == 0
     });

@@ -214,7 +214,7 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     assert_ne!(run(&["status", "--client", client]).code, 0);
 }
 
-/// A colleague applies something. Then comes a file from before that, and one that the cluster refuses.
+/// A colleague applies a change. Then comes a file from before that, and one that the cluster refuses.
 fn files_are_applied(lab: &Lab) {
     let client = lab.up["client_file"].as_str().unwrap();
     let ask = |arguments: &[&str]| run(&[arguments, &["--client", client]].concat());

@@ -3,7 +3,7 @@
 use twinsite_controller::{Alarm, Drift, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
 
-/// What an alarm is about. A field that does not apply is left out of the log line.
+/// Subject of an alarm. A field that does not apply is left out of the log line.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct AlarmFields<'a> {
     /// The floating IP.

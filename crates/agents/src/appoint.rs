@@ -61,7 +61,7 @@ pub(crate) struct Appointments<M: Machine> {
     _orphans: DropGuard,
 }
 
-/// The ports of an address. Nothing must be free of one that every candidate serves all the time.
+/// The ports of an address. None has to be free for a routed address, which every candidate serves all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
     let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
     let to_be_free = exclusive.map(|port| SocketAddr::new(ip.address, *port)).collect();
@@ -83,7 +83,7 @@ impl Place {
     }
 }
 
-/// What is held, and with what.
+/// A held address with its ports and its driver.
 struct Holds {
     place: Place,
     ports: ServedPorts,
@@ -139,7 +139,7 @@ impl<M: Machine> Appointments<M> {
                 holds.hands.set_timing(spec.timing());
                 continue;
             }
-            // Another address or interface under the same name: what is held is let go before these begin.
+            // Another address or interface under the same name: the old one is released before the new driver starts.
             if let Some(tools) = tools(ip) {
                 self.appoint(spec, ip, tools, employer);
             }

@@ -132,7 +132,7 @@ impl Brain {
     }
 }
 
-/// What the brain is sent.
+/// Incoming message queues of the controller task.
 struct Inboxes {
     urgent: mpsc::Receiver<Message>,
     ordinary: mpsc::Receiver<Message>,

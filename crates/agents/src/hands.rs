@@ -62,7 +62,7 @@ pub struct FloatingHands {
 pub struct ServedPorts {
     /// All of them.
     pub ports: Vec<u16>,
-    /// What must be free before a guardian says that the address is.
+    /// Socket addresses that must be free before a guardian reports the address as free.
     pub to_be_free: Vec<SocketAddr>,
 }
 
@@ -268,7 +268,7 @@ impl Worker {
                     tracing::info!(ip = %self.ip, ports = ?ports.ports, "serving a floating IP at other ports");
                     self.tools.provider.set_ports(&ports.ports);
                     self.ports = ports;
-                    // What is held is held once more, as with a grant: the guardian hears of the ports before they are open.
+                    // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
                     let held = self.held.and_then(|token| Some((token, self.tools.provider.until(token)?)));
                     if let Some((token, until)) = held {
                         let held = self.hold(token, until, void).await;

@@ -64,7 +64,7 @@ impl<M: Machine> Keeper<M> {
         }
     }
 
-    /// Waits until the specification names other nodes: whoever removes one waits for the consensus to follow.
+    /// Waits until the specification's nodes change. A caller that removes a node waits for the consensus to follow.
     async fn members_change(&self, changes: &mut Subscription) {
         loop {
             match changes.next().await {

@@ -103,7 +103,7 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
 }
 
 /// Removes the tokens beside these files, so that the next announcement is written under whatever token. For a host whose
-/// node has no data yet: the files may be of an earlier cluster, whose tokens say nothing about those of the new one.
+/// node has no data yet: the files may be of an earlier cluster, whose tokens are unrelated to those of the new one.
 ///
 /// # Errors
 ///

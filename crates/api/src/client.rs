@@ -101,7 +101,7 @@ impl Client {
         Self { inner: Arc::new(Inner { options, nodes, best: Mutex::default(), consistency }) }
     }
 
-    /// A client that asks one node only, and takes what it knows by itself: without a quorum nothing newer is to be had.
+    /// A client that reads the local state of one node. Without a quorum no newer state is available.
     /// `None`: no such node was given.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
         let node = self.inner.nodes.iter().find(|node| node.address == address)?;

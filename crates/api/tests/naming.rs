@@ -111,8 +111,8 @@ fn changes_carry_a_request_id() {
         "CheckSpec",
         "GetDrill",
     ];
-    // Handing leadership over twice is handing it over, a room that was moved is not any more where it shall leave, and a certificate
-    // that is installed twice is in use.
+    // These calls are idempotent: a second leadership transfer has the same result, a moved room has already left its source, and a
+    // certificate that is installed twice stays in use.
     let repeatable = ["TransferLeadership", "MoveRoom", "InstallCertificate"];
     let files = files();
     let messages: Vec<_> = files.iter().flat_map(|file| &file.message_type).collect();

@@ -83,7 +83,7 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         let meta = wire::to_snapshot(opening.snapshot.ok_or(Refused::Malformed)?, &content)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
         let answer = installed.map_err(|_| Refused::NotTakingPart)?;
-        // A snapshot is left out if its entries are in the log and committed. The answer says that they are on the disk, and some may
+        // A snapshot is left out if its entries are in the log and committed. The answer reports them as on the disk, and some may
         // still be on their way there. The disk writes in order.
         disk::write(&*self.disk, Vec::new()).await.map_err(|_| Refused::NotTakingPart)?;
         if answer.vote == vote {

@@ -87,7 +87,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
 /// A specification that was applied so shortly before an owner failed is probably the reason.
 const SUSPECT: Duration = Duration::from_mins(10);
 
-/// What keeps an address that nobody answers for from being given to a node.
+/// The obstacle to assigning an unserved address to a node.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;

@@ -8,7 +8,7 @@ use twinsite_model::{BootTime, Owner, Reason};
 
 /// An owner that ends within this time after it took the address over did not survive that.
 const SHORT_LIFE: Duration = Duration::from_mins(1);
-/// The address waits so long at most for all voters to be heard.
+/// Longest time that the address waits for all voters to report.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
 /// The program's version of two owners that took the address over from a lost one, one after the other, and ended a short time later.
@@ -42,7 +42,7 @@ fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&
     (lost.incarnation >= before.incarnation).then_some(before)
 }
 
-/// Until when the address waits for all voters to be heard; none if they are, or the time is over.
+/// Deadline of the wait for all voters to report; `None` if they have, or the deadline has passed.
 pub(crate) fn waits_until(
     view: &View<'_>,
     ip: &FloatingIpSpec,

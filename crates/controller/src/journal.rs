@@ -116,7 +116,7 @@ impl Journal<'_> {
         if report.is_some_and(|view| view.drained == Some(from.token)) {
             return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
         }
-        // Nobody new arrives where no stranger reaches the owner: those who are there get a moment.
+        // An unreachable owner gets no new clients. Its existing clients get a short drain.
         let is_reached = self.operation.reason != Reason::Unreachable;
         let timeout = self.view.spec.policy.drain_timeout.0;
         let limit = self.since() + if is_reached { timeout } else { timeout.min(SHORT_DRAIN) };

@@ -83,14 +83,14 @@ pub enum Alarm {
         /// The address.
         ip: FloatingIpName,
     },
-    /// Nobody answers for an address, and the cluster does not change that by itself.
+    /// No node serves an address, and the cluster does not repair that automatically.
     NotServed {
         /// The address.
         ip: FloatingIpName,
-        /// What it waits for.
+        /// The reason that the cluster waits.
         obstacle: Obstacle,
     },
-    /// Too many automatic failovers: the address leaves no living owner by itself.
+    /// Too many automatic failovers: the address no longer leaves a live owner automatically.
     BreakerOpen {
         /// When it closes by itself.
         until: WallTime,
@@ -134,7 +134,7 @@ pub enum Alarm {
         ip: FloatingIpName,
         /// The node.
         node: NodeId,
-        /// What is missing, and what to do: one line.
+        /// The problem and its remedy, in one line.
         why: String,
     },
     /// Media that comes to an address does not reach all instances, or the wrong ones.
@@ -205,7 +205,7 @@ impl Alarm {
     }
 }
 
-/// Why an address that nobody answers for is not given to a node.
+/// Reason that an unserved address is not assigned to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
     /// A person paused automatic moves.

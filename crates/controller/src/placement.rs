@@ -25,12 +25,12 @@ const RESTART: Duration = Duration::from_secs(10);
 pub(crate) struct Cause {
     pub(crate) reason: Reason,
     pub(crate) evidence: Vec<String>,
-    /// Whether nobody answers for the address, or soon nobody will.
+    /// Whether the address is unserved, or soon will be.
     pub(crate) dark: bool,
 }
 
 impl Cause {
-    /// A reason to move an address that nobody answers for.
+    /// A reason to move an unserved address.
     fn dark(reason: Reason, line: String) -> Self {
         Self { reason, evidence: vec![line], dark: true }
     }
@@ -305,7 +305,7 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
 
 /// Nodes that may own the address, in the order in which they are preferred: the best first.
 ///
-/// What speaks against a node orders it behind the others. Whether that forbids a move is for the rules to say.
+/// A drawback ranks a node behind the others. The rules decide whether it forbids a move.
 pub(crate) fn ranked<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,
@@ -327,7 +327,7 @@ pub(crate) fn ranked<'a>(
             view.health(&node.site).healthy < view.healthy_min(),
             rules::lacks_store(view, node),
             preference.first != Some(node.id),
-            // After a failure the other site is next: what was wrong may be wrong at the whole site.
+            // After a failure the other site is next: the fault may affect the whole site.
             failed_sites.contains(&node.site),
             away,
             listed,

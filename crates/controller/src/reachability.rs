@@ -1,5 +1,5 @@
-//! Whether strangers reach an address at its owner, as the other nodes see it. What they see begins a move and never replaces a
-//! fence.
+//! Reachability of an address at its owner for outside clients, as the other nodes observe it. Their observations can start a
+//! move, but never replace a fence.
 
 use crate::report::{FloatingIpView, OutsideView};
 use crate::view::View;

@@ -64,7 +64,7 @@ pub struct NodeReport {
     pub load: LoadView,
     /// What it sees of the managed Redis.
     pub redis: RedisView,
-    /// The certificate that it uses; `None`: it does not say.
+    /// The certificate that the node uses; `None` if it is not reported.
     pub certificate: Option<CertificateView>,
 }
 
@@ -169,7 +169,7 @@ pub struct FloatingIpView {
     /// Which instances media that comes to it reaches, where nodes send it on and this one has asked from outside.
     pub media: Option<MediaView>,
     /// Why this node could not serve this address now: one line with the remedy. `None`: it could, or does not know. It is
-    /// found by looking (certificates, ports, interface), so that nothing has to be tried.
+    /// found by inspecting certificates, ports and interface, without an attempt to hold the address.
     pub unable: Option<String>,
 }
 

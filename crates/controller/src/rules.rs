@@ -31,7 +31,7 @@ impl RuleResult {
 pub(crate) struct Urgency {
     /// The controller's own decision, not a person's.
     pub(crate) automatic: bool,
-    /// Nobody answers for the address. Rules of prudence then only order the candidates: a bad place is better than none.
+    /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
     pub(crate) dark: bool,
     /// Why the address moves.
     pub(crate) reason: Reason,
@@ -61,7 +61,7 @@ pub(crate) fn ask(
     SafetyRule::ALL.into_iter().map(result).collect()
 }
 
-/// What is added to a finding that forbids nothing because the address is dark.
+/// Suffix for a finding that does not block the move, because the address is unserved.
 const BETTER_THAN_NOBODY: &str = "; nobody answers for the address as it is";
 
 fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool, String) {

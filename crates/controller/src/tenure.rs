@@ -45,7 +45,8 @@ pub(crate) struct Tenure {
     redis: (RedisSeen, BootTime),
     /// What was last seen of each of its servers, and when, at the earliest.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
-    /// Two revisions of the state, at least a lease apart: what a node that hears the leader must have applied.
+    /// Two revisions of the state, at least a lease apart. A node that follows the leader must have applied the older
+    /// one.
     revisions: [(BootTime, Revision); 2],
     /// Since when an owner that holds a lease has been seen without the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,

@@ -34,7 +34,8 @@ impl<'a> View<'a> {
         (fresh && life == report.incarnation && !self.has_ended(node)).then_some(report)
     }
 
-    /// Whether a node is heard, and has not applied what was agreed a lease before it reported: it does not hear the leader.
+    /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not
+    /// receiving from the leader.
     pub(crate) fn lags(&self, node: NodeId) -> bool {
         self.heard(node).is_some() && self.tenure.lags(node, self.timing)
     }

@@ -13,10 +13,10 @@ use twinsite_model::{
     Step, StepResult,
 };
 
-/// What the specification wants of an address that is held otherwise.
+/// Change that the specification requires of a held address.
 #[derive(Debug, Clone, Copy)]
 enum Wanted<'a> {
-    /// Nothing: it does not name the address.
+    /// Removal: the specification does not name the address.
     Gone,
     /// The same name at another address, or by another provider.
     Changed(&'a FloatingIpSpec),
@@ -31,7 +31,7 @@ impl Wanted<'_> {
     }
 }
 
-/// What the specification wants of an address, if its present holder is in the way of that.
+/// The change that the specification requires of an address, if the present holder blocks it.
 fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
     let Some(in_force) = view.ip(ip) else { return Some(Wanted::Gone) };
     let pending = view.state.pending_spec.as_ref()?;
@@ -42,7 +42,7 @@ fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
     }
 }
 
-/// Whether an address is taken from its holder because of what the specification wants.
+/// Whether an address is taken from its holder because of a change to the specification.
 pub(crate) fn concerns(view: &View<'_>, ip: &FloatingIpName) -> bool {
     let entry = view.state.floating_ips.get(ip);
     let in_use = entry.is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some());
@@ -91,7 +91,7 @@ fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: Wanted<'_>
     }])
 }
 
-/// Who holds the address as it shall be: its present owner, if it may.
+/// Picks the owner of the changed address: the present owner, if it is eligible.
 fn successor(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<(NodeId, Incarnation)> {
     let preference = Preference {
         near: view.site_of(owner.node),

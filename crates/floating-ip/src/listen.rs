@@ -48,8 +48,8 @@ pub(crate) struct Listening {
 }
 
 impl Listening {
-    /// Listens, and gives what arrives to `taker`. Connections are accepted on `runtime`: however many come, the caller's own
-    /// runtime, which holds the address, has nothing to do with them.
+    /// Listens, and passes connections to `taker`. They are accepted on `runtime`, so they never load the caller's own
+    /// runtime, which holds the address.
     pub(crate) fn start(
         address: SocketAddr,
         taker: Arc<dyn Accepted>,

@@ -72,17 +72,17 @@ impl PortListeners {
         std::mem::take(&mut self.open)
     }
 
-    /// Where something is open.
+    /// Addresses of the open listeners.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.open.iter().map(Listening::address)
     }
 
-    /// Whether nothing is open.
+    /// Whether no listener is open.
     pub(crate) fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// Whether something is open, and the kernel has all of it as listeners.
+    /// Whether at least one socket is open, and the kernel reports all of them as listening.
     pub(crate) fn are_listening(&self) -> bool {
         !self.open.is_empty() && self.open.iter().all(Listening::is_listening)
     }

@@ -96,8 +96,8 @@ pub trait Provider: Send + Sync {
     /// to be done.
     fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>>;
 
-    /// Serve at these ports, and at no others. What is open already changes with the next [`Self::hold`], which touches neither
-    /// the address nor its other ports. Connections at a port that is closed go on to their end.
+    /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which touches neither the address nor
+    /// its other ports. Connections at a closed port continue until they end.
     fn set_ports(&self, ports: &[u16]);
 
     /// Say nothing more under this token from here on, whatever its lease says and whatever else is under way.

@@ -72,7 +72,7 @@ pub struct OutsideProbes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Pace {
     address: SocketAddr,
-    /// The other ports, where it is enough that somebody accepts.
+    /// The other ports, which only have to accept a connection.
     others: Vec<u16>,
     interval: Duration,
     timeout: Duration,
@@ -182,7 +182,7 @@ async fn probe(
     }
 }
 
-/// The first of the other ports at which nobody accepts.
+/// The first of the other ports that accepts no connection.
 async fn closed_port(connector: &Connector, pace: &Pace) -> Option<OutsideAnswer> {
     for port in &pace.others {
         let target = Target::in_clear(SocketAddr::new(pace.address.ip(), *port).to_string());

@@ -1,5 +1,5 @@
-//! What the state remembers of owners that failed, so that an address neither moves in circles nor opens the breaker once for
-//! each address that a lost node held.
+//! Record of failed owners in the state. It keeps an address from moving in circles. It also keeps the breaker from counting
+//! a lost node once for each address that it held.
 
 use crate::ids::{Incarnation, NodeId};
 use crate::state::Owner;

@@ -56,7 +56,7 @@ impl Format {
     pub const TWO_SITES: Self = Self(7);
     /// Knows the Redis that meeting servers share, and decides which of its servers is primary.
     pub const REDIS: Self = Self(8);
-    /// Moves an address whatever the breaker says when its owner is gone, and changes addresses that are held.
+    /// Moves an address regardless of the breaker when its owner is gone, and changes addresses that are held.
     pub const AVAILABILITY: Self = Self(9);
     /// The newest format that this program reads and writes.
     pub const NEWEST: Self = Self::AVAILABILITY;

@@ -76,7 +76,7 @@ impl Target {
         }
     }
 
-    /// Whether it could be told this, as far as its configuration and its files show. Nothing is sent.
+    /// Checks whether the target's configuration and files allow delivery of this message. Does not send it.
     pub fn examine(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
             Self::Webhook(webhook) => web::examine(&secret(&webhook.url_file)?),

@@ -133,7 +133,7 @@ impl CertificateStatus {
     }
 }
 
-/// Adds to what `check` finds: a certificate that other nodes refuse, and one that ends soon.
+/// Adds to the findings of `check`: a certificate that other nodes refuse, and one that ends soon.
 pub fn examine(
     loaded: &Loaded,
     problems: &mut Vec<String>,

@@ -172,7 +172,7 @@ impl LiveCredentials {
         self.now.subscribe()
     }
 
-    /// The certificate in use, as the leader is told of it.
+    /// The certificate in use, as reported to the leader.
     pub fn view(&self) -> Option<CertificateView> {
         let status = self.status.load();
         let status = status.as_ref()?;
@@ -366,7 +366,7 @@ mod tests {
         assert!(matches!(host.files.install(&one, later), Err(InstallError::Refused(_))));
         assert!(host.files.newest(now).unwrap() == first);
 
-        // What another node left in the data directory does not count.
+        // Credentials that another node left in the data directory are ignored.
         host.files.install(&credentials(&authority, NodeId(4)), now).unwrap();
         assert!(host.files.newest(now).unwrap() == first);
         fs::write(host.folder.path().join(KEPT), "damaged").unwrap();

@@ -42,7 +42,7 @@ pub fn flush() {
     }
 }
 
-/// Something for the thread that writes.
+/// A message for the writer thread.
 enum Entry {
     Line(Vec<u8>),
     /// Answered when all lines before it are written.
@@ -60,7 +60,8 @@ impl LineQueue {
     fn start(output: impl Write + Send + 'static) -> Self {
         let (entries, waiting) = sync_channel(LINES_MAX);
         let writer = thread::Builder::new().name("log".to_owned());
-        // Without the thread the channel is closed, and nothing is logged: not worth more than the process.
+        // If the thread fails to start, the channel closes and log lines are lost. That is no reason to end the
+        // process.
         drop(writer.spawn(move || write_lines(&waiting, output)));
         Self { entries, dropped: AtomicU64::new(0) }
     }

@@ -231,7 +231,7 @@ async fn what_was_recalled_or_lost_its_owner_is_not_begun() {
     assert_eq!(away.told.calls().len(), 2);
 }
 
-/// A host that resumes from a suspend must not announce an address by what it saw before.
+/// A host that resumes from a suspend must not announce an address based on stale routing.
 #[test]
 fn routing_expires_and_the_result_of_a_call_does_not() {
     let at = |seconds| BootTime(Duration::from_secs(seconds));

@@ -216,7 +216,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Why the cluster would refuse a specification now; `None` if it would accept it, or is too old to say so.
+    /// Why the cluster would refuse a specification now; `None` if it would accept it, or is too old to check.
     pub async fn check_spec(&self, spec_json: &str) -> Result<Option<String>, ApiError> {
         let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
         let answer = self.ask(|channel| {

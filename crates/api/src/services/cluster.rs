@@ -32,7 +32,7 @@ impl ClusterService for Service {
         let state = state(&**backend, consistency).await?;
         let (knows_quorum, age) = backend.quorum();
         let local = consistency == v1::Consistency::Local;
-        // What a quorum has just confirmed needs no other proof that there is one.
+        // A successful linearizable read already proves that there is a quorum.
         let has_quorum = knows_quorum || !local;
         let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
         let (mut shown, mut newest) = (state_to_pb(&state), backend.upstream_evidence().await);

@@ -51,8 +51,8 @@ async fn a_node_joins_learns_votes_and_leaves_for_good() {
     cluster.propose_among("after", &[1, 2, 3]).await;
 }
 
-/// Its vote may be the one that makes a quorum, and it may have the newest log: were it refused at once, the rest could wait
-/// for it without end.
+/// The removed voter may be needed for a quorum, and may have the newest log. If it were refused immediately, the others
+/// could wait for it indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_follows() {
     let mut cluster = Cluster::start(3).await;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
-/// A disk that keeps what it is given back while it is told to, in order.
+/// A disk that queues its writes, in order, while it is stalled.
 #[derive(Default)]
 struct Stalled {
     waiting: Mutex<Option<Vec<Batch>>>,

@@ -1,4 +1,4 @@
-//! No rule of prudence leaves an address with nobody, and no address moves in circles.
+//! No precautionary rule leaves an address unserved, and no address moves in circles.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::time::Duration;

@@ -75,7 +75,7 @@ pub(crate) struct Cluster {
     pub(crate) emptied: BTreeSet<NodeId>,
     /// Nodes that have not probed their upstreams yet.
     pub(crate) unprobed: BTreeSet<NodeId>,
-    /// Nodes that are heard and hear nothing.
+    /// Nodes that can send but not receive.
     pub(crate) deaf: BTreeSet<NodeId>,
     /// Nodes at which no stranger reaches the address.
     pub(crate) unreachable: BTreeSet<NodeId>,

@@ -160,7 +160,8 @@ fn an_errand_under_an_older_token_is_recalled() {
     cluster.run_until("the routing", |cluster| cluster.provider.to == Some(SBG_1));
 }
 
-/// The survivor of a forced recovery may not know the newest token of the generation before, under which somebody has called.
+/// The survivor of a forced recovery may not know the previous generation's newest token, under which a node has called the
+/// provider.
 #[test]
 fn after_a_forced_recovery_nobody_calls_under_a_token_of_the_generation_before() {
     let mut cluster = routed();

@@ -208,7 +208,7 @@ fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
 
-/// A node that was away goes on with a server that leads, until it hears that there was another primary since.
+/// A node that was away goes on with a server that leads, until it learns that there was another primary since.
 #[test]
 fn a_former_primary_that_still_leads_was_not_handed_over_to() {
     let mut cluster = managed();

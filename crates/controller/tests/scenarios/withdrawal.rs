@@ -47,7 +47,7 @@ fn a_changed_address_stays_at_its_owner() {
     assert_eq!(cluster.state.pending_spec, None);
 }
 
-/// What is undone meanwhile is not done first.
+/// A pending removal that is reverted is not carried out first.
 #[test]
 fn an_address_is_taken_out_and_brought_back_while_it_moves() {
     let mut cluster = Cluster::new(|_| {});

@@ -25,7 +25,7 @@ pub enum NodeCondition {
     Impaired,
     /// It ended in good order and released what it held.
     Released,
-    /// It does not run, or nothing passes to and from its host.
+    /// The node does not run, or no traffic passes to and from its host.
     Gone,
 }
 
@@ -45,14 +45,14 @@ impl NodeCondition {
 pub enum LinkCondition {
     /// Messages arrive, and late or not all of them.
     Impaired,
-    /// Nothing arrives.
+    /// No traffic arrives.
     Cut,
 }
 
-/// Reasons for which nobody has to be served. There are no others: neither the breaker nor a verdict is one.
+/// Reasons that excuse an outage. The list is complete: neither the breaker nor a verdict is an excuse.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Excuse {
-    /// The policy says `observe_only`.
+    /// The policy sets `observe_only`.
     ObserveOnly,
     /// Automatic moves are paused by a person. An address that its owner released is placed all the same.
     Paused,
@@ -75,7 +75,7 @@ pub struct Conditions {
     pub links: BTreeMap<(SiteName, SiteName), LinkCondition>,
     /// Meeting instances that answer well.
     pub instances: BTreeSet<UpstreamName>,
-    /// Why nobody has to be served.
+    /// The reason that excuses an outage, if any.
     pub excuse: Option<Excuse>,
 }
 
@@ -105,7 +105,7 @@ impl History {
 
     /// Conditions that were so at some moment between two moments.
     fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Conditions> + Clone {
-        // What was over at `from` was not so after it.
+        // A period that was over at `from` does not count.
         let touches = move |period: &Period| period.from <= to && (period.to > from || period.from >= from);
         self.0.iter().filter(move |(period, _)| touches(period)).map(|(_, conditions)| conditions)
     }
@@ -133,7 +133,7 @@ impl Bounds {
     }
 }
 
-/// A time in which nobody was served although somebody could have been.
+/// A period in which no client was served although a node could have served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unserved {
     /// Since when: the last answer, or the moment from which on everything needed was well.
@@ -220,7 +220,7 @@ fn more_time(
     detection + bounds.attempt * u32::try_from(tried).unwrap_or(u32::MAX)
 }
 
-/// Finds a majority and a node that were well under all of these conditions, and heard each other.
+/// Finds a majority and a node that were well under all of these conditions, and reached each other.
 fn could_serve(
     conditions: &[&Conditions],
     owner: Option<&NodeName>,
@@ -264,7 +264,7 @@ fn could_serve(
         {
             continue;
         }
-        // A node that hears only some of them can keep disturbing their elections.
+        // A node connected to only some of them can keep disturbing their elections.
         let disturbs = |other: &NodePlace| {
             conditions.iter().filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs())).any(
                 |now| {

@@ -42,8 +42,8 @@ pub struct Audit {
     /// Times in which a dark host of a lab sent something with the floating address. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dark_frames: Option<u64>,
-    /// By how much nobody was served for too long, although a majority and a node that could serve were well; none where
-    /// that is not known, as of a failover that nobody planned. Must be 0.
+    /// Outage time beyond the allowed bound, while a majority and a node that could serve were healthy. `None` if
+    /// unknown, as for an unplanned failover. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unserved_ms: Option<u64>,
     /// What was seen, a line each, for people.

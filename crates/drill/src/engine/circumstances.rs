@@ -1,4 +1,4 @@
-//! What a drill does to the cluster, as the liveness rule needs it: conditions in the order of time, and excuses.
+//! A drill's effects on the cluster, as input for the liveness rule: conditions in time order, and excuses.
 
 use super::Backend;
 use super::run::Run;
@@ -10,7 +10,7 @@ use crate::scenario::{Action, PolicyChange};
 use crate::wan::{Percent, Shape};
 use std::time::{Duration, Instant};
 
-/// What was noted during a run.
+/// Conditions and excuses recorded during a run.
 #[derive(Debug, Default)]
 pub(super) struct Circumstances {
     history: History,
@@ -98,7 +98,7 @@ impl Run<'_> {
         self.look();
     }
 
-    /// The worst time in which nobody was served although somebody could have been.
+    /// The worst period in which no client was served although a node could have served.
     pub(super) fn unserved(&self, observed: Period) -> Option<Unserved> {
         let provider = self.backend.provider();
         let worked = |period| provider.map_or(Duration::ZERO, |provider| provider.worked_in(period));
@@ -128,7 +128,7 @@ fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions
     found
 }
 
-/// Condition of one direction; `None` if it is whole. What delays one direction delays the answers to the other one.
+/// Condition of one direction; `None` if it is whole. A delay in one direction delays the answers to the other.
 fn link_condition(there: Shape, back: Shape, round_trip_max: Duration) -> Option<LinkCondition> {
     let delay = |shape: Shape| shape.delay + shape.jitter;
     let is_narrow = |shape: Shape| shape.loss != Percent::ZERO || shape.rate.is_some();

@@ -96,7 +96,7 @@ pub(super) struct Run<'a> {
     pub(super) spec_before: Option<ClusterSpec>,
     /// The specification before the last change of it.
     pub(super) spec_of_rollback: Option<ClusterSpec>,
-    /// What the liveness rule needs to know.
+    /// Input for the liveness rule.
     pub(super) circumstances: Circumstances,
     /// Time at which clients ended, if they have.
     clients_ended: Option<Instant>,

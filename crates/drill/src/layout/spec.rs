@@ -73,7 +73,7 @@ impl Layout {
                     .collect(),
                 ..RedisSpec::default()
             },
-            // As `twinsite init` writes it: a rehearsal with other rules would show something else than the real thing.
+            // The policy that `twinsite init` writes: a rehearsal with other rules would not match production.
             policy: PolicySpec::default(),
             proxy: twinsite_model::spec::ProxySpec::default(),
             drills: twinsite_model::spec::DrillsSpec::default(),

@@ -1,4 +1,4 @@
-//! A certificate that nobody accepts any more.
+//! An expired certificate.
 
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use twinsite_certificates::{CertificateError, Identity};

@@ -38,13 +38,13 @@ pub struct Loopback {
 
 #[derive(Default)]
 struct State {
-    /// What is to be served.
+    /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     lease: Option<Lease>,
     /// Held as long as anything may still answer, at a port that was closed meanwhile too; given up last.
     exclusions: BTreeMap<SocketAddr, Exclusion>,
     listening: PortListeners,
-    /// Where something has listened and has not been read back as gone.
+    /// Socket addresses that had a listener and are not yet confirmed as closed.
     opened: BTreeSet<SocketAddr>,
     error: Option<String>,
 }
@@ -62,7 +62,7 @@ impl State {
 }
 
 impl Loopback {
-    /// An address that nobody holds yet. `accepted` makes a taker of connections for a lease. Connections are accepted on
+    /// An address that is not held yet. `accepted` makes a taker of connections for a lease. Connections are accepted on
     /// the runtime in which this is called.
     pub fn new(
         ip: IpAddr,
@@ -77,7 +77,7 @@ impl Loopback {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Gives the listeners that are to be stopped: their ports are not wanted any more.
+    /// Returns the listeners to stop, because their ports are no longer wanted.
     fn attach(&self, token: Token, until: BootTime) -> Result<Vec<Listening>, ProviderError> {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {

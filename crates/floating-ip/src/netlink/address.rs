@@ -33,7 +33,7 @@ pub(super) struct Interface {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Assignment {
     interface: String,
-    /// Length of the prefix that says which network it is in.
+    /// Length of the network prefix.
     prefix: u8,
 }
 
@@ -108,9 +108,9 @@ impl Address {
         }
     }
 
-    /// What to do about an address that the network configuration of this host has put there. `None`: it hasn't.
+    /// The remedy if this host's network configuration has assigned the address; otherwise `None`.
     ///
-    /// This program assigns one host, without a network. Any other assignment is somebody else's, and stays when this
+    /// This program assigns one host, without a network. Any other assignment is foreign, and stays when this
     /// program takes its own away.
     pub(super) fn foreign(&mut self) -> io::Result<Option<String>> {
         let (whole, own) = (self.whole(), self.interface.clone());

@@ -26,8 +26,8 @@ pub struct HostFinding {
     pub what: String,
 }
 
-/// Why this host could not put the address on the interface now: one line with the remedy. Nothing is sent or changed, so
-/// it may be asked at any time. `None`: it could.
+/// Reason that this host could not put the address on the interface now: one line with the remedy. `None`: it could. The
+/// check is read-only and sends no packets, so it may run at any time.
 pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     let look = || {
         let mut address = Address::open(ip, interface.as_str())?;
@@ -91,7 +91,7 @@ struct State {
     is_up: bool,
     hardware: bool,
     has_address: bool,
-    /// What to do about an assignment by the host's own network configuration.
+    /// Remedy for an assignment by the host's own network configuration.
     foreign: Option<String>,
     /// By another host than this one.
     answered_by: Option<HardwareAddress>,

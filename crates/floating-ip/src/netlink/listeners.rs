@@ -1,4 +1,4 @@
-//! Programs that listen on this host, as the kernel knows them. Nothing is bound to find out.
+//! Programs that listen on this host, as the kernel knows them. The lookup binds no port.
 
 use super::socket::Line;
 use netlink_packet_sock_diag::SockDiagMessage;
@@ -137,7 +137,7 @@ mod tests {
         assert_eq!(in_the_way(&format!("127.44.7.3:{port}")).len(), 1);
         assert_eq!(in_the_way(&format!("[::1]:{port}")), []);
         for only_v6 in [false, true] {
-            // A machine without IPv6 has nothing to show here.
+            // The test does not apply to a machine without IPv6.
             let Ok(socket) = Socket::new(Domain::IPV6, Type::STREAM, None) else { return };
             socket.set_only_v6(only_v6).unwrap();
             let any: SocketAddr = "[::]:0".parse().unwrap();

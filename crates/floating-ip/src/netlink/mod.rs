@@ -67,7 +67,7 @@ pub struct Netlink {
 
 #[derive(Default)]
 struct State {
-    /// What is to be served.
+    /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     /// None while the place could not be taken over: it is tried again with every grant.
     keeper: Option<Arc<Keeper>>,

@@ -58,9 +58,9 @@ struct State {
     ip: FloatingIpName,
     address: IpAddr,
     interface: Option<InterfaceName>,
-    /// What is to be served.
+    /// Socket addresses to serve.
     addresses: Mutex<Vec<SocketAddr>>,
-    /// Told when that has changed.
+    /// Notified when `addresses` changes.
     ports_changed: Notify,
     admission: AtomicU8,
     /// The right to say that it is held here.

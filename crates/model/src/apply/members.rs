@@ -1,4 +1,4 @@
-//! Rules for members: a node id stands for one machine for ever; a certificate that was withdrawn stays so.
+//! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate stays withdrawn.
 
 use super::{Handled, Refusal};
 use crate::apply::Effect;

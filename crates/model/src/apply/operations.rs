@@ -117,7 +117,7 @@ impl State {
         let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
         let is_counted = left.as_ref().is_some_and(|owner| self.is_counted(owner, *reason, now));
         let counts = failed && proposal.is_by_controller() && !is_counted;
-        // Whoever holds back the replacement of an owner that is gone makes an outage.
+        // Blocking the replacement of an owner that is gone would cause an outage.
         if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
             self.room_for_a_failover()?;
         }
@@ -178,7 +178,7 @@ impl State {
         Ok((Effect::Began(id), vec![began, started]))
     }
 
-    /// Remembers an owner that did not serve, so that the address goes elsewhere next. A person's move begins anew.
+    /// Remembers an owner that did not serve, so that the address goes elsewhere next. A manual move clears the list.
     fn note_failure(
         &mut self,
         ip: &FloatingIpName,

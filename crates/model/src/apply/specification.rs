@@ -45,7 +45,7 @@ impl State {
             }
         }
         self.remember_spec(by);
-        // What failed may have failed by what is changed now.
+        // This change may remove the cause of earlier failures.
         self.forget_failed_owners();
         self.adopt_spec(revision, Arc::clone(spec));
         Ok((Effect::Done, vec![Event::SpecApplied]))
@@ -80,7 +80,7 @@ impl State {
         (Effect::Done, vec![Event::TicketKeyRotated])
     }
 
-    /// Puts a specification in force, as far as nobody may still answer for an address that it changes.
+    /// Puts a specification in force, except for changes to addresses that a node may still serve.
     fn adopt_spec(&mut self, revision: Revision, wanted: Arc<ClusterSpec>) {
         let in_force = self.in_force_now(&wanted);
         self.pending_spec = in_force.is_some().then(|| Arc::clone(&wanted));
@@ -102,10 +102,10 @@ impl State {
         self.spec_settled = revision;
     }
 
-    /// What can be in force of a specification now; none: all of it.
+    /// The part of a specification that can be in force now; `None` if all of it can.
     ///
     /// An address that may be held stays as its holder has it until the last token is fenced. An address that comes new waits
-    /// while it may be held under another name: its own entry has no owner, so it would be assigned at once.
+    /// while it may be held under another name: its own entry has no owner, so it would be assigned immediately.
     fn in_force_now(&self, wanted: &ClusterSpec) -> Option<ClusterSpec> {
         let known = self.spec.as_ref().filter(|_| self.format >= Format::AVAILABILITY)?;
         let held: Vec<_> =
@@ -115,7 +115,7 @@ impl State {
             .filter_map(|name| known.floating_ip(name))
             .filter(|old| wanted.floating_ip(&old.name).is_none_or(|new| !is_same_place(old, new)))
             .collect();
-        // Taken out under an earlier format, and not fenced yet: nothing says which address it was.
+        // Taken out under an earlier format, and not fenced yet: its address is not recorded.
         let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
         let waits = |ip: &&FloatingIpSpec| {
             let comes = known.floating_ip(&ip.name).is_none_or(|old| !is_same_place(old, ip));

@@ -30,8 +30,8 @@ impl CertificatesState {
         self.certificates.iter().all(|certificate| certificate.expires.is_some())
     }
 
-    /// Why no client at all can be served at this time; none if some can. With one of several it serves some, and that is
-    /// better than nobody.
+    /// Reason that no client can be served at this time; `None` if some can. One valid certificate among several serves
+    /// some clients, which is better than none.
     pub fn nobody_because(&self, now: WallTime) -> Option<String> {
         let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
         let not_read = || "none was read yet".to_owned();

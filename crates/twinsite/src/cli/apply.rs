@@ -89,7 +89,7 @@ async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
 }
 
 /// The earlier specifications that the cluster keeps and this program can read. They are for a warning only, so their
-/// absence stops nothing.
+/// absence is not an error.
 async fn earlier(client: &Client) -> Vec<Earlier> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {

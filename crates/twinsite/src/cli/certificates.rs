@@ -1,4 +1,4 @@
-//! `twinsite certificates`: renewal, withdrawal, and what there is.
+//! `twinsite certificates`: renewal, withdrawal and listing.
 
 use super::certificates_arguments::{
     CertificatesCommand, InstallArguments, ListArguments, RenewArguments, WithdrawArguments,

@@ -25,10 +25,10 @@ use twinsite_proxy::{CertificateFinding, Descriptors, examine_certificates};
 /// How long a provider may take for each answer.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
-/// What was found, a line each.
+/// Problems and warnings, one line each.
 #[derive(Debug, Default)]
 struct Findings {
-    /// A node cannot start or take part, or something that was asked for does not work.
+    /// A node cannot start or take part, or a requested feature does not work.
     problems: Vec<String>,
     warnings: Vec<String>,
 }

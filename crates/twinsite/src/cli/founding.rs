@@ -314,7 +314,7 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
     hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
 }
 
-/// Brings the folder in line with what the cluster has agreed on.
+/// Updates the folder to the cluster's agreed specification.
 pub async fn keep_agreed(folder: &Folder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec =

@@ -51,8 +51,8 @@ async fn owned_by(client: &Client, node: NodeId) -> Result<Vec<String>, CliError
     Ok(owned.map(|ip| ip.name.clone()).collect())
 }
 
-/// Moves an address to another node in good order, so that the removal of its owner interrupts nobody. A removal does not need
-/// it: whatever forbids a planned move does not keep a node.
+/// Switches an address over to another node, so that removing its owner interrupts no client. This is best effort: a refused
+/// move does not block the removal.
 async fn move_away(client: &Client, ip: &str) {
     let wanted = Wanted {
         ip: Some(ip.to_owned()),

@@ -11,16 +11,16 @@ use twinsite_api::{ApiError, Client, Reason, v1};
 /// Time after which a question that is still open is worth a look at what the nodes know by themselves.
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
-/// What every node that answers knows by itself.
+/// Local states of all nodes that answer.
 pub struct Survey {
-    /// The newest of it, and the address of the node that has it.
+    /// The newest state, and the address of the node that has it.
     pub best: (SocketAddr, v1::GetStateResponse),
-    /// Nodes that are there: they answered, or another one hears them.
+    /// Live nodes: they answered this client or another node.
     present: BTreeSet<u64>,
 }
 
 impl Survey {
-    /// Asks all nodes at once.
+    /// Queries all nodes concurrently.
     pub async fn take(client: &Client) -> Result<Self, CliError> {
         let mut silent = Vec::new();
         let mut answers = Vec::new();
@@ -51,7 +51,7 @@ impl Survey {
         self.present.contains(&node)
     }
 
-    /// Names of the voters that nobody hears.
+    /// Names of the voters that answer neither this client nor a surveyed node.
     pub fn missing(&self) -> Vec<&str> {
         self.voters().filter(|voter| !self.hears(voter.id)).map(|voter| voter.name.as_str()).collect()
     }
@@ -60,7 +60,7 @@ impl Survey {
         self.best.1.health.iter().flat_map(|health| &health.members).filter(|member| member.votes)
     }
 
-    /// What the answer is worth, who is missing and what to do, for people: a line each.
+    /// Notice for people: the answer's reliability, the missing voters and the remedy, one line each.
     pub fn notice(&self) -> String {
         let answer = &self.best.1;
         let node = answer.health.as_ref().map_or("", |health| &health.node_name);
@@ -91,7 +91,7 @@ impl Survey {
     }
 }
 
-/// Asks the cluster. Without a quorum it takes what one node knows by itself, and says so on standard error.
+/// Queries the cluster. Without a quorum it reads one node's local state, and reports that on standard error.
 pub async fn read<T>(
     client: &Client,
     question: impl AsyncFn(&Client) -> Result<T, ApiError>,
@@ -106,7 +106,7 @@ pub async fn read<T>(
         return Err(ApiError::new(Reason::NoQuorum, survey.notice()).into());
     };
     let answer = question(&local).await.map_err(|error| match error.reason {
-        // A program of an earlier version answers by itself only for `status`.
+        // A program of an earlier version answers from local state only for `status`.
         Reason::NotLeader | Reason::NoQuorum => {
             ApiError::new(Reason::NoQuorum, survey.notice().replace("\n  ", "; "))
         }
@@ -116,7 +116,7 @@ pub async fn read<T>(
     Ok((answer, if survey.has_quorum() { Exit::Done } else { Exit::NoQuorum }))
 }
 
-/// The cluster's answer; or, if every node that is there says that there is no quorum, what they know.
+/// Returns the cluster's answer, or the nodes' local states if every node that answers reports no quorum.
 pub async fn ask<T>(
     client: &Client,
     question: impl AsyncFn(&Client) -> Result<T, ApiError>,
@@ -171,7 +171,7 @@ mod tests {
 
     #[test]
     fn without_a_quorum_the_missing_voters_are_named() {
-        // Node 3 does not answer here, and node 2 hears it.
+        // Node 3 does not answer here, but it answers node 2.
         let survey = Survey::of(vec![answer(1, &[2], 7, false), answer(2, &[1, 3, 6], 9, false)]).unwrap();
         assert_eq!(survey.best.1.revision, 9);
         assert_eq!(survey.missing(), ["node-4", "node-5"]);

@@ -1,5 +1,5 @@
-//! Finds changes that undo an earlier one. A file that was made before a colleague applied something does not have it, and
-//! applying the file takes it back. The history of the specification shows that, whatever the file's age.
+//! Finds changes that undo an earlier one. A file that predates a colleague's change lacks that change, so applying the
+//! file reverts it. The history of the specification shows this, regardless of the file's age.
 
 use std::collections::BTreeMap;
 use twinsite_model::spec::diff::{Change, changes};
@@ -16,7 +16,7 @@ pub struct Earlier {
     pub until: WallTime,
 }
 
-/// One applied specification of which something is undone.
+/// An applied specification with at least one change that is undone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reverted {
     /// Name of the person who applied it.

@@ -19,7 +19,7 @@ pub struct ApplyArguments {
     /// Only show what would change, and whether the cluster would accept it
     #[arg(long)]
     pub dry_run: bool,
-    /// Apply it without a question, also if it undoes what somebody applied since the file was made
+    /// Apply without confirmation, even if it undoes changes applied since the file was made
     #[arg(long, short)]
     pub yes: bool,
 }

@@ -48,7 +48,7 @@ struct Look {
     state: v1::State,
     health: v1::ClusterHealth,
     explanations: Vec<v1::Explanation>,
-    /// What all nodes know by themselves, if the cluster did not answer.
+    /// Local states of all nodes, if the cluster did not answer.
     survey: Option<Survey>,
     /// Lines about certificates that end soon.
     certificates: Vec<String>,

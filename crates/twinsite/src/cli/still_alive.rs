@@ -20,7 +20,7 @@ struct Living {
 ///
 /// # Errors
 ///
-/// [`CliError::Refused`] then. A folder without a usable client file is no error, because nothing can be asked with it.
+/// [`CliError::Refused`] then. A folder without a usable client file is no error, because no node can be queried.
 pub fn refuse(folder: &Path) -> Result<(), CliError> {
     let Some((path, file)) = client_file(folder) else { return Ok(()) };
     let runtime = runtime()?;

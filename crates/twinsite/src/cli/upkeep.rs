@@ -100,7 +100,7 @@ pub async fn members(command: &MembersCommand) -> Result<Exit, CliError> {
 async fn list_members(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
     let health = answer.health.unwrap_or_default();
-    // Without a leader it is the node that answers who hears the others.
+    // Without a leader, reachability is taken from the node that answers.
     let hears = |id| id == health.node || health.hears.contains(&id);
     let heard = |member: &v1::Member| member.heard.or((exit == Exit::NoQuorum).then(|| hears(member.id)));
     if arguments.client.json {

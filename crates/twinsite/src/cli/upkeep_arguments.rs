@@ -85,7 +85,7 @@ pub struct RemoveArguments {
     pub client: ClientArguments,
     /// The node, by name or id
     pub node: String,
-    /// Ask nothing
+    /// Do not ask for confirmation
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -117,7 +117,7 @@ pub struct ReplaceArguments {
     /// How long to wait for it
     #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
     pub patience: HumanDuration,
-    /// Remove the former node even if it is heard
+    /// Remove the former node even if it is reachable
     #[arg(long, short)]
     pub yes: bool,
 }

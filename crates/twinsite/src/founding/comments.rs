@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
 use twinsite_model::spec::{self, ClusterSpec};
 
-/// Returns the text with the values of `wanted`. `None` if that can't be done; then all of it has to be written anew.
+/// Returns the text with the values of `wanted`. `None` if that can't be done; then the whole text must be rewritten.
 pub fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     let known = spec::from_toml(text).ok()?;
     if known == *wanted {

@@ -95,7 +95,7 @@ pub enum FoundingError {
         /// The day.
         ends: String,
     },
-    /// Nobody of this name has a certificate.
+    /// No holder of this name has a certificate.
     #[error("{} has no certificate of `{name}`; there are: {known}", root.display())]
     UnknownHolder {
         /// The folder.
@@ -198,7 +198,7 @@ impl Folder {
     /// Keeps what a cluster agrees on now, and how often it was recovered or founded anew.
     pub fn keep(&self, spec: &str, generation: Generation) -> Result<(), FoundingError> {
         folder(&self.root)?;
-        // A file that says the same stays as it is, with its comments.
+        // A file with the same values stays as it is, with its comments.
         let says = |text: &str| spec::from_toml(text).ok();
         let present = fs::read_to_string(self.spec_file()).ok().as_deref().and_then(says);
         if present.is_none() || present != says(spec) {
@@ -295,8 +295,8 @@ impl Folder {
         self.root.join("people")
     }
 
-    /// Writes a new identity where there is none, or one that nobody accepts from this holder: another node's, or an ended
-    /// one. Any other stays, because others know it.
+    /// Writes a new identity if the present one is missing or unusable for this holder: another node's, or expired. Any
+    /// other identity stays, because others know it.
     fn keep_identity(
         &self,
         spec: &ClusterSpec,

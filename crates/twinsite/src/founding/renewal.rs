@@ -27,7 +27,7 @@ pub struct Renewed {
     pub home: PathBuf,
     /// The new certificate and its key.
     pub identity: Identity,
-    /// What it says.
+    /// Details read from the certificate.
     pub status: CertificateStatus,
 }
 

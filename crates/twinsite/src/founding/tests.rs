@@ -1,4 +1,4 @@
-//! The folder of a cluster: what it writes, what it keeps, and what it renews.
+//! Tests of the files that a cluster's folder writes, keeps and renews.
 
 use super::folder::{Folder, Founded, FoundingError, HOST_CERTIFICATE, HOST_FILES, HOST_KEY, read};
 use crate::certificate_status::CertificateStatus;

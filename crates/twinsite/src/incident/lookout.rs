@@ -22,7 +22,7 @@ const BEFORE: Duration = Duration::from_secs(30);
 const AFTER: Duration = Duration::from_secs(2);
 /// An owner that is nearly replaced again and again is reported once in so long; every time is in the timeline.
 const NEARLY_EVERY: Duration = Duration::from_mins(1);
-/// How old the end of a move may be when this node learns of it. A node that was cut off learns of old moves all at once.
+/// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old moves in one batch.
 const NEWS_WITHIN: Duration = Duration::from_mins(1);
 /// Reports that are due at once at most; of more the oldest are made at once.
 const DUE_MAX: usize = 16;

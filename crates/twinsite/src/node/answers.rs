@@ -46,7 +46,7 @@ pub fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     }
 }
 
-/// An explanation without a quorum: nothing is decided, and what reports said of the nodes is old.
+/// An explanation without a quorum: no decisions are made, and the nodes' reports are stale.
 pub fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
     let quiet = v1::QuietReason { code: "no-quorum".to_owned(), text: why, rules: Vec::new() };
     v1::Explanation {

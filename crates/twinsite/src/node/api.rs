@@ -26,7 +26,7 @@ use twinsite_model::{
 /// The longest wait for this node's state to catch up with a quorum.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
-/// Time for which a confirmed quorum counts at least, whoever answers meanwhile.
+/// Minimum time for which a confirmed quorum counts, even if voters do not answer meanwhile.
 const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
 
 /// This node, as the services see it.
@@ -42,7 +42,7 @@ impl NodeBackend {
         Self { shared, drills }
     }
 
-    /// Another node leads. One that led last and is not heard any more is not named: it may be off.
+    /// Another node leads. A last known leader that no longer answers is not named: it may be off.
     fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
         let voters = self.voters();
         if !self.quorum().0 {

@@ -1,5 +1,5 @@
-//! Refuses certificates that are valid and may do nothing any more: withdrawn ones, and on the public API those of nodes that
-//! were removed. Between nodes a removed one may still report that it has released an address, and `peer` decides that.
+//! Refuses valid certificates that have lost their permissions: withdrawn ones, and on the public API those of removed nodes.
+//! Between nodes a removed one may still report that it has released an address; `peer` decides that.
 
 use super::Raft;
 use crate::certificate_status::serial;
@@ -18,7 +18,7 @@ pub struct Callers {
 }
 
 impl Callers {
-    /// By what this node has applied.
+    /// Checks callers against the state that this node has applied.
     pub fn new(cluster: ClusterName, raft: Raft) -> Self {
         Self { cluster, raft }
     }

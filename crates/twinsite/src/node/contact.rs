@@ -1,6 +1,6 @@
-//! Contact with the other nodes: whether they hear this one, and if not, why.
+//! Contact with the other nodes: whether they accept this one, and if not, why.
 //!
-//! A node that is cut off sees only that nobody answers. So it asks each of the others in three steps, from the outside in:
+//! A node that is cut off sees only that no peer answers. So it probes each peer in three steps, from the outside in:
 //! a TLS handshake (clocks and certificates), a ping (whether the cluster knows this node), and the greeting of the consensus
 //! (whether its disk is the one that the others met).
 
@@ -22,13 +22,13 @@ use twinsite_model::spec::NodeSpec;
 
 /// Time that another node has for each answer.
 const WITHIN: Duration = Duration::from_secs(2);
-/// Nodes that are asked at once at most: so many know what all know.
+/// Maximum number of nodes probed in one round. This many are representative of all.
 const ASKED_MAX: usize = 8;
 
-/// What came of asking another node.
+/// Result of probing another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
-    /// It hears this node.
+    /// It accepts this node.
     Accepted,
     /// It refuses this node, with its reason.
     Refused(String),
@@ -36,9 +36,9 @@ pub enum Answer {
     NoConnection(Mismatch),
 }
 
-/// Why this node cannot take part, or why no other node hears it. `None`: at least one does, and none objects.
+/// Why this node cannot take part, or why no other node accepts it. `None`: at least one does, and none objects.
 ///
-/// The certificate is read anew each time: it may have been the reason, and somebody has brought a new one.
+/// Reloads the certificate on each call: it may have been the cause, and may have been replaced since.
 pub async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> {
     let credentials = match Credentials::load(&loaded.node.tls) {
         Ok(credentials) => credentials,
@@ -103,7 +103,7 @@ impl Ways<'_> {
     }
 }
 
-/// The reason that all answers have in common, or the gravest one: one line with the remedy. `own`: what is wrong with this
+/// The reason that all answers have in common, or the gravest one: one line with the remedy. `own`: the problem with this
 /// node's certificate.
 fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: WallTime) -> Option<String> {
     let refused = answers.iter().find_map(|(node, answer)| match answer {
@@ -123,7 +123,7 @@ fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: W
         Answer::NoConnection(mismatch) => Some((node, mismatch)),
         _ => None,
     });
-    // Who cannot be reached says less than who refuses.
+    // A refusal is more informative than an unreachable node.
     let (node, mismatch) =
         mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, Mismatch::Unreachable(_)))?;
     if !matches!(mismatch, Mismatch::Unreachable(_)) {
@@ -141,7 +141,7 @@ fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: W
     ))
 }
 
-/// What to do about the refusal of another node. Its words are those of any version: the ones known so far are looked for.
+/// The remedy for another node's refusal. The text may come from any version, so this matches the known wordings.
 pub fn refused(me: &str, other: &str, why: &str) -> String {
     if why.contains("another disk") {
         another_disk(me, other)
@@ -157,7 +157,7 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
     }
 }
 
-/// What to do about a node whose data directory was emptied or replaced.
+/// The remedy for a node whose data directory was emptied or replaced.
 pub fn another_disk(me: &str, other: &str) -> String {
     format!(
         "{other} knows this node with another disk, so what it had agreed to is lost here: `twinsite members remove \

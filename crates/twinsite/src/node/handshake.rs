@@ -1,6 +1,6 @@
 //! A TLS handshake with another node, to find out which of the two refuses the other, and why.
 //!
-//! The connections of the consensus say only that there was none.
+//! The connections of the consensus report only that they failed.
 
 use crate::identity::{Credentials, server_name};
 use rustls::pki_types::pem::PemObject;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use twinsite_model::{ClusterName, WallTime};
 
-/// What a client of HTTP/2 says first: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
+/// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
 /// client's certificate answers with an alert, any other one with its own settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
@@ -94,7 +94,7 @@ impl Handshake {
         Ok(Self { connector: TlsConnector::from(Arc::new(config)), name })
     }
 
-    /// Shakes hands with whoever listens at the address.
+    /// Attempts a handshake with the server at the address.
     pub async fn try_with(&self, address: SocketAddr, within: Duration) -> Result<(), Mismatch> {
         let late = || Mismatch::Unreachable(format!("no answer within {} s", within.as_secs_f32()));
         timeout(within, self.shake(address)).await.unwrap_or_else(|_| Err(late()))

@@ -17,7 +17,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use twinsite_consensus::grpc::TlsError;
 
-/// Longest time for a handshake: a client that connects and sends nothing holds a descriptor.
+/// Longest time for a handshake: a client that connects and sends no data holds a descriptor.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Connections whose handshake is under way, and the certificate for the next ones.

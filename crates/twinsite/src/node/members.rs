@@ -10,7 +10,7 @@ use twinsite_model::{NodeId, Revision};
 
 /// Longest time for one answer. A client waits 1.5 s for a node, then it asks the next one.
 const ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
-/// Longest part of it for the question whether the node may go: a leader that was just elected has not heard all yet.
+/// Longest part of that time for deciding whether the node may go. A new leader does not have all reports yet.
 const JUDGE_WITHIN: Duration = Duration::from_millis(700);
 /// Time between two looks.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
@@ -22,18 +22,18 @@ enum Obstacle {
     Changing,
     /// There would be no voter.
     LastVoter,
-    /// The voters that are heard would be no quorum of those that remain.
+    /// The reachable voters would not be a quorum of the remaining ones.
     NoQuorum {
-        /// Voters that remain and are heard.
+        /// Remaining voters that are reachable.
         heard: Vec<NodeId>,
-        /// Voters that remain and are not heard.
+        /// Remaining voters that are unreachable.
         silent: Vec<NodeId>,
         /// Voters that a quorum of them needs.
         needed: usize,
     },
 }
 
-/// Judges a removal by the voters that the consensus counts now and by those that the leader hears, itself included.
+/// Judges a removal by the current voters of the consensus and by those in contact with the leader, itself included.
 fn judge(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> Result<(), Obstacle> {
     if !voters.contains(&node) {
         return Ok(()); // it has no vote to lose
@@ -177,7 +177,7 @@ mod tests {
         assert!(judge(&nodes([1, 2]), &nodes([1]), NodeId(1)).is_err());
     }
 
-    /// Whatever is removed while it is allowed, in any order: a quorum of the rest is heard at each moment.
+    /// Allowed removals, in any order, always leave a reachable quorum of the remaining voters.
     #[test]
     fn no_order_of_allowed_removals_ends_the_quorum() {
         for alive in 0..32_u64 {

@@ -3,7 +3,7 @@
 //! | module | what it does |
 //! |---|---|
 //! | `run` | from the configuration to the last word: the order in which things start and end |
-//! | `urgent` | what a lease depends on, on threads of its own |
+//! | `urgent` | tasks that a lease depends on, on dedicated threads |
 //! | `follow` | brings everything here in line with the replicated state |
 //! | `observe`, `passive` | what this node sees |
 //! | `hands`, `guard` | with what a floating IP is held, and being watched |
@@ -20,8 +20,8 @@
 //! | `drill_desk`, `drill_runner` | drills: whether one may begin, and running one |
 //! | `notifying` | tells people, if this node leads |
 //! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
-//! | `contact`, `handshake` | why no other node hears this one |
-//! | `readiness` | what `/ready`, systemd and the journal say |
+//! | `contact`, `handshake` | why no other node accepts this one |
+//! | `readiness` | status for `/ready`, systemd and the journal |
 //! | `voters` | whether a quorum of them can be there |
 //! | `life` | incarnations |
 //!

@@ -46,7 +46,7 @@ pub struct Sources {
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
-    /// What keeps this node from serving its addresses.
+    /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<Obstacles>>,
     /// The nodes that answer pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,

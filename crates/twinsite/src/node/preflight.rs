@@ -1,5 +1,6 @@
 //! Preflight checks: whether this node could serve each floating IP that it may own. They read files and ask the kernel.
-//! Nothing is bound, sent or changed, so they run all the time, and the leader knows before a failover.
+//! They bind no port, send no packet and change no state. So they run continuously, and the leader has the result
+//! before a failover.
 
 use super::run::Shared;
 use crate::config::NodeConfig;
@@ -30,7 +31,7 @@ pub struct Preflight {
 }
 
 impl Preflight {
-    /// Checks for this node, and what they find.
+    /// Creates the checks for this node, and a receiver for their findings.
     pub fn new(shared: Arc<Shared>, config: NodeConfig) -> (Self, watch::Receiver<Arc<Obstacles>>) {
         let (found, receiver) = watch::channel(Arc::default());
         (Self { shared, config, found, programs: Programs::default() }, receiver)
@@ -39,7 +40,7 @@ impl Preflight {
     /// Looks until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         loop {
-            // The kernel may hold a question about interfaces up for long: nothing else waits for it.
+            // An interface query may block in the kernel for a long time. It must not delay other tasks.
             let looked = tokio::task::spawn_blocking(move || {
                 let found = self.look();
                 (self, found)
@@ -90,7 +91,7 @@ impl Preflight {
             let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
             let nothing_taken = taken.is_empty();
             reasons.extend(taken);
-            // A routed address is served all the time, or the provider would route clients to nobody.
+            // A routed address is served all the time, or the provider would route clients to a closed port.
             reasons.extend(seen.error.filter(|_| ip.provider.is_routed() && nothing_taken));
         }
         (!reasons.is_empty()).then(|| reasons.join("; "))
@@ -102,7 +103,7 @@ pub fn own(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIp
     spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
 }
 
-/// Ports of an address at which another program listens, with what to do: a line for each.
+/// Ports of an address at which another program listens, with the remedy: a line for each.
 pub fn taken_ports(
     ip: &FloatingIpSpec,
     listeners: &Listeners,
@@ -163,7 +164,7 @@ impl Programs {
         program
     }
 
-    /// Ends a round: sockets that were not asked about are closed, or in nobody's way any more.
+    /// Ends a round. Sockets that were not looked up are closed, or no longer block a port.
     fn forget_unasked(&mut self) {
         self.known = std::mem::take(&mut self.asked);
     }

@@ -1,5 +1,5 @@
-//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal say
-//! the same.
+//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
+//! report the same status.
 
 use super::contact;
 use super::preflight::{Obstacles, own};
@@ -66,13 +66,13 @@ impl Readiness {
 
 /// Keeps the readiness of a running node.
 pub struct Watcher {
-    /// What the node's tasks share.
+    /// State shared by the node's tasks.
     pub shared: Arc<Shared>,
     /// Where the result is noted.
     pub readiness: Readiness,
-    /// What this host knows by itself.
+    /// This host's local configuration.
     pub loaded: Loaded,
-    /// What keeps this node from serving its addresses.
+    /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<Obstacles>>,
     /// The node in a few words, for systemd.
     pub about: String,
@@ -117,8 +117,8 @@ impl Watcher {
     }
 }
 
-/// When the other nodes are to be asked whether they accept this one: after its start, since a node with an emptied disk
-/// hears everything and is heard by nobody, and whenever it is out of touch.
+/// Schedule for checking that the other nodes accept this one: after its start, and whenever it is out of touch. The
+/// check at the start finds an emptied disk: such a node receives all messages, but its own are refused.
 #[derive(Debug)]
 struct Doubt {
     since: Option<Instant>,
@@ -138,7 +138,7 @@ impl Doubt {
         is_due && self.since.is_some_and(|since| now - since >= ALONE_MAX)
     }
 
-    /// `accepted`: nothing is wrong between this node and the others.
+    /// `accepted`: there is no problem between this node and the others.
     fn answered(&mut self, accepted: bool, now: Instant) {
         if accepted {
             self.since = None;
@@ -158,12 +158,12 @@ pub fn nothing_to_serve(state: &State, me: NodeId, obstacles: &Obstacles) -> Opt
     first
 }
 
-/// What systemd and the journal were told.
+/// Status last reported to systemd and the journal.
 #[derive(Default)]
 struct Report {
     told: Option<String>,
     logged_at: Option<Instant>,
-    /// Whether the newest line in the journal says that the node is not ready.
+    /// Whether the newest line in the journal reports that the node is not ready.
     is_open: bool,
 }
 

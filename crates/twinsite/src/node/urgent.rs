@@ -1,5 +1,5 @@
-//! What a lease depends on: the guardian, the log on the disk, the consensus. It has threads of its own, which go before the
-//! others of the host, so that no probe, report, specification or request keeps a renewal waiting.
+//! Tasks that a lease depends on: the guardian, the log on the disk, the consensus. Their dedicated threads have priority
+//! over the host's others, so that no probe, report, specification or request delays a renewal.
 
 use super::Raft;
 use super::guard::Guard;
@@ -63,7 +63,7 @@ pub async fn open_disk(loaded: &Loaded) -> Result<Arc<RedbDisk>, CliError> {
     Ok(Arc::new(opened?))
 }
 
-/// Prepares the consensus, which keeps silent until it is told to take part.
+/// Prepares the consensus, which stays silent until it is activated.
 pub async fn prepare_consensus(
     loaded: &Loaded,
     credentials: &LiveCredentials,
@@ -84,7 +84,7 @@ fn agreed_timing(loaded: &Loaded) -> Timing {
     loaded.spec.timing()
 }
 
-/// A witness leads when nobody else does.
+/// A witness leads when no other node does.
 fn bias(loaded: &Loaded) -> ElectionBias {
     if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
 }

@@ -1,4 +1,4 @@
-//! Voters that this node hears: whether they can be a quorum, and who is missing.
+//! Voters that this node reaches: whether they can form a quorum, and which are missing.
 
 use super::answers::node_name;
 use super::run::Shared;
@@ -17,14 +17,14 @@ pub struct Voters {
 }
 
 impl Voters {
-    /// Voters by the membership that this node knows, and the other nodes that it hears.
+    /// Voters by the membership that this node knows, and the other nodes that it reaches.
     pub fn new(me: NodeId, status: &RaftStatus, heard: &BTreeSet<NodeId>) -> Self {
         let mut heard = heard.clone();
         heard.insert(me);
         Self { all: status.voters().collect(), heard }
     }
 
-    /// Whether those that are heard are enough for a quorum. If not, nobody leads whom this node could follow.
+    /// Whether the reachable voters form a quorum. If not, there is no leader that this node could follow.
     pub fn are_quorum(&self) -> bool {
         !self.all.is_empty() && self.all.intersection(&self.heard).count() >= self.needed()
     }
@@ -33,7 +33,7 @@ impl Voters {
         self.all.len() / 2 + 1
     }
 
-    /// The error for what needs a quorum: it names those that are missing.
+    /// The error for a request that needs a quorum. It names the missing voters.
     pub fn no_quorum(&self, shared: &Shared) -> ApiError {
         let state = shared.raft.state();
         ApiError::new(Reason::NoQuorum, self.in_words(shared.name.as_str(), &|node| node_name(&state, node)))

@@ -122,7 +122,7 @@ impl Peers {
         self.0.addresses.store(Arc::new(new));
     }
 
-    /// Uses another certificate for new connections, and makes all anew. Calls under way end on the old ones.
+    /// Switches to another certificate and replaces all connections. Calls in flight finish on the old ones.
     pub fn renew_certificate(&self, tls: PeerTls) {
         let mut connections = self.connections();
         self.0.tls.store(Arc::new(tls));

@@ -12,7 +12,7 @@ mod wire;
 pub use client::{Echo, PeerError, Peers};
 pub use server::{Local, serve};
 
-/// Metadata of a refusal that tells a node that it was removed from the cluster.
+/// Metadata that marks a refusal of a node that was removed from the cluster.
 const REMOVED: &str = "twinsite-removed";
 
 /// The wire types, generated from `proto/twinsite/internal/v1/node.proto`.

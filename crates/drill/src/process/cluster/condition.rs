@@ -1,4 +1,4 @@
-//! Condition of the cluster's parts, by what the drill and the processes themselves have done.
+//! Condition of the cluster's parts, derived from the actions of the drill and of the processes themselves.
 
 use super::{Cluster, ProcessName};
 use crate::audit::liveness::NodeCondition;

@@ -1,4 +1,4 @@
-//! What format 9 changed: the breaker, failed owners, and specifications that change addresses while they are held.
+//! Changes in format 9: the breaker, failed owners, and specifications that change addresses while they are held.
 
 use super::specification::changed;
 use super::{Cluster, Command, Format, NodeId, OperationKind, Refusal, abort, begin, fence, ip};

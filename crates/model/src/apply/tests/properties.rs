@@ -351,7 +351,7 @@ fn held_addresses_stay(before: &State, after: &State) {
     for (name, _) in after.floating_ips.iter().filter(|(_, entry)| entry.may_be_held()) {
         let (old, new) = (was.floating_ip(name), is.floating_ip(name));
         let Some(old) = old else {
-            // Taken out under an earlier format: nothing says which address it was, so none may come.
+            // Removed under an earlier format: its address is not recorded, so no address may be added.
             let known = |ip: &FloatingIpSpec| was.floating_ips.iter().any(|old| old.address == ip.address);
             assert!(is.floating_ips.iter().all(known), "{name} is held, and another address comes");
             continue;

@@ -1,4 +1,4 @@
-//! What a node needs of its host: addresses, free ports, files and folders. Everything is only looked at.
+//! Read-only checks of a node's host: addresses, free ports, files and folders.
 
 use super::Findings;
 use super::user::Runner;
@@ -9,7 +9,7 @@ use std::path::Path;
 use twinsite_floating_ip::{Listener, Listeners, is_local};
 use twinsite_notify::Target;
 
-/// Folders that systemd makes for the service, as its unit says.
+/// Folders that systemd makes for the service, as set in its unit.
 const MADE_BY_SYSTEMD: [&str; 2] = ["/var/lib/twinsite", "/var/log/twinsite"];
 
 /// Looks at all of it.
@@ -40,7 +40,7 @@ fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
             me.peer.ip(),
             me.name
         );
-        // Whoever looks at files before they are brought to their host has done nothing wrong.
+        // Checking files before they are copied to their host is not an error.
         let list = if *runner == Runner::Caller { &mut found.warnings } else { &mut found.problems };
         list.push(what);
         return found;
@@ -73,7 +73,7 @@ fn other_program(listener: &Listener) -> Option<String> {
     (!program.name.starts_with("twinsite")).then_some(program.name)
 }
 
-/// Files that the node reads by itself. systemd hands those in `credentials` over.
+/// Files that the node reads directly. systemd hands those in `credentials` over.
 fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;

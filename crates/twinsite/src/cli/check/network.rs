@@ -120,7 +120,7 @@ async fn refusal(
     })
 }
 
-/// Whether the cluster has met this node while its data directory holds nothing: then it will not be let in.
+/// Checks whether the cluster has met this node although its data directory is empty. Such a node is refused.
 async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> Option<String> {
     if loaded.node.data.join(RedbDisk::FILE).exists() {
         return None;

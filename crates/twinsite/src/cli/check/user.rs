@@ -1,4 +1,4 @@
-//! The user of the service, and what it may do with files. `check` runs as root, who may do everything.
+//! The service's user and its file permissions. `check` runs as root, which bypasses permissions.
 
 use rustix::fs::{Access, access};
 use rustix::process::{Gid, Uid};
@@ -21,12 +21,12 @@ pub(super) struct User {
     pub(super) groups: Vec<u32>,
 }
 
-/// As whom a node will run that is started with a configuration.
+/// The user that a node with a given configuration will run as.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Runner {
-    /// As whoever runs this command.
+    /// The user that runs this command.
     Caller,
-    /// As the user of the service.
+    /// The user of the service.
     Service(User),
 }
 
@@ -43,7 +43,7 @@ impl Runner {
         user.map_or(Self::Caller, Self::Service)
     }
 
-    /// Does something as this user. Only a thread of its own changes.
+    /// Runs `work` as this user. Only a dedicated thread changes its user.
     fn act<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
         let Self::Service(user) = self else { return Ok(work()) };
         std::thread::scope(|scope| {
@@ -156,7 +156,7 @@ mod tests {
         assert_eq!(User::find("twin", users, groups), None);
     }
 
-    /// Needs root, who alone can look as somebody else.
+    /// Needs root, because only root can switch to another user.
     #[test]
     fn root_finds_what_the_service_may_not_read() {
         if !rustix::process::geteuid().is_root() {
