@@ -189,7 +189,8 @@ async fn evidence_follows_the_probes_while_the_verdict_stays() {
     lab.wait("the verdict", SOON, |status| status["upstreams"][0]["verdict"] == "unhealthy");
     lab.cluster.kill(&instance).await.unwrap();
     lab.wait("the new cause", SOON, |status| {
-        status["upstreams"][0]["evidence"].to_string().matches("refused").count() == 4
+        let evidence = status["upstreams"][0]["evidence"].to_string();
+        evidence.contains("connection refused") && !evidence.contains("no whole answer")
     });
     lab.cluster.stop().await;
 }

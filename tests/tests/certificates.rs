@@ -185,6 +185,12 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     years.start_node(&leader);
     years.wait_until_served(3);
 
+    // A node without peers examines its own certificate: the renewed one, not the expired file.
+    years.kill_node("sbg-1");
+    years.kill_node("wit-1");
+    let ready = || http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();
+    wait_until("the right cause", SOON, || ready().contains("no other node is reached"));
+
     // Without a renewal, both sides report the problem.
     years.set_clock(4_300 + 826);
     let said = years.ask(&["status"]);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
     BootTime, Command, FailedOwners, Fault, Faults, Incarnation, NodeId, OperationKind, Owner, Reason,
-    SafetyRule, SiteName, Verdict,
+    SafetyRule, SiteName, Step, StepRecord, StepResult, Verdict,
 };
 
 /// For how long what does not press is left alone after a person called a move off.
@@ -415,11 +415,32 @@ fn choose(
 /// Why a node that did not serve the address is left alone for now. All others come before it, so that an address that no node can
 /// hold is tried in rounds, with a pause between them that grows.
 fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
+    if cause.dark && can_hold(view, ip, node) {
+        return None;
+    }
     let failures = failures(view, ip);
     let next = if cause.dark { failures.next_hold() } else { failures.next_reach() };
     (has_failed(view, &failures, node) && view.wall() < next).then(|| {
         format!("{} was given the address and did not serve it; it is tried again at {next}", node.name)
     })
+}
+
+/// Whether a node is ready, and either held the address at its last attempt or was repaired a moment ago. An unserved address goes
+/// there without a pause: the earlier failure may be over, and no client loses by the attempt.
+fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
+    let mut attempts =
+        view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
+    let is_held = |step: &StepRecord| {
+        step.step == Step::Observe && matches!(step.finished, Some((_, StepResult::Done)))
+    };
+    let held =
+        attempts.find(|made| made.target == node.id).is_some_and(|made| made.steps.iter().any(is_held));
+    let repaired = view
+        .tenure
+        .repaired
+        .get(&node.id)
+        .is_some_and(|at| view.now.since(*at) < view.timing.takeover_limit());
+    (held || repaired) && rules::unready(view, ip, node).is_none()
 }
 
 /// A life that hears nothing is no candidate for the address that it lost by that, however well it is heard.

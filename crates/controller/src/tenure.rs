@@ -3,7 +3,7 @@
 use crate::grantor::Grantor;
 use crate::input::{CallId, Ticket};
 use crate::notice::Alarm;
-use crate::report::{NodeReport, RedisServerView, report_freshness};
+use crate::report::{NodeReport, RedisServerView, report_freshness, report_interval};
 use crate::verdicts::Opinions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -45,6 +45,10 @@ pub(crate) struct Tenure {
     redis: (RedisSeen, BootTime),
     /// What was last seen of each of its servers, and when, at the earliest.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
+    /// The last gap in each node's reports: from, to.
+    report_gaps: BTreeMap<NodeId, (BootTime, BootTime)>,
+    /// Time at which each node last reported the end of a fault that kept it from serving.
+    pub(crate) repaired: BTreeMap<NodeId, BootTime>,
     /// Two revisions of the state, at least a lease apart. A node that follows the leader must have applied the older
     /// one.
     revisions: [(BootTime, Revision); 2],
@@ -163,6 +167,8 @@ impl Tenure {
             errands: BTreeMap::new(),
             redis: (RedisSeen::default(), now),
             redis_servers: BTreeMap::new(),
+            report_gaps: BTreeMap::new(),
+            repaired: BTreeMap::new(),
             revisions: [(now, Revision(0)); 2],
             unattached: BTreeMap::new(),
             unreached: BTreeMap::new(),
@@ -197,8 +203,20 @@ impl Tenure {
                 && known.draining == report.draining
                 && known.store == report.store
         });
+        if let Some((at, known)) = known {
+            if unable(known).count() > unable(&report).count() {
+                self.repaired.insert(report.node, now);
+            }
+            if now.since(*at) > report_interval(timing) + timing.round_trip_max() {
+                self.report_gaps.insert(report.node, (*at, now));
+            }
+        }
         if let Some(server) = report.redis.server {
-            self.redis_servers.insert(report.node, (now - server.age - timing.round_trip_max(), server));
+            // Reports queue up while this node is frozen or the network stalls. Those right after a gap may be as old as the gap.
+            let gap =
+                self.report_gaps.get(&report.node).filter(|(_, to)| now <= *to + timing.round_trip_max());
+            let sent = gap.map_or(now, |(from, _)| *from) - timing.round_trip_max();
+            self.redis_servers.insert(report.node, (sent - server.age, server));
         }
         self.reports.insert(report.node, (now, report));
         if same { News::Observations } else { News::Fitness }

@@ -222,3 +222,28 @@ fn clients_veto_a_move_only_at_the_silent_port() {
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!(took < 5 * SECOND, "{took:?}");
 }
+
+#[test]
+fn a_lost_owner_is_replaced_at_once_by_a_node_that_was_unreachable_before() {
+    let mut cluster = Cluster::new(|spec| spec.floating_ips[0].sites.truncate(1));
+    cluster.unreachable.insert(GRA_1);
+    cluster.run_until("the move", |cluster| cluster.owner_node() == Some(GRA_2) && cluster.is_settled());
+    cluster.unreachable.clear();
+    cluster.silent.insert(GRA_2);
+    let took = cluster.run_until("the failover", |cluster| cluster.owner_node() == Some(GRA_1));
+    assert!(took < cluster.wait() + SECOND, "{took:?}");
+}
+
+#[test]
+fn a_repaired_node_gets_an_unserved_address_without_a_pause() {
+    let mut cluster = Cluster::new(|_| {});
+    cluster.unable.extend(CANDIDATES);
+    cluster.expired.extend(CANDIDATES);
+    cluster.run(45 * SECOND);
+    cluster.unable.remove(&SBG_1);
+    cluster.expired.remove(&SBG_1);
+    let before = cluster.owner();
+    let took = cluster.run_until("the move", |cluster| cluster.owner() != before);
+    assert_eq!(cluster.owner_node(), Some(SBG_1));
+    assert!(took < SECOND, "{took:?}");
+}

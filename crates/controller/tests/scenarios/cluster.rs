@@ -356,7 +356,7 @@ impl Cluster {
         !self.silent.contains(&owner.node) && life == Some(owner.incarnation)
     }
 
-    fn report(&mut self, node: NodeId) -> NodeReport {
+    pub(crate) fn report(&mut self, node: NodeId) -> NodeReport {
         let mut report = NodeReport::empty(node, self.state.nodes[&node].incarnation, self.number());
         report.applied = if self.deaf.contains(&node) { Revision(1) } else { self.state.revision };
         report.draining = self.emptied.contains(&node);

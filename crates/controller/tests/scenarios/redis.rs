@@ -294,3 +294,17 @@ fn the_primary_follows_an_automatic_move_after_ten_minutes() {
     assert!(took > Duration::from_secs(599), "{took:?}");
     assert_eq!(cluster.state.redis.moves.back().unwrap().loss, None);
 }
+
+#[test]
+fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
+    let frozen = Duration::from_secs(2);
+    let mut cluster = managed();
+    cluster.run(Duration::from_secs(5));
+    let queued = cluster.report(GRA_1);
+    cluster.silent.insert(GRA_1);
+    cluster.now += frozen;
+    cluster.tell(twinsite_controller::Input::Report(queued));
+    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    let loss = cluster.state.redis.moves.back().unwrap().loss.unwrap();
+    assert!(loss.last.unwrap() > frozen, "{loss:?}");
+}

@@ -29,6 +29,8 @@ pub(super) struct Kept {
     answered: BTreeMap<NodeId, Token>,
     /// How many of them were lost, and said to be.
     pub(super) lost: u64,
+    /// Longest time for which a clock was stopped. A leader cannot count it into a loss.
+    pub(super) clock_gap: TrueTime,
     /// Changes of the primary.
     pub(super) appointed: u64,
 }
@@ -45,6 +47,7 @@ impl Default for Kept {
             writes: BTreeMap::new(),
             answered: BTreeMap::new(),
             lost: 0,
+            clock_gap: 0,
             appointed: 0,
         }
     }
@@ -135,7 +138,7 @@ impl Kept {
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
         // Nobody wrote to it when its process had ended, or when it was over.
         let ended = former.and_then(|life| servers.ended(life)).unwrap_or(TrueTime::MAX);
-        (ended.min(self.over_since).saturating_sub(last), bytes)
+        (ended.min(self.over_since).saturating_sub(last + self.clock_gap), bytes)
     }
 }
 

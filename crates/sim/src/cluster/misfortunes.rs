@@ -338,7 +338,10 @@ impl Life {
             self.clock_gap = self.clock_gap.max(nanos(missed));
             let timing = self.plan.spec.timing();
             self.nodes[node].kernel.excuse(timing.lease);
-            self.managed.iter_mut().for_each(|managed| managed.excuse(node, timing.permit()));
+            if let Some(managed) = &mut self.managed {
+                managed.excuse(node, timing.permit());
+                managed.kept.clock_gap = self.clock_gap;
+            }
         }
     }
 

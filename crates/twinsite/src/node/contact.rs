@@ -8,7 +8,7 @@ use super::handshake::{Handshake, Mismatch};
 use super::run::Shared;
 use crate::certificate_status::{CertificateProblem, CertificateStatus, day};
 use crate::config::Loaded;
-use crate::identity::Credentials;
+use crate::live_credentials::CertificateFiles;
 use crate::peer::PeerError;
 use futures_util::future::join_all;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub enum Answer {
 ///
 /// Reloads the certificate on each call: it may have been the cause, and may have been replaced since.
 pub async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> {
-    let credentials = match Credentials::load(&loaded.node.tls) {
+    let credentials = match CertificateFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
         Ok(credentials) => credentials,
         Err(error) => return Some(error.to_string()),
     };
@@ -160,8 +160,8 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
 /// The remedy for a node whose data directory was emptied or replaced.
 pub fn another_disk(me: &str, other: &str) -> String {
     format!(
-        "{other} knows this node with another disk, so what it had agreed to is lost here: `twinsite members remove \
-         {me}` on another host, then move the data directory away and add this host under a new node id"
+        "{other} knows this node with another disk, so what it had agreed to is lost here: stop it, move the data \
+         directory away, and give it a new node id with `twinsite members replace {me}`"
     )
 }
 
@@ -192,7 +192,7 @@ mod tests {
         assert_eq!(found(&[unreachable(), Answer::Accepted], Some("ended")), None);
         let disk = Refused::OtherDisk(NodeId(1)).to_string();
         let said = found(&[Answer::Accepted, Answer::Refused(disk)], None).unwrap();
-        assert!(said.contains("another disk") && said.contains("members remove gra-1"), "{said}");
+        assert!(said.contains("another disk") && said.contains("members replace gra-1"), "{said}");
     }
 
     #[test]
