@@ -73,9 +73,11 @@ pub async fn prepare_consensus(
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
     let mut options = Options::new(loaded.spec.cluster.clone(), loaded.me.id, agreed_timing(loaded));
     options.bias = bias(loaded);
-    // Its tasks run where it is prepared.
-    let prepared =
-        urgent_runtime().spawn(Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
+    // The preparation computes for up to 200 ms. In real time it would stall every other process of the host, so it runs on an
+    // ordinary thread. The tasks that it spawns go to the urgent runtime.
+    let (urgent, prepare) =
+        (urgent_runtime(), Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
+    let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
     Ok((prepared.await.map_err(|error| broken(&error))??, transport))
 }
 
