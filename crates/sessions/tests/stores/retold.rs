@@ -104,7 +104,7 @@ impl Bench {
     fn some_pin(&mut self, now: u64) -> PinUpdate {
         let room = self.room();
         let known = self.data.pins.get(&room).map_or(now, |kept| kept.value.version);
-        let version = [1, 2, known - 1, known, known, known + 1, now][self.random.usize(..7)];
+        let version = [1, 2, known.saturating_sub(1), known, known, known + 1, now][self.random.usize(..7)];
         PinUpdate { room, pin: Pin { upstream: self.upstream(), version, token: self.token() } }
     }
 
