@@ -141,6 +141,10 @@ impl Drop for Years {
         for (_, process) in &mut self.processes {
             process.kill().ok();
             process.wait().ok();
+            // libfaketime leaves these files when it is killed. A later process with the same id would find them.
+            for name in ["faketime_shm", "sem.faketime_sem"] {
+                fs::remove_file(format!("/dev/shm/{name}_{}", process.id())).ok();
+            }
         }
     }
 }
