@@ -3,17 +3,26 @@
 // request as it came here, `/hang-up` answers nothing, and bytes can be given to a room.
 //
 //   node meeting.mjs --listen 10.0.0.5:3443 --name gra-meet-1 --announced-file PATH [--answers-file PATH] [--exit-with-stdin]
+//                    [--socket-io 2|4] [--redis HOST:PORT] [--config config.js]
+//
+// With a Redis it is as strict as the meeting service: see sessions.mjs. With --config it takes the Redis, the trusted proxies and
+// `announcedIp` from the output of `twinsite render config-js`, and has no `/announced`.
 
+import { randomUUID } from "node:crypto";
 import { readFile, stat } from "node:fs/promises";
 import { createServer } from "node:http";
+import { createRequire } from "node:module";
+import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { Server } from "socket.io";
 
 const NAME_BYTES_MAX = 256;
 const FILE_BYTES_MAX = 256;
 const MESSAGE_BYTES_MAX = 64 * 1024;
 const ROOMS_MAX = 10_000;
 const PEERS_PER_ROOM_MAX = 500;
+/** Time for which an empty room and a disconnected participant are kept. */
+const LINGER_MS = 10_000;
+const SCRIPT_PATH = "/socket.io/socket.io.js";
 /** How late slow answers are: later than any probe waits. */
 const SLOW_MS = 1_500;
 /** How long the last byte of a truncated answer is waited for. */
@@ -25,6 +34,9 @@ const { values: options } = parseArgs({
     name: { type: "string" },
     "announced-file": { type: "string" },
     "answers-file": { type: "string" },
+    "socket-io": { type: "string", default: "4" },
+    redis: { type: "string" },
+    config: { type: "string" },
     "exit-with-stdin": { type: "boolean", default: false },
   },
 });
@@ -34,8 +46,13 @@ if (!place || !options.name || !options["announced-file"]) {
   process.exit(2);
 }
 
-/** The sockets of the participants, by room. */
+const require = createRequire(import.meta.url);
+const config = options.config && require(resolve(options.config));
+
+/** Rooms by name. A room that starts again has a new id. */
 const rooms = new Map();
+/** The newest socket of each participant. */
+const peers = new Map();
 /** How often somebody has looked whether this instance is well, and where last; who comes through a proxy is no such one. */
 const probes = { count: 0, path: null };
 
@@ -49,7 +66,9 @@ const told = async (path) => {
   }
 };
 
-const announced = () => told(options["announced-file"]);
+/** The service copies these options for each new transport. */
+const announced = () =>
+  config ? { ...config.mediasoup.webRtcTransport }.listenIps[0].announcedIp : told(options["announced-file"]);
 
 /** Answers as the file says: `slow`, `errors`, `wrong` and `truncated` are what broken servers do. */
 const answer = async (response, how, body) => {
@@ -79,43 +98,67 @@ const page = ({ method, url, httpVersion, headers }) => ({
   request: { method, url, httpVersion, headers },
 });
 
-const http = createServer(async (request, response) => {
+const servePage = async (request, response) => {
   const path = request.url.split("?", 1)[0];
   if (path === "/hang-up") {
     request.socket.destroy();
     return;
   }
+  // A drill looks there for itself, and must see what is so.
+  const how = path === "/announced" ? null : await told(options["answers-file"]);
+  const counts = { rooms: rooms.size, peers: peers.size };
+  const health = { status: "ok", instance: options.name, timestamp: new Date().toISOString(), ...counts };
+  const bodies = { "/health": health, "/announced": config ? null : { announcedIp: await announced() } };
+  await answer(response, how, bodies[path] ?? page(request));
+};
+
+const startSessions = async () => {
+  const { withSessions } = await import("./sessions.mjs");
+  const defaults = { redisOptions: { url: `redis://${options.redis}` }, trustProxy: true, cookieSecret: "of the tests" };
+  return withSessions(config ?? defaults, peers, servePage);
+};
+const sessions = options.redis && (await startSessions());
+const http = createServer(sessions?.app ?? servePage);
+
+const fits = (name) => typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
+const hasPlace = (room) =>
+  rooms.has(room) ? rooms.get(room).members.size < PEERS_PER_ROOM_MAX : rooms.size < ROOMS_MAX;
+
+const io = require(options["socket-io"] === "2" ? "socket.io-2" : "socket.io")(http, {
+  maxHttpBufferSize: MESSAGE_BYTES_MAX,
+  allowEIO3: true,
+});
+if (sessions) io.use(sessions.load);
+
+// Socket.IO serves its script before the application. This listener counts those probes too, and breaks them on request.
+const [serve] = http.listeners("request");
+http.removeAllListeners("request").on("request", async (request, response) => {
+  const path = request.url.split("?", 1)[0];
   if (path !== "/announced" && !request.headers["x-forwarded-for"]) {
     probes.count += 1;
     probes.path = path;
   }
-  // A drill looks there for itself, and must see what is so.
-  const how = path === "/announced" ? null : await told(options["answers-file"]);
-  let peers = 0;
-  for (const room of rooms.values()) peers += room.size;
-  const health = { status: "ok", instance: options.name, timestamp: new Date().toISOString(), rooms: rooms.size, peers };
-  const bodies = { "/health": health, "/announced": { announcedIp: await announced() } };
-  await answer(response, how, bodies[path] ?? page(request));
+  const how = path === SCRIPT_PATH ? await told(options["answers-file"]) : null;
+  if (how && how !== "well") await answer(response, how, {});
+  else serve.call(http, request, response);
 });
 
-const fits = (name) => typeof name === "string" && name !== "" && Buffer.byteLength(name) <= NAME_BYTES_MAX;
-const hasPlace = (room) =>
-  rooms.has(room) ? rooms.get(room).size < PEERS_PER_ROOM_MAX : rooms.size < ROOMS_MAX;
-
-const io = new Server(http, { serveClient: false, maxHttpBufferSize: MESSAGE_BYTES_MAX });
 io.on("connection", async (socket) => {
   const { roomId: room, peerId: peer } = socket.handshake.query;
-  if (!fits(room) || !fits(peer) || !hasPlace(room)) {
+  if (!fits(room) || !fits(peer) || !hasPlace(room) || (sessions && !sessions.admit(socket, peer))) {
     socket.disconnect(true);
     return;
   }
-  const members = rooms.get(room) ?? new Set();
-  rooms.set(room, members);
-  members.add(socket.id);
-  socket.on("disconnect", () => {
-    members.delete(socket.id);
-    if (members.size === 0) rooms.delete(room);
-  });
+  const meeting = rooms.get(room) ?? { id: randomUUID(), members: new Set() };
+  rooms.set(room, meeting);
+  meeting.members.add(socket.id);
+  peers.set(peer, socket);
+  const forget = () => {
+    meeting.members.delete(socket.id);
+    if (meeting.members.size === 0) rooms.delete(room);
+    if (peers.get(peer) === socket) peers.delete(peer);
+  };
+  socket.on("disconnect", () => setTimeout(forget, LINGER_MS));
   socket.on("say", (word) => {
     if (Number.isSafeInteger(word)) io.to(room).emit("said", { from: peer, word, instance: options.name });
   });
@@ -126,7 +169,8 @@ io.on("connection", async (socket) => {
     if (typeof reply === "function") reply(socket.handshake.headers);
   });
   await socket.join(room);
-  socket.emit("welcome", { instance: options.name, announcedIp: await announced() });
+  const user = socket.request.session?.user ?? null;
+  socket.emit("welcome", { instance: options.name, meeting: meeting.id, user, announcedIp: await announced() });
 });
 
 http.on("error", (error) => {

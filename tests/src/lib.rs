@@ -194,7 +194,7 @@ impl Lab {
     }
 
     /// Whether the leader accepts a move to any node. The address is served earlier, as soon as one node is ready.
-    fn is_ready_for_moves(&self) -> bool {
+    pub fn is_ready_for_moves(&self) -> bool {
         let all = |list: &Value, holds: &dyn Fn(&Value) -> bool| {
             list.as_array().is_some_and(|list| list.iter().all(holds))
         };

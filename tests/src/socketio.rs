@@ -32,7 +32,9 @@ impl SocketIo {
             return None;
         }
         // A module's packages are looked for where it lies.
-        for script in ["guests.mjs", "logins.mjs", "meeting.mjs", "participants.mjs"] {
+        for script in
+            ["browsers.mjs", "guests.mjs", "sessions.mjs", "logins.mjs", "meeting.mjs", "participants.mjs"]
+        {
             let copied = fs::copy(source.join(script), folder.join(script));
             copied.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
         }
@@ -52,6 +54,11 @@ impl SocketIo {
     /// The program of a room's guests, who come by every way that Socket.IO has.
     pub fn guests(&self) -> PathBuf {
         self.folder.join("guests.mjs")
+    }
+
+    /// The program of participants that keep cookies and log in.
+    pub fn browsers(&self) -> PathBuf {
+        self.folder.join("browsers.mjs")
     }
 
     /// The program of the participants.

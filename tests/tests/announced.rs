@@ -8,7 +8,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Layout, Shape, Store};
+use twinsite_drill::layout::{Layout, METRICS_PORT, Shape, Store};
 use twinsite_model::Profile;
 use twinsite_tests::{LoneNode, Said, left_out, run};
 
@@ -19,6 +19,8 @@ const config = { cookieName: 'edumeet.sid', mediasoup: { webRtcTransport: { list
 Object.assign(config, require('./config.js'));
 require('http').createServer((request, response) => {
   if (request.url === '/health') return response.end(JSON.stringify({ status: 'ok' }));
+  const fs = require('fs');
+  if (request.url === '/announced' && fs.existsSync('page.json')) return response.end(fs.readFileSync('page.json'));
   if (request.url !== '/transport') return response.end('<html>every other path is the page</html>');
   const options = { ...config.mediasoup.webRtcTransport, appData: {} };
   const listenIps = options.listenIps.map(({ ip, announcedIp }) => ({ ip, announcedIp }));
@@ -238,4 +240,29 @@ fn a_server_that_learns_it_only_at_its_start_is_restarted() {
     let second = site.announces(&own);
     assert_ne!(first["pid"], second["pid"]);
     site.until("the change is agreed on", || site.recorded(&own));
+}
+
+#[test]
+fn an_invalid_announcement_is_shown_in_the_words_of_the_instance() {
+    if Command::new("node").arg("--version").output().is_err() {
+        return left_out("invalid announcements", "node is not installed");
+    }
+    let site = Site::start(125, None);
+    let floating = site.files.layout.floating.ip().to_string();
+    let announce =
+        |text: &str| site.files.write("page.json", &serde_json::json!({ "announcedIp": text }).to_string());
+    announce(&floating);
+    site.until("the address is recorded", || site.recorded(&floating));
+    for (text, shown) in [("meet.exmaple.org", "`meet.exmaple.org`, which is no address"), ("", "nothing")] {
+        announce(text);
+        let line = format!("announces {shown}, and should announce {floating}");
+        site.until(&line, || site.ask(&["status"]).out.contains(&line).then_some(()));
+        assert_eq!(site.recorded(&floating), None);
+    }
+    let metrics = SocketAddr::new(site.endpoint.ip(), METRICS_PORT);
+    site.until("the alarm", || {
+        get(metrics, "/metrics", "*/*").filter(|page| page.contains("twinsite_alarm{alarm=\"drift\"} 1"))
+    });
+    announce(&floating);
+    site.until("the address is shown again", || site.recorded(&floating));
 }

@@ -147,6 +147,7 @@ fn lasting(state: &v1::State) -> v1::State {
     for upstream in &mut lasting.upstreams {
         (upstream.verdict, upstream.since_ms, upstream.announced_since_ms) = (0, 0, 0);
         upstream.evidence.clear();
+        (upstream.evidence_age_ms, upstream.invalid_announcement) = (None, None);
         upstream.announced_ip.clear();
         upstream.expected_ip.clear();
         upstream.announced_token = None;

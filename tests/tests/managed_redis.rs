@@ -9,10 +9,16 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use twinsite_drill::process::ProcessName;
 use twinsite_drill::wan;
-use twinsite_tests::{Lab, PATIENCE, RedisClient, admitted, count};
+use twinsite_model::SiteName;
+use twinsite_model::spec::HumanDuration;
+use twinsite_tests::{Lab, PATIENCE, RedisClient, admitted, count, run, wait_until};
 
+const SOON: Duration = Duration::from_secs(20);
 /// What may come on top of the patience of the endpoints.
 const ON_TOP: Duration = Duration::from_millis(100);
+
+/// Number of the next key. A key of an earlier round would hide a lost write.
+static SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
 /// A write that was acknowledged.
 #[derive(Debug, Clone)]
@@ -61,11 +67,9 @@ impl Clients {
             (Arc::clone(&self.stop), Arc::clone(&self.written), Arc::clone(&self.errors));
         std::thread::spawn(move || {
             let (mut client, mut longest) = (RedisClient::connect(endpoint).unwrap(), Duration::ZERO);
-            for sequence in 0_u64.. {
-                if stop.load(Ordering::Relaxed) {
-                    break;
-                }
-                let (key, began) = (format!("sess:{number}:{sequence}"), Instant::now());
+            while !stop.load(Ordering::Relaxed) {
+                let (key, began) =
+                    (format!("sess:{number}:{}", SEQUENCE.fetch_add(1, Ordering::Relaxed)), Instant::now());
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
@@ -189,15 +193,10 @@ async fn a_site_that_is_cut_off_stops_using_its_redis_before_another_one_is_prim
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
         let site = layout.node(&primary).unwrap().site.clone();
-        let others: Vec<_> = layout.sites.iter().filter(|other| **other != site).collect();
         let clients = Clients::start(&lab);
         std::thread::sleep(Duration::from_millis(500));
         for cut in [true, false] {
-            for other in &others {
-                let shape = wan::Shape { cut, ..wan::Shape::default() };
-                lab.cluster.set_link(&site, other, shape).unwrap();
-                lab.cluster.set_link(other, &site, shape).unwrap();
-            }
+            cut_off(&lab, &site, cut);
             std::thread::sleep(Duration::from_secs(2));
         }
         assert_ne!(lab.redis_pair(), primary, "the other site went on");
@@ -240,4 +239,105 @@ async fn a_planned_change_of_the_primary_redis_loses_nothing() {
             last["ended_ms"].as_u64().unwrap() - last["began_ms"].as_u64().unwrap()
         );
     }
+}
+
+/// Cuts a site off, or joins it again.
+fn cut_off(lab: &Lab, site: &SiteName, cut: bool) {
+    for other in lab.cluster.layout().sites.iter().filter(|other| *other != site) {
+        let shape = wan::Shape { cut, ..wan::Shape::default() };
+        lab.cluster.set_link(site, other, shape).unwrap();
+        lab.cluster.set_link(other, site, shape).unwrap();
+    }
+}
+
+/// An endpoint without its node asks all other nodes in turn.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
+    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    for round in 0..count("TWINSITE_ROUNDS", 3) {
+        let primary = lab.redis_pair();
+        let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
+        let other = if site.as_str() == "gra" { "sbg-1" } else { "gra-1" };
+        let orphan = format!("{site}-2");
+        let mut client = RedisClient::connect(lab.endpoint(&orphan)).unwrap();
+        let clients = Clients::start(&lab);
+        lab.cluster.kill(&Lab::node(&orphan.parse().unwrap())).await.unwrap();
+        // Longer than three permits.
+        std::thread::sleep(Duration::from_millis(750));
+        assert_eq!(ask(&mut client, &["SET", "before", "1"]), "+OK");
+
+        let fault = ["cut", "kill", "switch"][round % 3];
+        match fault {
+            "cut" => cut_off(&lab, &site, true),
+            "kill" => lab.cluster.kill(&ProcessName::ManagedRedis(primary)).await.unwrap(),
+            _ => assert_eq!(lab.ask(&["redis", "switch", other]).code, 0),
+        }
+        // The history must cover the change on both sides of a cut.
+        std::thread::sleep(Duration::from_secs(2));
+        cut_off(&lab, &site, false);
+        assert_eq!(ask(&mut client, &["SET", "after", "1"]), "+OK");
+        lab.start_missing();
+        assert_eq!(lab.redis_pair().as_str(), other);
+        let lost = clients.end(&lab, lab.endpoint(&orphan));
+        assert!(fault != "switch" || lost == 0, "a planned change lost {lost} writes");
+        println!("round {round}, {fault} without node {orphan}: {lost} writes lost");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn applied_settings_reach_a_running_redis_endpoint() {
+    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    lab.redis_pair();
+    let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
+    let mut spec = lab.cluster.layout().spec();
+    spec.redis.patience = HumanDuration(Duration::from_secs(1));
+    spec.redis.serve_stale = Some(HumanDuration(Duration::from_hours(1)));
+    let file = lab.cluster.directory().join("changed.toml");
+    std::fs::write(&file, toml::to_string(&spec).unwrap()).unwrap();
+    assert_eq!(lab.ask(&["apply", file.to_str().unwrap()]).code, 0);
+    let log = lab.cluster.log(&ProcessName::Endpoint("gra-2".parse().unwrap()));
+    let log = || std::fs::read_to_string(&log).unwrap();
+    wait_until("the endpoint has the settings", SOON, || log().contains("new settings in use"));
+    assert!(!log().contains("Permit {"), "{}", log());
+
+    assert_eq!(ask(&mut client, &["SET", "sess:anna", "anna"]), "+OK");
+    let servers = ["gra-1", "sbg-1"].map(|node| ProcessName::ManagedRedis(node.parse().unwrap()));
+    lab.cluster.kill_all(&servers).await.unwrap();
+    let start = Instant::now();
+    assert_eq!(ask(&mut client, &["GET", "sess:anna"]), "anna");
+    assert!(ask(&mut client, &["GET", "sess:bert"]).starts_with("-TRYAGAIN"));
+    assert!(start.elapsed() < PATIENCE, "{:?}", start.elapsed());
+    wait_until("both causes are shown", SOON, || {
+        lab.ask(&["redis", "show"]).out.matches("connection refused; start it").count() == 2
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
+    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    lab.redis_pair();
+    for (_, address) in lab.cluster.layout().managed_servers() {
+        let mut server = RedisClient::connect(address).unwrap();
+        assert_eq!(ask(&mut server, &["CONFIG", "SET", "requirepass", "secret"]), "+OK");
+        ask(&mut server, &["CLIENT", "KILL", "TYPE", "normal"]);
+    }
+    let remedy = "put its password into credentials/redis.password";
+    for command in [&["redis", "show"][..], &["status"]] {
+        wait_until("the cause is shown", SOON, || lab.ask(command).out.matches(remedy).count() == 2);
+    }
+    let config = lab.cluster.directory().join("gra-1/node.toml");
+    let check = || run(&["check", "--config", config.to_str().unwrap()]);
+    assert!(check().code != 0 && check().out.contains(remedy), "{:?}", check());
+
+    for node in ["gra-1", "sbg-1"] {
+        let folder = lab.cluster.directory().join(node).join("credentials");
+        std::fs::create_dir(&folder).unwrap();
+        std::fs::write(folder.join("redis.password"), "secret\n").unwrap();
+        for process in [ProcessName::Node, ProcessName::Endpoint] {
+            lab.cluster.terminate(&process(node.parse().unwrap())).await.unwrap();
+        }
+    }
+    lab.start_missing();
+    lab.redis_pair();
+    assert!(!check().out.contains("Redis"), "{:?}", check());
 }

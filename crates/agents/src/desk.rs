@@ -4,6 +4,7 @@ use crate::brain::{Brain, Busy};
 use crate::machine::Machine;
 use crate::peers::{Heard, Noted, Peers};
 use crate::quorum::confirmed_ago;
+use crate::redis::{self, PermitGrant};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_consensus::Consensus;
@@ -46,6 +47,11 @@ impl<M: Machine, P: Peers> Desk<M, P> {
     pub async fn renew(&self, renewal: Renewal) -> RenewalAnswer {
         let busy = RenewalAnswer::Refused { seq: renewal.seq, why: RenewalRefusal::Busy };
         self.brain.renew(renewal).await.unwrap_or(busy)
+    }
+
+    /// Grants the Redis endpoint on a node's host a permit, if a quorum confirms a primary.
+    pub async fn redis_permit(&self, node: NodeId) -> Option<PermitGrant> {
+        redis::grant(&self.raft, &self.peers, self.me, node).await
     }
 
     /// A token has ended.

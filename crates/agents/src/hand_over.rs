@@ -1,9 +1,15 @@
-//! The last thing that a leader does before it ends.
+//! Hand-overs before a node stops: the leadership and the primary Redis.
 
 use crate::machine::Machine;
+use crate::quorum::differs;
+use crate::report::timing;
 use std::collections::BTreeSet;
+use std::time::Duration;
 use twinsite_consensus::Consensus;
-use twinsite_model::NodeId;
+use twinsite_model::{NodeId, RedisMode, State};
+
+/// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least once a second.
+const ROLE_SWAP: Duration = Duration::from_millis(1_500);
 
 /// A leader that just ended would leave the cluster without one for an election.
 pub async fn hand_leadership_over<M: Machine>(me: NodeId, raft: &Consensus<M>) {
@@ -25,5 +31,23 @@ pub async fn hand_leadership_over<M: Machine>(me: NodeId, raft: &Consensus<M>) {
         if raft.transfer_leadership(heir).await.is_ok() {
             return;
         }
+    }
+}
+
+/// Waits until no planned change of the primary Redis needs this node. The leader starts one when the primary's node reports that
+/// it is stopping. Without this node, the change would be a failover, which may lose writes.
+pub async fn wait_for_redis_handover<M: Machine>(me: NodeId, raft: &Consensus<M>) {
+    let is_needed = |state: &State| match (&state.redis.switch, &state.redis.primary) {
+        (Some(switch), _) => switch.to.is_some(),
+        (None, Some(primary)) => {
+            primary.node == me && primary.mode == RedisMode::Paired && state.pause.is_none()
+        }
+        (None, None) => false,
+    };
+    let (timing, (_, mut changes)) = (timing(raft), raft.subscribe());
+    let timeout = timing.outlast(timing.permit()) + ROLE_SWAP;
+    if is_needed(&raft.state()) && M::timeout(timeout, differs(raft, &mut changes, is_needed)).await.is_err()
+    {
+        tracing::warn!("the primary Redis was not handed over in time");
     }
 }

@@ -43,7 +43,7 @@ pub use connections::{
 pub use desk::Desk;
 pub use errands::{Errands, Runner, Said};
 pub use follow::{Follower, Surroundings};
-pub use hand_over::hand_leadership_over;
+pub use hand_over::{hand_leadership_over, wait_for_redis_handover};
 pub use hands::{DataPlane, FloatingHands, Guarded, ServedPorts, Tools};
 pub use keeper::{Keeper, Luggage};
 pub use leases::{Agent, Charge, Hands, Identity};
@@ -51,7 +51,10 @@ pub use machine::{Machine, set_urgent_runtime, urgent_runtime};
 pub use peers::{Heard, Noted, Peers};
 pub use quorum::QuorumWatch;
 pub use recovery::{LostNode, RecoveryNote, Unfinished, unfinished};
-pub use redis::{Guidance, Order, Permits, RedisControl, Seen, ServerBeside, ServerKeeper};
+pub use redis::{
+    Guidance, HeldPermit, Order, PermitClient, PermitGrant, PermitHolder, Permits, RedisControl, Seen,
+    ServerBeside, ServerKeeper, renew_from_peers,
+};
 pub use report::{Changed, Observations, Reporter, listen_to_peers, timing};
 pub use routes::Routes;
 pub use supervise::{Supervisor, TaskEnded};

@@ -2,7 +2,6 @@
 
 use crate::error::ApiError;
 use crate::v1;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
@@ -110,8 +109,8 @@ pub trait Backend: Send + Sync + 'static {
     async fn linearizable(&self) -> Result<Arc<State>, ApiError>;
     /// How the cluster is, as far as this node knows.
     async fn health(&self) -> v1::ClusterHealth;
-    /// The newest probe results, by the name of the upstream. Empty on a follower.
-    async fn upstream_evidence(&self) -> BTreeMap<String, Vec<String>>;
+    /// Adds the newest probe results and announcements to the agreed state of the upstreams. A follower has none.
+    async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]);
     /// Whether this node knows that a quorum exists, and how long ago it last knew.
     fn quorum(&self) -> (bool, Option<Duration>);
     /// Why things are as they are. Only the leader knows all; any node explains what it has itself, if that is asked for.

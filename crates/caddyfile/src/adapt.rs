@@ -25,6 +25,7 @@ mod notes;
 mod options;
 mod order;
 mod path;
+mod probe;
 mod proxy;
 mod route;
 mod site;
@@ -84,12 +85,25 @@ pub fn adapt(document: &Document, wishes: &Wishes) -> Result<Adapted, Vec<AdaptE
     let options = options::read(&document.options, &mut notes);
     let mut backends = proxy::Backends::default();
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
-    let health = backends.health.spec();
+    let mut health = backends.health.spec();
     let idle_per_upstream_max = backends.idle.map(|(idle, _)| idle);
     let upstreams = upstream::named(&backends.pool, wishes, &mut notes);
-    let routes = walk::routes(&sites, &upstreams, wishes, &mut notes);
+    let mut routes = walk::routes(&sites, &upstreams, wishes, &mut notes);
+    route::keep_logins_with_rooms(&mut routes);
+    let socket_io = route::socket_io_upstreams(&routes);
+    if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
+        health.get_or_insert_default();
+    }
+    let with_probes = upstreams.into_iter().filter_map(|upstream| {
+        let health = upstream.probe.overrides(socket_io.contains(&upstream.name), &mut notes);
+        Some(UpstreamSpec { health, ..upstream.spec? })
+    });
+    let mut upstreams: Vec<_> = with_probes.collect();
+    if let Some(health) = &mut health {
+        probe::hoist(&mut upstreams, health);
+    }
     let adapted = Adapted {
-        upstreams: upstreams.into_iter().filter_map(|upstream| upstream.spec).collect(),
+        upstreams,
         routes: routes.iter().map(|route| route.spec.clone()).collect(),
         health,
         certificates: sites.certificates.iter().map(|(certificate, _)| certificate.clone()).collect(),

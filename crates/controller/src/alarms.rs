@@ -45,7 +45,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         alarms.insert(Alarm::SiteUnhealthy { site: site.name.clone() });
     }
     alarms.extend(redis::alarm(view));
-    let misannounced = journal::misannounced(view).len() as u32;
+    let misannounced = (journal::misannounced(view).len() + invalid_announcements(view)) as u32;
     for ip in &view.spec.floating_ips {
         let owner = view.owner(&ip.name).map(|owner| owner.node);
         let mut others = view.spec.nodes.iter().filter(|node| Some(node.id) != owner);
@@ -82,6 +82,17 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         }
     }
     alarms
+}
+
+/// Number of instances that announce an invalid address.
+fn invalid_announcements(view: &View<'_>) -> usize {
+    let reports = view.spec.nodes.iter().filter_map(|node| view.heard(node.id));
+    let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
+    let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
+    invalid
+        .iter()
+        .filter_map(|upstream| view.state.expected_announcement(view.index.upstream_site(upstream)?))
+        .count()
 }
 
 /// A specification that was applied so shortly before an owner failed is probably the reason.

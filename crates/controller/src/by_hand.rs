@@ -86,7 +86,9 @@ pub(crate) fn choose(
         choice.target.get_or_insert(candidate);
     }
     if unfit.is_empty() && choice.target.is_none() {
-        unfit.push("no other node may own it there".to_owned());
+        let holder = owner
+            .map_or_else(String::new, |owner| format!("{} owns it already, and ", view.name(owner.node)));
+        unfit.push(format!("{holder}no other node may own it there; name another site with `--to`"));
     }
     choice.refusal = choice.refusal.or_else(|| {
         Some(match &choice.target {

@@ -18,6 +18,7 @@ use crate::plan::{self, Plan};
 use crate::reachability;
 use crate::report::NodeReport;
 use crate::tenure::{News, Tenure};
+use crate::verdicts::ProbeEvidence;
 use crate::view::View;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -181,9 +182,9 @@ impl Controller {
         now: BootTime,
         wall: WallTime,
         state: &State,
-    ) -> BTreeMap<UpstreamName, Vec<String>> {
+    ) -> BTreeMap<UpstreamName, ProbeEvidence> {
         self.with_view(now, wall, state, |view, _| {
-            view.tenure.opinions.evidence(&view.observers(), |node| view.name(node))
+            view.tenure.opinions.evidence(now, &view.observers(), |node| view.name(node))
         })
         .unwrap_or_default()
     }

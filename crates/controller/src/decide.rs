@@ -12,6 +12,7 @@ use crate::notice::Notice;
 use crate::placement::{self, Outlook};
 use crate::redis;
 use crate::report::report_freshness;
+use crate::site_health;
 use crate::tenure::Subject;
 use crate::upkeep;
 use crate::view::View;
@@ -152,6 +153,11 @@ impl Round<'_> {
 
     /// Which server of the managed Redis is primary.
     fn redis(&mut self) {
+        if self.view().is_some_and(|view| site_health::is_redis_down(&view))
+            && let Some(tenure) = &mut self.controller.tenure
+        {
+            tenure.redis_down_at = Some(self.now);
+        }
         let Some(view) = self.view().filter(|view| !view.tenure.is_busy(&Subject::Redis)) else { return };
         let next = redis::next(&view);
         self.wake_at(next.wake);

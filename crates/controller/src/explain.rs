@@ -6,6 +6,7 @@ use crate::journal;
 use crate::placement::{self, Blocked, Outlook, Preference};
 use crate::prediction::{self, Prediction};
 use crate::rules::{self, RuleResult, Urgency};
+use crate::site_health;
 use crate::tenure::Subject;
 use crate::view::View;
 use std::time::Duration;
@@ -100,6 +101,10 @@ pub enum QuietReason {
     },
     /// The owner's site has no healthy upstream, and no other site is demonstrably better.
     NoSiteBetter,
+    /// The owner's site has no healthy upstream, and the Redis of the meeting servers is down or has just returned.
+    RedisOutage,
+    /// The owner's site has no healthy upstream, and a move would close tunnels that still work.
+    OpenTunnels,
     /// There is a reason to move, and a rule forbids it.
     RulesForbid {
         /// The reason to move.
@@ -242,7 +247,7 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<QuietReason> {
     if let Some(site) = view.site_of(owner.node)
         && view.health(site).all_bad()
     {
-        quiet.push(QuietReason::NoSiteBetter);
+        quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(QuietReason::NoSiteBetter));
     }
     let last = view.tenure.grantor.last_grant(&ip.name, owner.token);
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);

@@ -29,6 +29,7 @@ mod reachability;
 mod redis;
 pub mod report;
 mod rules;
+mod site_health;
 mod tenure;
 mod upkeep;
 mod verdicts;
@@ -55,3 +56,4 @@ pub use report::{
     RedisPart, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
 };
 pub use rules::RuleResult;
+pub use verdicts::ProbeEvidence;

@@ -5,6 +5,7 @@ use crate::grantor::ReleasedBy;
 use crate::notice::Decision;
 use crate::reachability::{self, silence_limit};
 use crate::rules::{self, RuleResult, Urgency};
+use crate::site_health;
 use crate::view::View;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -255,7 +256,7 @@ fn unreachable(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Ca
 /// Every upstream of the owner's site is bad by agreed verdict, and another site is demonstrably better.
 fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let site = view.site_of(owner.node)?;
-    if !view.health(site).all_bad() {
+    if !view.health(site).all_bad() || site_health::reason_to_stay(view, owner).is_some() {
         return None;
     }
     let better = better_site(view, ip, site)?;

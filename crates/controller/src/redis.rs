@@ -10,7 +10,7 @@ use crate::report::{EndpointView, RedisPart, RedisServerView};
 use crate::view::View;
 use std::cmp::Reverse;
 use std::time::Duration;
-use twinsite_model::spec::{NodeKind, NodeSpec};
+use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
     BootTime, Command, Fault, Faults, Format, NodeId, Reason, RedisCommand, RedisLoss, RedisMode,
     RedisPrimary, RedisSwitch, Token,
@@ -173,6 +173,10 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> Next {
     if mode != primary.mode {
         return Next::propose([Command::Redis(RedisCommand::SetMode { token: primary.token, mode })]);
     }
+    let is_stopping = view.heard(primary.node).is_some_and(|report| report.draining);
+    if let Some(to) = successors(view).next().filter(|_| is_stopping && is_automatic) {
+        return begin(primary, Some(to), format!("{} is stopping", view.name(primary.node)));
+    }
     match follower(view, primary) {
         Some(to) if is_automatic => {
             begin(primary, Some(to), "the floating IP has moved to its site".to_owned())
@@ -207,26 +211,38 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     if !is_stable || is_moving || is_at_owner(view, primary.node) {
         return None;
     }
-    let follows = |server: &RedisServerView| server.part == RedisPart::Replica { linked: true };
-    servers(view).find(|(node, server)| is_at_owner(view, *node) && follows(server)).map(|(node, _)| node)
+    successors(view).find(|node| is_at_owner(view, *node))
 }
 
-/// Whoever says that it has stopped is believed; the others' permits end by themselves.
+/// The nodes that can take the primary over without loss: their server is a linked replica, and they are not stopping.
+fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
+    let linked = servers(view).filter(|(_, server)| server.part == RedisPart::Replica { linked: true });
+    linked.map(|(node, _)| node).filter(|node| view.heard(*node).is_some_and(|report| !report.draining))
+}
+
+/// Waits until every endpoint has confirmed its stop, or until all permits have expired.
 fn fence(view: &View<'_>, primary: &RedisPrimary) -> Next {
     let may_use = |node: &&NodeSpec| match view.heard(node.id).map(|report| report.redis.endpoint) {
-        Some(EndpointView::None) => false,
         Some(EndpointView::Stopped(token)) => token < primary.token,
-        Some(EndpointView::InUse) | None => true,
+        Some(EndpointView::InUse) => true,
+        // The endpoint of a serving host may get permits from other nodes.
+        Some(EndpointView::None) | None => node.kind.serves(),
     };
+    let wait = view.timing.outlast(primary.permit);
     // Every permit follows from a question that was asked before the primary was given up.
-    let ended = view.tenure.redis_since() + view.timing.outlast(primary.permit);
-    let mut serving = view.spec.nodes.iter().filter(|node| node.kind != NodeKind::Witness);
-    match serving.find(may_use) {
-        Some(node) if view.now < ended && !Faults::here().has(Fault::RedisNotWaitedFor) => {
-            Next::wait(Some(ended), format!("the endpoint of {} to stop, or its permit to end", node.name))
+    let ended = view.tenure.redis_since() + wait;
+    if view.now < ended && !Faults::here().has(Fault::RedisNotWaitedFor) {
+        if let Some(node) = view.spec.nodes.iter().find(may_use) {
+            return Next::wait(
+                Some(ended),
+                format!("the endpoint of {} to stop, or its permit to end", node.name),
+            );
         }
-        _ => Next::propose([Command::Redis(RedisCommand::Fence { token: primary.token })]),
+        if view.tenure.removals.1.is_some_and(|at| view.now < at + wait) {
+            return Next::wait(Some(ended), "the permit of a removed node's endpoint to end");
+        }
     }
+    Next::propose([Command::Redis(RedisCommand::Fence { token: primary.token })])
 }
 
 fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {

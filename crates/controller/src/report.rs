@@ -58,6 +58,10 @@ pub struct NodeReport {
     pub floating_ips: BTreeMap<FloatingIpName, FloatingIpView>,
     /// What meeting instances of its site were read back to announce.
     pub announced: Vec<AnnouncedView>,
+    /// Instances of its site that announce no address: with their invalid text, or `None` if they do not report one.
+    pub unannounced: BTreeMap<UpstreamName, Option<String>>,
+    /// Whether an upstream of its own site accepts connections, healthy or not.
+    pub site_reachable: bool,
     /// Rooms of the embedded store that are in use here, to be kept from expiring.
     pub rooms_in_use: Vec<RoomKey>,
     /// How much work is on it.
@@ -69,18 +73,22 @@ pub struct NodeReport {
 }
 
 /// What a node sees of the managed Redis.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisView {
     /// What its endpoint does.
     pub endpoint: EndpointView,
     /// The server beside it, if that answers and has all its data.
     pub server: Option<RedisServerView>,
+    /// Reason why the server beside it is unusable, with the remedy.
+    pub server_error: Option<String>,
+    /// Whether its endpoint has no server that responds, managed or not.
+    pub endpoint_waits: bool,
 }
 
 /// Whether a node's endpoint may use a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EndpointView {
-    /// There is none.
+    /// The node knows of none. One may run all the same, with permits from other nodes.
     #[default]
     None,
     /// It may, or nobody can tell.
@@ -130,6 +138,8 @@ pub struct UpstreamView {
     pub healthy: bool,
     /// One line: what the last probe said.
     pub detail: String,
+    /// Time since that probe.
+    pub age: Duration,
 }
 
 /// Whether a node reaches the session store.
@@ -274,6 +284,8 @@ impl NodeReport {
             upstreams: None,
             floating_ips: BTreeMap::new(),
             announced: Vec::new(),
+            unannounced: BTreeMap::new(),
+            site_reachable: false,
             rooms_in_use: Vec::new(),
             load: LoadView::default(),
             redis: RedisView::default(),

@@ -43,6 +43,12 @@ pub(crate) struct Tenure {
     errands: BTreeMap<FloatingIpName, (ErrandSeen, BootTime)>,
     /// How the managed Redis stands, and since when.
     redis: (RedisSeen, BootTime),
+    /// Last time at which the Redis of the meeting servers was seen to be down.
+    pub(crate) redis_down_at: Option<BootTime>,
+    /// Last time at which each node reported open tunnels.
+    pub(crate) tunnels_at: BTreeMap<NodeId, BootTime>,
+    /// Number of removed nodes, and the time at which this tenure saw it grow.
+    pub(crate) removals: (usize, Option<BootTime>),
     /// What was last seen of each of its servers, and when, at the earliest.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
     /// The last gap in each node's reports: from, to.
@@ -166,6 +172,9 @@ impl Tenure {
             steps: BTreeMap::new(),
             errands: BTreeMap::new(),
             redis: (RedisSeen::default(), now),
+            redis_down_at: None,
+            tunnels_at: BTreeMap::new(),
+            removals: (0, None),
             redis_servers: BTreeMap::new(),
             report_gaps: BTreeMap::new(),
             repaired: BTreeMap::new(),
@@ -192,7 +201,7 @@ impl Tenure {
         {
             return News::None;
         }
-        self.opinions.take(&report);
+        self.opinions.take(now, &report);
         report.upstreams = None; // kept once, as votes
         self.rooms_in_use.extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
@@ -210,6 +219,9 @@ impl Tenure {
             if now.since(*at) > report_interval(timing) + timing.round_trip_max() {
                 self.report_gaps.insert(report.node, (*at, now));
             }
+        }
+        if report.load.tunnels > 0 {
+            self.tunnels_at.insert(report.node, now);
         }
         if let Some(server) = report.redis.server {
             // Reports queue up while this node is frozen or the network stalls. Those right after a gap may be as old as the gap.
@@ -267,6 +279,9 @@ impl Tenure {
             }
             !shown
         });
+        if state.retired_nodes.len() != self.removals.0 {
+            self.removals = (state.retired_nodes.len(), Some(now));
+        }
         let redis = (state.redis.token(), state.redis.switch.as_ref().map(|switch| switch.fenced));
         if redis != self.redis.0 {
             self.redis = (redis, now);

@@ -6,8 +6,9 @@
 
 use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 use twinsite_model::state::EVIDENCE_MAX;
-use twinsite_model::{NewVerdict, NodeId, UpstreamName, Verdict};
+use twinsite_model::{BootTime, NewVerdict, NodeId, UpstreamName, Verdict};
 
 /// What the observers say, and which upstreams must be counted again.
 #[derive(Debug, Clone, Default)]
@@ -26,11 +27,21 @@ pub(crate) struct Opinions {
 struct Vote {
     healthy: bool,
     detail: String,
+    probed_at: BootTime,
+}
+
+/// The newest probe results for one upstream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ProbeEvidence {
+    /// One line for each observer.
+    pub lines: Vec<String>,
+    /// Age of the oldest of them.
+    pub age: Duration,
 }
 
 impl Opinions {
     /// Takes the opinions of a report in.
-    pub(crate) fn take(&mut self, report: &NodeReport) {
+    pub(crate) fn take(&mut self, received: BootTime, report: &NodeReport) {
         let Some(views) = &report.upstreams else { return };
         let before = self.voted.remove(&report.node).unwrap_or_default();
         let now: BTreeSet<_> = views.iter().map(|view| view.upstream.clone()).collect();
@@ -42,15 +53,16 @@ impl Opinions {
         }
         for view in views {
             self.work += 1;
-            self.vote(report.node, view);
+            self.vote(received, report.node, view);
         }
         self.voted.insert(report.node, now);
     }
 
-    fn vote(&mut self, node: NodeId, view: &UpstreamView) {
+    fn vote(&mut self, received: BootTime, node: NodeId, view: &UpstreamView) {
         let votes = self.votes.entry(view.upstream.clone()).or_default();
         let detail = view.detail.chars().take(DETAIL_LENGTH_MAX).collect();
-        let before = votes.insert(node, Vote { healthy: view.healthy, detail });
+        let before =
+            votes.insert(node, Vote { healthy: view.healthy, detail, probed_at: received - view.age });
         if before.is_none_or(|before| before.healthy != view.healthy) {
             self.changed.insert(view.upstream.clone());
         }
@@ -113,13 +125,18 @@ impl Opinions {
     /// The newest probe results of these observers, for each upstream.
     pub(crate) fn evidence(
         &self,
+        now: BootTime,
         observers: &BTreeSet<NodeId>,
         name: impl Fn(NodeId) -> String,
-    ) -> BTreeMap<UpstreamName, Vec<String>> {
-        self.votes
-            .iter()
-            .map(|(upstream, votes)| (upstream.clone(), evidence(votes, observers, &name)))
-            .collect()
+    ) -> BTreeMap<UpstreamName, ProbeEvidence> {
+        let newest = self.votes.iter().filter_map(|(upstream, votes)| {
+            let oldest = observers.iter().filter_map(|node| Some(votes.get(node)?.probed_at)).min()?;
+            Some((
+                upstream.clone(),
+                ProbeEvidence { lines: evidence(votes, observers, &name), age: now.since(oldest) },
+            ))
+        });
+        newest.collect()
     }
 }
 
@@ -154,6 +171,8 @@ mod tests {
     use super::*;
     use twinsite_model::Incarnation;
 
+    const NOW: BootTime = BootTime(Duration::from_secs(100));
+
     fn upstream(name: &str) -> UpstreamName {
         UpstreamName::new(name).unwrap()
     }
@@ -163,6 +182,7 @@ mod tests {
             upstream: upstream(name),
             healthy: *healthy,
             detail: "probed".to_owned(),
+            age: Duration::from_secs(node),
         };
         let upstreams = Some(views.iter().map(view).collect());
         NodeReport { upstreams, ..NodeReport::empty(NodeId(node), Incarnation(1), 1) }
@@ -175,11 +195,21 @@ mod tests {
     }
 
     #[test]
+    fn evidence_has_the_age_of_the_oldest_probe_of_a_heard_observer() {
+        let mut opinions = Opinions::default();
+        (1..=3).for_each(|node| opinions.take(NOW, &report(node, &[("m1", true)])));
+        let heard = BTreeSet::from([NodeId(1), NodeId(2)]);
+        let evidence = &opinions.evidence(NOW + Duration::from_secs(10), &heard, |node| node.to_string())
+            [&upstream("m1")];
+        assert_eq!((evidence.lines.len(), evidence.age), (2, Duration::from_secs(12)));
+    }
+
+    #[test]
     fn one_bad_cable_takes_out_nothing() {
         let mut opinions = Opinions::default();
-        opinions.take(&report(1, &[("m1", false), ("m2", false)]));
-        opinions.take(&report(2, &[("m1", true), ("m2", true)]));
-        opinions.take(&report(3, &[("m1", true), ("m2", false)]));
+        opinions.take(NOW, &report(1, &[("m1", false), ("m2", false)]));
+        opinions.take(NOW, &report(2, &[("m1", true), ("m2", true)]));
+        opinions.take(NOW, &report(3, &[("m1", true), ("m2", false)]));
         let due = due(&mut opinions, &[1, 2, 3], Verdict::Healthy);
         assert_eq!(due, [(upstream("m2"), Verdict::Unhealthy)]);
     }
@@ -187,8 +217,8 @@ mod tests {
     #[test]
     fn a_tie_changes_nothing_and_silence_of_the_others_breaks_it() {
         let mut opinions = Opinions::default();
-        opinions.take(&report(1, &[("m1", false)]));
-        opinions.take(&report(2, &[("m1", true)]));
+        opinions.take(NOW, &report(1, &[("m1", false)]));
+        opinions.take(NOW, &report(2, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2], Verdict::Healthy), []);
         assert_eq!(due(&mut opinions, &[1], Verdict::Healthy), [(upstream("m1"), Verdict::Unhealthy)]);
     }
@@ -196,20 +226,20 @@ mod tests {
     #[test]
     fn the_first_to_speak_does_not_decide_for_those_who_are_heard() {
         let mut opinions = Opinions::default();
-        opinions.take(&report(1, &[("m1", true)]));
+        opinions.take(NOW, &report(1, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2, 3], Verdict::Unknown), []);
-        opinions.take(&report(2, &[("m1", true)]));
+        opinions.take(NOW, &report(2, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2, 3], Verdict::Unknown), [(upstream("m1"), Verdict::Healthy)]);
     }
 
     #[test]
     fn a_report_without_a_list_changes_no_mind_and_one_that_leaves_out_withdraws() {
         let mut opinions = Opinions::default();
-        opinions.take(&report(1, &[("m1", true)]));
+        opinions.take(NOW, &report(1, &[("m1", true)]));
         let silent = NodeReport { upstreams: None, ..report(1, &[]) };
-        opinions.take(&silent);
+        opinions.take(NOW, &silent);
         assert_eq!(due(&mut opinions, &[1], Verdict::Unknown).len(), 1);
-        opinions.take(&report(1, &[]));
+        opinions.take(NOW, &report(1, &[]));
         assert_eq!(due(&mut opinions, &[1], Verdict::Unknown), []);
     }
 
@@ -219,13 +249,13 @@ mod tests {
         let mut views: Vec<_> = names.iter().map(|name| (name.as_str(), true)).collect();
         let mut opinions = Opinions::default();
         for node in 1..=5 {
-            opinions.take(&report(node, &views));
+            opinions.take(NOW, &report(node, &views));
         }
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
         views[7].1 = false;
         let changed = report(1, &views);
         let before = opinions.work;
-        opinions.take(&changed);
+        opinions.take(NOW, &changed);
         due(&mut opinions, &[1, 2, 3, 4, 5], Verdict::Healthy);
         assert_eq!(opinions.work - before, 1_000 + 5, "the report once, and the votes of one upstream");
     }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use twinsite_model::dial::DialRule;
-use twinsite_model::spec::{AnnounceMode, Cidr, NodeKind};
+use twinsite_model::spec::{AnnounceMode, Cidr, NodeKind, ProbeKind};
 use twinsite_model::{ClusterName, FloatingIpName, NodeId, NodeName, Profile, SiteName, UpstreamName};
 use twinsite_provider_simulator::Provider as Api;
 
@@ -84,6 +84,8 @@ pub struct Shape {
     pub provider: Option<ProviderPlan>,
     /// Whether the cluster keeps a Redis at each site for meeting servers, with an endpoint on every host of a proxy.
     pub managed_redis: bool,
+    /// Kind of the health probe.
+    pub probe: ProbeKind,
 }
 
 impl Default for Shape {
@@ -97,6 +99,7 @@ impl Default for Shape {
             https: false,
             provider: None,
             managed_redis: false,
+            probe: ProbeKind::SocketIo,
         }
     }
 }
@@ -183,6 +186,8 @@ pub struct Layout {
     pub provider: Option<Api>,
     /// Whether the cluster keeps a Redis at each site for meeting servers.
     pub managed_redis: bool,
+    /// Kind of the health probe.
+    pub probe: ProbeKind,
 }
 
 /// The floating address if a provider routes it: of no network that the hosts are in.
@@ -255,6 +260,7 @@ impl Layout {
             https: None, // nobody has made a certificate yet
             provider,
             managed_redis: shape.managed_redis,
+            probe: shape.probe,
         }
     }
 

@@ -1,11 +1,12 @@
 //! What meeting instances announce: read back from them, not remembered from what was written.
 
-use crate::exchange::get;
+use crate::cookies::CookieJar;
+use crate::exchange::{Answer, NoAnswer, get};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
@@ -18,11 +19,22 @@ const HURRIED: u32 = 10;
 const ANNOUNCED_PATH: &str = "/announced";
 /// No address is longer, and no name of one.
 const ANNOUNCED_BYTES_MAX: usize = 253;
+/// Longest pause between requests to an instance without the page. Each request may cost it a write to its session store.
+const BACKOFF_MAX: Duration = Duration::from_mins(5);
+
+/// An instance's response at `/announced`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum AnnouncedPage {
+    /// The instance responds, and has no such page.
+    Absent,
+    /// The value of `announcedIp`, valid or not, with control characters escaped. Empty for `null`.
+    Text(String),
+}
 
 /// Asks the instances until dropped.
 pub struct ReadBack {
     targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>>,
-    announced: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
+    announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
     _stop: DropGuard,
 }
@@ -45,8 +57,8 @@ impl ReadBack {
         self.soon.notify_one();
     }
 
-    /// What each announces, an address or the name of one; none for one that does not say.
-    pub fn announced(&self) -> watch::Receiver<BTreeMap<UpstreamName, Option<String>>> {
+    /// The page of each instance that responds.
+    pub fn announced(&self) -> watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>> {
         self.announced.subscribe()
     }
 
@@ -60,11 +72,12 @@ async fn ask_all(
     dial: DialMap,
     every: Duration,
     targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>>,
-    announced: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
+    announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
 ) {
     let connector = Arc::new(Connector::new(dial));
     let mut hurried = 0_u32;
+    let mut readers: BTreeMap<(UpstreamName, Target), PageReader> = BTreeMap::new();
     loop {
         let pause = if hurried > 0 { every / HURRY_FACTOR } else { every };
         hurried = hurried.saturating_sub(1);
@@ -74,11 +87,19 @@ async fn ask_all(
         }
         let asked = targets.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let mut answers = tokio::task::JoinSet::new();
-        for (name, target) in asked {
-            let connector = Arc::clone(&connector);
-            answers.spawn(async move { (name, ask(&connector, &target, every).await) });
+        for instance in asked {
+            let (connector, mut reader) =
+                (Arc::clone(&connector), readers.remove(&instance).unwrap_or_default());
+            answers.spawn(async move {
+                reader.read(&connector, &instance.1, every).await;
+                (instance, reader)
+            });
         }
-        let answers: BTreeMap<_, _> = answers.join_all().await.into_iter().collect();
+        readers = answers.join_all().await.into_iter().collect();
+        let answers: BTreeMap<_, _> = readers
+            .iter()
+            .filter_map(|((name, _), reader)| Some((name.clone(), reader.page.clone()?)))
+            .collect();
         announced.send_if_modified(|known| {
             let changed = *known != answers;
             *known = answers;
@@ -87,9 +108,68 @@ async fn ask_all(
     }
 }
 
-async fn ask(connector: &Connector, target: &Target, within: Duration) -> Option<String> {
-    let answer = get(connector, target, ANNOUNCED_PATH, &[], within).await.ok()?;
-    let json: serde_json::Value = serde_json::from_slice(&answer.body).ok()?;
-    let announced = json.get("announcedIp")?.as_str()?;
-    (announced.len() <= ANNOUNCED_BYTES_MAX).then(|| announced.to_owned())
+/// Reads the page of one instance.
+#[derive(Default)]
+struct PageReader {
+    page: Option<AnnouncedPage>,
+    /// Whether the last response was the page.
+    has_page: bool,
+    cookies: CookieJar,
+    backoff: Duration,
+    next: Option<Instant>,
+}
+
+impl PageReader {
+    async fn read(&mut self, connector: &Connector, target: &Target, interval: Duration) {
+        if self.next.is_some_and(|next| Instant::now() < next) {
+            return;
+        }
+        let answer = get(connector, target, ANNOUNCED_PATH, &self.cookies.headers(), interval).await;
+        self.record(&answer, interval);
+        self.next = Some(Instant::now() + self.backoff);
+    }
+
+    fn record(&mut self, answer: &Result<Answer, NoAnswer>, interval: Duration) {
+        if let Ok(answer) = answer {
+            self.cookies.store(&answer.headers);
+        }
+        self.page = answer.as_ref().ok().filter(|answer| !answer.status.is_server_error()).map(page);
+        if let Some(page) = &self.page {
+            self.has_page = *page != AnnouncedPage::Absent;
+        }
+        let is_wasted = !self.has_page && matches!(answer, Ok(_) | Err(NoAnswer::Late(_)));
+        self.backoff =
+            if is_wasted { (2 * self.backoff).max(interval).min(BACKOFF_MAX) } else { Duration::ZERO };
+    }
+}
+
+fn page(answer: &Answer) -> AnnouncedPage {
+    let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+    let text = match json.get("announcedIp") {
+        None => return AnnouncedPage::Absent,
+        Some(serde_json::Value::Null) => String::new(),
+        Some(serde_json::Value::String(text)) => text.clone(),
+        Some(other) => other.to_string(),
+    };
+    AnnouncedPage::Text(text.escape_debug().take(ANNOUNCED_BYTES_MAX).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_instance_without_the_page_is_asked_less_often() {
+        let second = Duration::from_secs(1);
+        let body = |body: &'static str| {
+            Ok(Answer { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: body.into() })
+        };
+        let mut reader = PageReader::default();
+        (0..10).for_each(|_| reader.record(&body("<html>"), second));
+        assert_eq!((&reader.page, reader.backoff), (&Some(AnnouncedPage::Absent), BACKOFF_MAX));
+        reader.record(&body(r#"{"announcedIp":"a\nb"}"#), second);
+        assert_eq!(reader.page, Some(AnnouncedPage::Text("a\\nb".to_owned())));
+        reader.record(&Err(NoAnswer::Late(second)), second);
+        assert_eq!((reader.page, reader.backoff), (None, Duration::ZERO));
+    }
 }

@@ -1,20 +1,20 @@
-//! One request and its whole answer, on a connection of its own.
+//! One request on a new connection. A server that accepts no connection is unhealthy, even if its old ones work.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt, Empty, Limited};
+use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::future::Future;
 use std::time::Duration;
-use tokio::time::timeout;
-use twinsite_upstream::{ConnectError, Connector, Purpose, Spoken, Target};
+use tokio::time::{Instant, timeout_at};
+use twinsite_upstream::{ConnectError, Connector, Purpose, Spoken, Stream, Target};
 
-/// The largest answer that is read, in bytes.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// Number of body bytes that are kept. The rest is read and discarded.
+const BODY_BYTES_KEPT: usize = 64 * 1024;
 
-/// An answer, read to its last byte.
+/// A response.
 #[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -29,101 +29,130 @@ pub(crate) enum NoAnswer {
     Unresolved { host: String, why: String },
     #[error("cannot connect: {0}")]
     Connect(String),
+    #[error("cannot connect within {} ms", .0.as_millis())]
+    ConnectTimeout(Duration),
+    #[error("cannot connect: TLS: {0}")]
+    Tls(String),
+    /// The connection ended before a response head.
+    #[error("{0}")]
+    Closed(String),
+    /// The response is malformed or incomplete.
     #[error("{0}")]
     Broken(String),
-    #[error("no whole answer within {}", millis(.0))]
+    #[error("no whole answer within {} ms", .0.as_millis())]
     Late(Duration),
 }
 
-fn millis(duration: &Duration) -> String {
-    format!("{} ms", duration.as_millis())
+/// The part of a response that a request waits for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    Head,
+    Body,
 }
 
-/// Gets `path` from a target, everything within `within`. A connection of its own each time: a server that accepts nothing
-/// new is not well, however lively its old connections are.
+/// Gets `path` from a target, to the last byte.
 pub(crate) async fn get(
     connector: &Connector,
     target: &Target,
     path: &str,
     headers: &[(HeaderName, HeaderValue)],
-    within: Duration,
+    timeout: Duration,
 ) -> Result<Answer, NoAnswer> {
-    timeout(within, exchange(connector, target, path, headers, within))
-        .await
-        .unwrap_or(Err(NoAnswer::Late(within)))
+    Get { host: &target.address, path, headers, extent: Extent::Body }.send(connector, target, timeout).await
 }
 
-async fn exchange(
-    connector: &Connector,
-    target: &Target,
-    path: &str,
-    headers: &[(HeaderName, HeaderValue)],
-    within: Duration,
-) -> Result<Answer, NoAnswer> {
-    let (stream, spoken) = connector.connect(target, Purpose::Requests, within).await?;
-    let mut request =
-        Request::get(path).header(header::USER_AGENT, concat!("twinsite/", env!("CARGO_PKG_VERSION")));
-    for (name, value) in headers {
-        request = request.header(name, value);
+/// A `GET` request.
+pub(crate) struct Get<'a> {
+    pub(crate) host: &'a str,
+    pub(crate) path: &'a str,
+    pub(crate) headers: &'a [(HeaderName, HeaderValue)],
+    pub(crate) extent: Extent,
+}
+
+impl Get<'_> {
+    /// Connects, sends the request and reads the response, all within `timeout`.
+    pub(crate) async fn send(
+        &self,
+        connector: &Connector,
+        target: &Target,
+        timeout: Duration,
+    ) -> Result<Answer, NoAnswer> {
+        let deadline = Instant::now() + timeout;
+        let (stream, spoken) = connector.connect(target, Purpose::Requests, timeout).await?;
+        timeout_at(deadline, self.exchange(stream, spoken)).await.unwrap_or(Err(NoAnswer::Late(timeout)))
     }
-    let io = TokioIo::new(stream);
-    match spoken {
-        Spoken::Http1 => {
-            let request = request.header(header::HOST, &target.address).header(header::CONNECTION, "close");
-            let (mut sender, connection) = http1::handshake(io).await.map_err(broken)?;
-            together(sender.send_request(whole(request)?), connection).await
+
+    async fn exchange(&self, stream: Stream, spoken: Spoken) -> Result<Answer, NoAnswer> {
+        let agent = concat!("twinsite/", env!("CARGO_PKG_VERSION"));
+        let mut request = Request::get(self.path).header(header::USER_AGENT, agent);
+        for (name, value) in self.headers {
+            request = request.header(name, value);
         }
-        Spoken::Http2 => {
-            let request = request.uri(format!("http://{}{path}", target.address));
-            let (mut sender, connection) =
-                http2::handshake(TokioExecutor::new(), io).await.map_err(broken)?;
-            together(sender.send_request(whole(request)?), connection).await
+        let io = TokioIo::new(stream);
+        match spoken {
+            Spoken::Http1 => {
+                let request = request.header(header::HOST, self.host).header(header::CONNECTION, "close");
+                let (mut sender, connection) = http1::handshake(io).await.map_err(headless)?;
+                self.read(sender.send_request(whole(request)?), connection).await
+            }
+            Spoken::Http2 => {
+                let request = request.uri(format!("http://{}{}", self.host, self.path));
+                let (mut sender, connection) =
+                    http2::handshake(TokioExecutor::new(), io).await.map_err(headless)?;
+                self.read(sender.send_request(whole(request)?), connection).await
+            }
         }
     }
+
+    /// Reads the response while the connection is driven.
+    async fn read(
+        &self,
+        response: impl Future<Output = hyper::Result<Response<Incoming>>>,
+        connection: impl Future<Output = hyper::Result<()>>,
+    ) -> Result<Answer, NoAnswer> {
+        let answer = async {
+            let (head, body) = response.await.map_err(headless)?.into_parts();
+            let body = if self.extent == Extent::Body { read_body(body).await? } else { Bytes::new() };
+            Ok(Answer { status: head.status, headers: head.headers, body })
+        };
+        tokio::pin!(answer);
+        tokio::select! {
+            answered = &mut answer => answered,
+            // The response has the outcome, also that of a failed connection.
+            _ = connection => answer.await,
+        }
+    }
+}
+
+async fn read_body(mut body: Incoming) -> Result<Bytes, NoAnswer> {
+    let mut kept = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| NoAnswer::Broken(format!("the answer broke off: {error}")))?;
+        if let Some(data) = frame.data_ref() {
+            kept.extend_from_slice(&data[..data.len().min(BODY_BYTES_KEPT - kept.len())]);
+        }
+    }
+    Ok(kept.into())
 }
 
 fn whole(request: http::request::Builder) -> Result<Request<Empty<Bytes>>, NoAnswer> {
     request.body(Empty::new()).map_err(|error| NoAnswer::Broken(error.to_string()))
 }
 
-fn broken(error: hyper::Error) -> NoAnswer {
-    NoAnswer::Broken(error.to_string())
-}
-
-/// Reads the answer while the connection is driven.
-async fn together(
-    answered: impl Future<Output = hyper::Result<Response<Incoming>>>,
-    connection: impl Future<Output = hyper::Result<()>>,
-) -> Result<Answer, NoAnswer> {
-    let answer = async {
-        let (head, body) = answered.await.map_err(broken)?.into_parts();
-        let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
-        let body = body.map_err(|error| NoAnswer::Broken(format!("the answer broke off: {error}")))?;
-        Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
-    };
-    tokio::pin!(answer);
-    tokio::select! {
-        answered = &mut answer => answered,
-        // The connection may end first when the server closes it after its last byte.
-        ended = connection => match ended {
-            Ok(()) => answer.await,
-            Err(error) => Err(broken(error)),
-        },
-    }
+/// An error before the response head was complete.
+fn headless(error: hyper::Error) -> NoAnswer {
+    if error.is_parse() { NoAnswer::Broken(error.to_string()) } else { NoAnswer::Closed(error.to_string()) }
 }
 
 impl From<ConnectError> for NoAnswer {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Unresolved { host, why } => Self::Unresolved { host, why },
-            ConnectError::Refused(error) => Self::Connect(plain(&error)),
-            ConnectError::Late(within) => Self::Late(within),
-            ConnectError::Tls(why) => Self::Connect(format!("TLS: {why}")),
+            // The kind reads the same on every node.
+            ConnectError::Refused(error) => Self::Connect(error.kind().to_string()),
+            ConnectError::Late(timeout) => Self::ConnectTimeout(timeout),
+            ConnectError::HandshakeTimeout(timeout) => Self::Late(timeout),
+            ConnectError::Tls(why) => Self::Tls(why),
         }
     }
-}
-
-/// The error's kind: the same words on every node, without numbers of the system.
-fn plain(error: &std::io::Error) -> String {
-    error.kind().to_string()
 }

@@ -7,13 +7,15 @@
 //! See `OVERVIEW.md`.
 
 mod announced;
+mod check;
+mod cookies;
 mod exchange;
 mod judge;
 mod media;
 mod outside;
 mod upstream;
 
-pub use announced::ReadBack;
+pub use announced::{AnnouncedPage, ReadBack};
 pub use media::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media};
 pub use outside::{OutsideAnswer, OutsideAnswers, OutsideProbes};
 pub use upstream::{Opinion, Opinions, UpstreamProbes, UpstreamTarget};

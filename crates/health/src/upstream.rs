@@ -1,8 +1,7 @@
 //! Probes of the meeting instances.
 
-use crate::exchange::{Answer, NoAnswer, get};
+use crate::check::{Checker, Failure, FailureKind};
 use crate::judge::Judge;
-use http::{HeaderName, HeaderValue, header};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -11,15 +10,13 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
-use twinsite_model::spec::HealthSpec;
+use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
 use twinsite_upstream::{Connector, Target};
 
 /// While an opinion is formed or doubted, probes come so many times as often.
 const DOUBT_FACTOR: u32 = 4;
 /// The longest detail that is passed on, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
-/// A Socket.IO handshake without a room: the server answers and forgets it.
-const SOCKET_IO_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
 /// What is probed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,15 +25,30 @@ pub struct UpstreamTarget {
     pub name: UpstreamName,
     /// The way to it.
     pub target: Target,
+    /// Its own probe settings.
+    pub overrides: ProbeOverrides,
 }
 
-/// What this node thinks of an upstream.
+impl UpstreamTarget {
+    /// The upstream of a specification.
+    pub fn of(spec: &UpstreamSpec) -> Self {
+        Self { name: spec.name.clone(), target: Target::of(spec), overrides: spec.health.clone() }
+    }
+}
+
+/// This node's opinion of an upstream. Receivers are not notified of a change of the times alone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opinion {
     /// Whether it is well.
     pub healthy: bool,
-    /// What the probe that decided it saw, for people. Equal causes read equal.
+    /// Whether the last `fall` probes could not reach it.
+    pub gone: bool,
+    /// Result of the newest probe, for people. Equal causes read equal.
     pub detail: String,
+    /// Time of the newest probe result.
+    pub probed_at: Instant,
+    /// Time of the last response, good or bad; before the first one, the start of the probes.
+    pub responded_at: Instant,
 }
 
 /// All opinions, by name. An upstream without one has not been probed often enough.
@@ -51,7 +63,7 @@ pub struct UpstreamProbes {
 }
 
 struct Running {
-    target: Target,
+    target: UpstreamTarget,
     health: HealthSpec,
     suspect: Arc<Notify>,
     _stop: DropGuard,
@@ -71,7 +83,8 @@ impl UpstreamProbes {
     /// Probes these from now on. What did not change goes on undisturbed, and keeps its opinion.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
-        let wanted: BTreeMap<_, _> = targets.into_iter().map(|target| (target.name, target.target)).collect();
+        let wanted: BTreeMap<_, _> =
+            targets.into_iter().map(|target| (target.name.clone(), target)).collect();
         let stays = |name: &UpstreamName, probe: &Running| {
             wanted.get(name) == Some(&probe.target) && probe.health == *health
         };
@@ -91,13 +104,16 @@ impl UpstreamProbes {
             let suspect = Arc::new(Notify::new());
             let probe = Probe {
                 name: name.clone(),
-                target: target.clone(),
+                checker: Checker::new(
+                    Arc::clone(&self.connector),
+                    target.target.clone(),
+                    health.probe_with(&target.overrides),
+                    health,
+                ),
                 health: health.clone(),
-                connector: Arc::clone(&self.connector),
                 opinions: self.opinions.clone(),
                 suspect: Arc::clone(&suspect),
                 random: fastrand::Rng::with_seed(self.seed ^ name_number(&name)),
-                cookie: None,
             };
             tokio::spawn(probe.run(stop.clone()));
             running
@@ -128,29 +144,32 @@ fn name_number(name: &UpstreamName) -> u64 {
 
 struct Probe {
     name: UpstreamName,
-    target: Target,
+    checker: Checker,
     health: HealthSpec,
-    connector: Arc<Connector>,
     opinions: watch::Sender<Opinions>,
     suspect: Arc<Notify>,
     random: fastrand::Rng,
-    /// Kept from one probe to the next: without it each would leave a session of its own in the service's Redis.
-    cookie: Option<HeaderValue>,
 }
 
 impl Probe {
     async fn run(mut self, stop: CancellationToken) {
         let mut judge = Judge::default();
+        let (mut responded_at, mut gone_streak) = (Instant::now(), 0_u32);
         loop {
             let began = Instant::now();
             let outcome = tokio::select! {
                 () = stop.cancelled() => return,
-                outcome = self.look() => outcome,
+                outcome = self.checker.check() => outcome,
             };
+            let (probed_at, failure) = (Instant::now(), outcome.as_ref().err().map(|failure| failure.kind));
+            gone_streak = if failure == Some(FailureKind::Gone) { gone_streak.saturating_add(1) } else { 0 };
+            if failure.is_none_or(|kind| kind == FailureKind::Sick) {
+                responded_at = probed_at;
+            }
             let changed = judge.take(outcome.is_ok(), self.health.rise, self.health.fall);
-            // The cause of a failure can change while the upstream stays unhealthy.
-            if judge.healthy() == Some(outcome.is_ok()) && !stop.is_cancelled() {
-                self.publish(outcome, changed);
+            if let Some(healthy) = judge.healthy().filter(|_| !stop.is_cancelled()) {
+                let (gone, detail) = (gone_streak >= self.health.fall, detail(healthy, &outcome));
+                self.publish(Opinion { healthy, gone, detail, probed_at, responded_at }, changed);
             }
             let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
@@ -174,89 +193,36 @@ impl Probe {
         base.mul_f64(0.9 + 0.2 * self.random.f64())
     }
 
-    async fn look(&mut self) -> Result<(), String> {
-        let within = self.health.timeout.0;
-        let began = Instant::now();
-        let answer = get(&self.connector, &self.target, &self.health.path, &self.headers(), within).await;
-        let answer = answer.map_err(|error: NoAnswer| error.to_string())?;
-        self.keep_cookie(&answer);
-        is_well(&answer)?;
-        if self.health.socket_io {
-            let left = within.saturating_sub(began.elapsed());
-            let answer = get(&self.connector, &self.target, SOCKET_IO_PATH, &self.headers(), left).await;
-            let answer = answer.map_err(|error| format!("Socket.IO: {error}"))?;
-            shakes_hands(&answer)?;
+    /// Publishes the newest result. `changed`: it has changed `healthy`.
+    fn publish(&self, opinion: Opinion, changed: bool) {
+        if changed {
+            if opinion.healthy {
+                tracing::info!(upstream = %self.name, "answers its probes");
+            } else {
+                tracing::warn!(upstream = %self.name, detail = %opinion.detail, "fails its probes");
+            }
+            metrics::gauge!("twinsite_upstream_probe_healthy", "upstream" => self.name.to_string())
+                .set(f64::from(u8::from(opinion.healthy)));
         }
-        Ok(())
-    }
-
-    fn headers(&self) -> Vec<(HeaderName, HeaderValue)> {
-        let proto = (HeaderName::from_static("x-forwarded-proto"), HeaderValue::from_static("https"));
-        let cookie = self.cookie.clone().map(|cookie| (header::COOKIE, cookie));
-        std::iter::once(proto).chain(cookie).collect()
-    }
-
-    fn keep_cookie(&mut self, answer: &Answer) {
-        let pairs = answer.headers.get_all(header::SET_COOKIE).iter();
-        let pairs = pairs.filter_map(|cookie| cookie.to_str().ok()?.split(';').next().map(str::trim));
-        let cookies = pairs.collect::<Vec<_>>().join("; ");
-        if !cookies.is_empty() {
-            self.cookie = HeaderValue::from_str(&cookies).ok();
-        }
-    }
-
-    /// Publishes a result that agrees with this node's opinion. `changed`: it has changed the opinion.
-    fn publish(&self, outcome: Result<(), String>, changed: bool) {
-        let healthy = outcome.is_ok();
-        let mut detail = outcome.err().unwrap_or_else(|| "answers".to_owned());
-        while detail.len() > DETAIL_BYTES_MAX {
-            detail.pop();
-        }
-        if !changed && self.opinions.borrow().get(&self.name).is_some_and(|known| known.detail == detail) {
-            return;
-        }
-        if healthy {
-            tracing::info!(upstream = %self.name, "answers its probes");
-        } else if changed {
-            tracing::warn!(upstream = %self.name, %detail, "fails its probes");
-        }
-        metrics::gauge!("twinsite_upstream_probe_healthy", "upstream" => self.name.to_string())
-            .set(f64::from(u8::from(healthy)));
-        self.opinions.send_modify(|opinions| {
-            Arc::make_mut(opinions).insert(self.name.clone(), Opinion { healthy, detail });
+        self.opinions.send_if_modified(|opinions| {
+            let known = opinions.get(&self.name);
+            let differs =
+                known.is_none_or(|known| (known.gone, &known.detail) != (opinion.gone, &opinion.detail));
+            Arc::make_mut(opinions).insert(self.name.clone(), opinion);
+            changed || differs
         });
     }
 }
 
-/// A success, to the last byte; and where the answer is JSON with a `status`, a good one.
-fn is_well(answer: &Answer) -> Result<(), String> {
-    if !answer.status.is_success() {
-        return Err(format!("answers {}", answer.status));
-    }
-    let json: Option<serde_json::Value> = serde_json::from_slice(&answer.body).ok();
-    match json.as_ref().and_then(|json| json.get("status")) {
-        None => Ok(()),
-        Some(status) if is_good_word(status) => Ok(()),
-        Some(status) => Err(format!("says that its status is {status}")),
-    }
-}
-
-fn is_good_word(status: &serde_json::Value) -> bool {
-    const GOOD: [&str; 6] = ["ok", "up", "pass", "healthy", "green", "true"];
-    match status {
-        serde_json::Value::String(word) => GOOD.iter().any(|good| word.eq_ignore_ascii_case(good)),
-        serde_json::Value::Bool(good) => *good,
-        serde_json::Value::Number(number) => number.as_u64().is_some_and(|code| (200..300).contains(&code)),
-        _ => false,
-    }
-}
-
-fn shakes_hands(answer: &Answer) -> Result<(), String> {
-    if !answer.status.is_success() {
-        return Err(format!("Socket.IO answers {}", answer.status));
-    }
-    let text = String::from_utf8_lossy(&answer.body);
-    if text.contains("\"sid\"") { Ok(()) } else { Err("Socket.IO opens no session".to_owned()) }
+/// A result in words. One that contradicts the opinion is marked.
+fn detail(healthy: bool, outcome: &Result<(), Failure>) -> String {
+    let mark = if healthy == outcome.is_ok() { "" } else { "last probe: " };
+    let mut detail = match outcome {
+        Ok(()) => format!("{mark}answers"),
+        Err(failure) => format!("{mark}{failure}"),
+    };
+    detail.truncate(detail.floor_char_boundary(DETAIL_BYTES_MAX));
+    detail
 }
 
 #[cfg(test)]

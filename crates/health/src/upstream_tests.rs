@@ -1,9 +1,13 @@
 //! Against a server that misbehaves as servers do.
 
 use super::*;
+use crate::check::{judge_handshake, judge_response};
+use crate::exchange::Answer;
+use crate::{AnnouncedPage, ReadBack};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
+use twinsite_model::spec::{ProbeKind, UpstreamProtocol};
 
 /// Answers each connection with what `answer` says for its request head; `None` hangs up.
 struct Server {
@@ -69,12 +73,19 @@ fn name() -> UpstreamName {
     UpstreamName::new("one").unwrap()
 }
 
+fn target(address: &str) -> UpstreamTarget {
+    UpstreamTarget { name: name(), target: Target::in_clear(address), overrides: ProbeOverrides::default() }
+}
+
+async fn opinion_of_target(target: UpstreamTarget) -> Opinion {
+    let probes = UpstreamProbes::start(DialMap::default(), 1);
+    probes.configure(&quick(), vec![target]);
+    first_opinion(&probes).await
+}
+
 async fn opinion_of(server: &Server, health: HealthSpec) -> Opinion {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    probes.configure(
-        &health,
-        vec![UpstreamTarget { name: name(), target: Target::in_clear(&*server.address) }],
-    );
+    probes.configure(&health, vec![target(&server.address)]);
     first_opinion(&probes).await
 }
 
@@ -104,15 +115,18 @@ async fn all_but_the_last_byte_is_not_an_answer() {
         Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec())
             .await;
     let opinion = opinion_of(&server, quick()).await;
-    assert_eq!(opinion, Opinion { healthy: false, detail: "no whole answer within 300 ms".to_owned() });
+    assert_eq!(
+        (opinion.healthy, opinion.gone, &*opinion.detail),
+        (false, false, "late, no whole answer within 300 ms")
+    );
 }
 
 #[tokio::test]
 async fn bad_words_bad_codes_and_cut_answers_are_bad() {
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"degraded\"}")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "says that its status is \"degraded\"");
+    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, says that its status is \"degraded\"");
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
-    assert_eq!(opinion_of(&server, quick()).await.detail, "answers 503 Service Unavailable");
+    assert_eq!(opinion_of(&server, quick()).await.detail, "sick, answers 503 Service Unavailable at /health");
     let server = Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\nshort".to_vec()).await;
     assert!(!opinion_of(&server, quick()).await.healthy);
     let server = Server::start(|_| answer("200 OK", "", "<html>")).await;
@@ -130,7 +144,7 @@ async fn socket_io_is_asked_when_wanted() {
     assert!(server.heads()[1].starts_with("GET /socket.io/?EIO=4&transport=polling "));
     let server = Server::start(|_| answer("200 OK", "", "ok")).await;
     let opinion = opinion_of(&server, HealthSpec { socket_io: true, ..quick() }).await;
-    assert_eq!(opinion.detail, "Socket.IO opens no session");
+    assert_eq!(opinion.detail, "sick, Socket.IO opens no session");
 }
 
 #[tokio::test]
@@ -141,7 +155,7 @@ async fn suspicion_is_looked_into_at_once_and_removal_forgets() {
     let health = HealthSpec { interval: HumanDuration(Duration::from_millis(400)), fall: 1, ..quick() };
     let slow = HealthSpec { interval: HumanDuration(Duration::from_secs(4)), ..health };
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    let target = UpstreamTarget { name: name(), target: Target::in_clear(&*server.address) };
+    let target = target(&server.address);
     probes.configure(&slow, vec![target.clone()]);
     assert!(first_opinion(&probes).await.healthy);
     let began = Instant::now();
@@ -160,11 +174,84 @@ async fn suspicion_is_looked_into_at_once_and_removal_forgets() {
 async fn nobody_there_is_bad_and_says_why() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
-    probes.configure(
-        &quick(),
-        vec![UpstreamTarget { name: name(), target: Target::in_clear(free.to_string()) }],
+    probes.configure(&quick(), vec![target(&free.to_string())]);
+    let opinion = first_opinion(&probes).await;
+    assert_eq!((opinion.gone, &*opinion.detail), (true, "gone, cannot connect: connection refused"));
+}
+
+#[tokio::test]
+async fn the_socket_io_probe_reads_only_the_head_and_revalidates() {
+    let script = b"HTTP/1.1 200 OK\r\netag: \"4\"\r\ncontent-length: 150000\r\n\r\nHANG";
+    let server =
+        Server::start(
+            |number| if number == 0 { script.to_vec() } else { answer("304 Not Modified", "", "") },
+        )
+        .await;
+    assert!(opinion_of(&server, HealthSpec { probe: ProbeKind::SocketIo, ..quick() }).await.healthy);
+    let second = &server.heads()[1];
+    assert!(
+        second.starts_with("GET /socket.io/socket.io.js ") && second.contains("if-none-match: \"4\""),
+        "{second}"
     );
-    assert_eq!(first_opinion(&probes).await.detail, "cannot connect: connection refused");
+}
+
+#[tokio::test]
+async fn an_error_page_at_the_default_path_is_alive() {
+    for body in ["{\"status\":404}".to_owned(), "x".repeat(200_000)] {
+        let server = Server::start(move |_| answer("404 Not Found", "", &body)).await;
+        assert!(opinion_of(&server, quick()).await.healthy);
+    }
+}
+
+#[tokio::test]
+async fn an_upstream_has_its_own_path_host_port_and_status() {
+    let service = Server::start(|_| answer("500 Broken", "", "")).await;
+    let admin = Server::start(|_| answer("401 Unauthorized", "", "")).await;
+    let overrides = ProbeOverrides {
+        probe: None,
+        path: Some("/up?full=1".to_owned()),
+        host: Some("app.example.org".to_owned()),
+        port: admin.address.rsplit(':').next().unwrap().parse().ok(),
+        status: vec![401],
+    };
+    let target = UpstreamTarget { overrides, ..target(&service.address) };
+    assert!(opinion_of_target(target.clone()).await.healthy);
+    let head = &admin.heads()[0];
+    assert!(head.starts_with("GET /up?full=1 ") && head.contains("host: app.example.org\r\n"), "{head}");
+
+    drop(admin);
+    let opinion = opinion_of_target(target).await;
+    assert!(!opinion.gone && opinion.detail.starts_with("sick, health port"), "{opinion:?}");
+}
+
+#[tokio::test]
+async fn a_stopped_process_is_late_in_every_protocol_and_passes_a_tcp_probe() {
+    let stopped = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let mut target = target(&stopped.local_addr().unwrap().to_string());
+    target.target.tls.verify = false;
+    for protocol in [UpstreamProtocol::Http, UpstreamProtocol::H2c, UpstreamProtocol::Https] {
+        target.target.protocol = protocol;
+        let opinion = opinion_of_target(target.clone()).await;
+        assert!(!opinion.gone && opinion.detail.starts_with("late"), "{protocol:?}: {opinion:?}");
+    }
+    target.overrides.probe = Some(ProbeKind::Tcp);
+    assert!(opinion_of_target(target).await.healthy);
+}
+
+#[tokio::test]
+async fn the_read_back_keeps_its_session_and_reports_any_text() {
+    let pages = ["<html>", "{\"announcedIp\":\"10.0.0.5, oops\"}"];
+    let server =
+        Server::start(move |number| answer("200 OK", "set-cookie: sid=abc\r\n", pages[number.min(1)])).await;
+    let read_back = ReadBack::start(DialMap::default(), Duration::from_millis(300));
+    read_back.configure(vec![(name(), Target::in_clear(&*server.address))]);
+    let mut announced = read_back.announced();
+    for page in [AnnouncedPage::Absent, AnnouncedPage::Text("10.0.0.5, oops".to_owned())] {
+        let seen = announced.wait_for(|pages| pages.get(&name()) == Some(&page));
+        drop(tokio::time::timeout(Duration::from_secs(10), seen).await.unwrap());
+    }
+    let second = &server.heads()[1];
+    assert!(second.contains("cookie: sid=abc") && second.contains("x-forwarded-proto: https"), "{second}");
 }
 
 proptest::proptest! {
@@ -180,7 +267,8 @@ proptest::proptest! {
     ) {
         let status = http::StatusCode::from_u16(status).unwrap();
         let answer = Answer { status, headers: http::HeaderMap::new(), body: body.clone().into() };
-        let (well, opens) = (is_well(&answer).is_ok(), shakes_hands(&answer).is_ok());
+        let settings = HealthSpec { path: "/up".to_owned(), ..quick() }.probe_with(&ProbeOverrides::default());
+        let (well, opens) = (judge_response(&settings, &answer).is_ok(), judge_handshake(&answer).is_ok());
         proptest::prop_assert!(status.is_success() || !well && !opens);
         if let Ok(json) = serde_json::from_slice::<serde_json::Value>(&body)
             && json.get("status").is_some_and(|said| said.is_object() || said.is_array() || said.is_null())

@@ -79,11 +79,13 @@ pub enum Fault {
     UnhealthySiteNeverOwns,
     /// Controller: an owner that reports an expired certificate keeps the address.
     UnableOwnerStays,
+    /// Permits: an endpoint accepts a permit for a primary that it has reported as stopped.
+    PermitAfterStop,
 }
 
 impl Fault {
     /// All of them.
-    pub const ALL: [Self; 36] = [
+    pub const ALL: [Self; 37] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
         Self::GrantAfterProposedRevoke,
@@ -120,6 +122,7 @@ impl Fault {
         Self::FailedOwnersForgotten,
         Self::UnhealthySiteNeverOwns,
         Self::UnableOwnerStays,
+        Self::PermitAfterStop,
     ];
 
     /// Those of the controller and the holder, which the simulation without consensus can notice.

@@ -241,6 +241,23 @@ pub(crate) fn spec_with_redis() -> ClusterSpec {
     spec
 }
 
+/// The example with probe settings, a sticky route and rooms by path.
+fn spec_with_meetings() -> ClusterSpec {
+    use crate::spec::{ProbeKind, ProbeOverrides, Sticky};
+    let mut spec = spec();
+    spec.health.probe = ProbeKind::SocketIo;
+    spec.upstreams[0].health = ProbeOverrides {
+        probe: Some(ProbeKind::Http),
+        path: Some("/up?full=1".to_owned()),
+        host: Some("meet.example.org".to_owned()),
+        port: Some(8_081),
+        status: vec![200, 401],
+    };
+    spec.routes[0].sticky = Some(Sticky::Websocket);
+    spec.routes[0].room_path = Some("/socket.io/{room}".to_owned());
+    spec
+}
+
 /// The same without what is not allowed any more.
 pub(crate) fn sound_spec() -> ClusterSpec {
     from_toml(&sound_text()).unwrap()
@@ -470,6 +487,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 why: "asked by anna".to_owned(),
             }),
         ),
+        ("apply-spec-meetings", Command::ApplySpec { spec: Arc::new(spec_with_meetings()) }),
         ("fence-redis", Command::Redis(RedisCommand::Fence { token })),
         (
             "appoint-redis",

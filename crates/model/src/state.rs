@@ -58,8 +58,10 @@ impl Format {
     pub const REDIS: Self = Self(8);
     /// Moves an address regardless of the breaker when its owner is gone, and changes addresses that are held.
     pub const AVAILABILITY: Self = Self(9);
+    /// Knows probe settings for each upstream, sticky routes and rooms by path. Any node may grant a Redis permit.
+    pub const MEETINGS: Self = Self(10);
     /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::AVAILABILITY;
+    pub const NEWEST: Self = Self::MEETINGS;
 }
 
 /// The replicated state.

@@ -7,6 +7,7 @@ use crate::http1::Http1;
 use crate::http2::StreamPatience;
 use crate::patience::Silence;
 use crate::pool::{Returning, Stream};
+use crate::sticky::SidRecorder;
 use crate::table::Opened;
 use crate::tally::{Counts, Tally};
 use crate::upload::{BodyError, Upload};
@@ -58,6 +59,8 @@ pub(crate) struct Attached {
     pub(crate) counting: Option<Counting>,
     pub(crate) request: Option<Counted>,
     pub(crate) upstream: Option<Opened>,
+    /// Reader of the body, if it opens a Socket.IO session that must be remembered.
+    pub(crate) sid: Option<Box<SidRecorder>>,
     pub(crate) waiting: Arc<crate::client_io::Waiting>,
     /// With HTTP/2, how long its client may take nothing.
     pub(crate) stream: Option<Rc<StreamPatience>>,
@@ -180,6 +183,9 @@ impl AnswerBody {
                     return Poll::Ready(Some(Err(BodyError::Silent(silence.limit()).into())));
                 };
                 silence.broken();
+                if let Some(Ok(frame)) = &frame {
+                    self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
+                }
                 from.give_back_at_end();
                 Poll::Ready(frame)
             }

@@ -1,14 +1,15 @@
 //! What a request has to do with upstreams: which one is asked, on which connection, and what becomes of its answer.
 
-use crate::balance::{choose, place_of_room};
+use crate::balance::choose;
 use crate::body::{AnswerBody, Attached, From};
 use crate::forward::{Finish, refused};
 use crate::headers;
 use crate::http1::{self, Http1, Unanswered};
 use crate::local::Problem;
 use crate::passed::Passed;
+use crate::placement::RoomLookup;
 use crate::pool::{Connection, Sender, Shared};
-use crate::rooms::RoomRefused;
+use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable, Upstream};
 use crate::tally::Counts;
 use crate::tunnel::Tunnel;
@@ -19,12 +20,16 @@ use hyper::upgrade::OnUpgrade;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, sleep_until};
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_upstream::Purpose;
 
 /// Upstreams that one request tries at most.
 const ATTEMPTS_MAX: usize = 3;
+/// Time that a request waits for its room to move when the room's upstream is unreachable. It covers the verdict with default
+/// probes. After an error, a Socket.IO client would back off for up to three seconds.
+const VERDICT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// A request, as upstreams are asked it.
 pub(crate) struct Asked {
@@ -37,6 +42,7 @@ pub(crate) struct Asked {
     /// Set if it wants to become a WebSocket.
     pub(crate) client: Option<OnUpgrade>,
     pub(crate) room: Option<RoomKey>,
+    pub(crate) affinity: Option<Box<Affinity>>,
     /// The client's address, as headers have it.
     pub(crate) address: HeaderValue,
 }
@@ -72,6 +78,8 @@ enum Failed {
     Unreached,
     /// It may have been acted upon.
     Lost(Problem),
+    /// The upstream of the room was given up while the request waited.
+    GivenUp,
     /// The client's own doing.
     Client(Problem),
 }
@@ -79,7 +87,12 @@ enum Failed {
 impl Exchange {
     pub(crate) async fn answer(mut self: Box<Self>) -> Response<AnswerBody> {
         let table = Arc::clone(&self.table);
-        let answered = self.exchange(&table).await;
+        let mut answered = self.exchange(&table).await;
+        if answered.is_err()
+            && let Some(newer) = self.table_for_retry()
+        {
+            answered = Box::pin(self.exchange(&newer)).await;
+        }
         let Self { route, attached, finish, .. } = *self;
         let response = match answered {
             Ok(Answered { response, from }) => {
@@ -91,22 +104,33 @@ impl Exchange {
         finish.finish(&table, response)
     }
 
+    /// The table in force, if a failed request can follow its room away from a lost upstream.
+    fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
+        let is_given_up =
+            self.attached.upstream.as_ref().is_some_and(|opened| *opened.load.given_up.borrow());
+        let table = (is_given_up && self.asked.room.is_some() && self.is_repeatable())
+            .then(|| self.finish.core.table())?;
+        (table.routes.get(self.route)?.name == self.table.routes[self.route].name).then_some(table)
+    }
+
     async fn exchange(&mut self, table: &RoutingTable) -> Result<Answered, Problem> {
         let route = &table.routes[self.route];
         let core = Rc::clone(&self.finish.core);
-        let mut fixed = match self.asked.room {
-            Some(room) => Some(Box::pin(self.upstream_of_room(table, route, room)).await?),
-            None => None,
+        let mut fixed = match (self.asked.room, &self.asked.affinity) {
+            (Some(room), _) => Some(Box::pin(self.upstream_of_room(table, route, room)).await?),
+            (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
+            (None, None) => None,
         };
-        let in_room = fixed.is_some();
         core.retries.deposit(table.limits.retry_percent);
         let mut tried: Vec<UpstreamName> = Vec::new();
         // Finding the room's place is not the upstream's time.
-        let mut asked_at = if in_room { Instant::now() } else { self.began };
+        let mut asked_at = if fixed.is_some() { Instant::now() } else { self.began };
         while tried.len() < ATTEMPTS_MAX {
-            let next = if in_room {
+            let next = if let Some(fixed) = fixed.take() {
+                fixed
+            } else if self.asked.room.is_some() {
                 // A room is in one place: another upstream would be another room.
-                fixed.take().ok_or(Problem::RoomUnavailable)?
+                return Err(Problem::RoomUnavailable);
             } else {
                 let none = if tried.is_empty() { Problem::NoUpstream } else { Problem::Unreachable };
                 let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
@@ -118,9 +142,26 @@ impl Exchange {
             {
                 logged.0.upstream = Some(next.name.clone());
             }
-            match self.attempt(route, next, asked_at).await {
+            let attempt = if self.asked.room.is_some() {
+                Box::pin(self.attempt_in_room(route, next, asked_at)).await
+            } else {
+                self.attempt(route, next, asked_at).await
+            };
+            match attempt {
                 Ok(answered) => match self.take(route, next, answered, asked_at)? {
-                    Taken::Answered(answered) => return Ok(answered),
+                    Taken::Answered(mut answered) => {
+                        if let Some(affinity) = &self.asked.affinity {
+                            affinity.set_cookie(
+                                &core,
+                                (table, route),
+                                self.asked.room,
+                                next,
+                                &mut answered.response,
+                            );
+                            self.attached.sid = affinity.recorder(&core, next);
+                        }
+                        return Ok(answered);
+                    }
                     Taken::RoomMoved(room) => {
                         fixed = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
@@ -137,6 +178,7 @@ impl Exchange {
                     core.failed(next, &table.health);
                     return Err(problem);
                 }
+                Err(Failed::GivenUp) => return Err(Problem::RoomUnavailable),
                 Err(Failed::Client(problem)) => return Err(problem),
             }
             tried.push(next.name.clone());
@@ -152,20 +194,33 @@ impl Exchange {
         route: &'a Route,
         room: RoomKey,
     ) -> Result<&'a Upstream, Problem> {
-        let rooms = &self.finish.core.rooms;
-        let remembered = rooms.remembered(room);
-        let known = remembered.as_ref().and_then(|name| table.of_route(route, name));
-        if let Some(upstream) = known.filter(|upstream| RoutingTable::keeps_rooms(route, upstream)) {
-            return Ok(upstream);
-        }
         let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
-        let proposal = place_of_room(table, route, ip, room).ok_or(Problem::NoUpstream)?;
-        let placed = rooms.place(room, proposal.name.clone(), remembered).await;
-        let placed = placed.map_err(|refused| match refused {
-            RoomRefused::QuorumUnknown => Problem::RoomRefused,
-            RoomRefused::TooManyNew => Problem::TooManyNewRooms,
-        })?;
-        table.of_route(route, &placed).ok_or(Problem::RoomUnavailable)
+        RoomLookup { core: &self.finish.core, ip, table, route, room }.upstream().await
+    }
+
+    /// An attempt that ends when the room's upstream is given up. The client would otherwise wait while its room is elsewhere.
+    async fn attempt_in_room(
+        &mut self,
+        route: &Route,
+        upstream: &Upstream,
+        asked_at: Instant,
+    ) -> Result<Answered, Failed> {
+        let attempt = async {
+            let answered = self.attempt(route, upstream, asked_at).await;
+            let is_unreachable =
+                matches!(answered, Err(Failed::Unreached | Failed::Lost(Problem::Unreachable)));
+            if is_unreachable && self.is_repeatable() && !upstream.load.is_lost() {
+                self.finish.core.suspect(upstream);
+                sleep_until(asked_at + VERDICT_WAIT).await;
+            }
+            answered
+        };
+        let mut given_up = upstream.load.given_up.subscribe();
+        tokio::select! {
+            biased;
+            answered = attempt => answered,
+            _ = given_up.wait_for(|given_up| *given_up && upstream.load.is_lost()) => Err(Failed::GivenUp),
+        }
     }
 
     /// One upstream: on a kept connection if there is one, and once more on a new one if the kept one was closed.

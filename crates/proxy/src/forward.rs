@@ -14,6 +14,7 @@ use crate::host::Host;
 use crate::http2::current_stream;
 use crate::local::{self, Problem, WHO_PATH};
 use crate::passed::{Passed, Told};
+use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable};
 use crate::upload::RequestBody;
 use crate::worker::Core;
@@ -26,7 +27,6 @@ use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::Instant;
-use twinsite_model::RoomKey;
 
 /// The right to answer has ended: nothing may be said.
 #[derive(Debug, thiserror::Error)]
@@ -63,6 +63,7 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
         counting: None,
         request: Some(context.group.count(What::Request)),
         upstream: None,
+        sid: None,
         waiting: Arc::clone(&context.waiting),
         stream: current_stream().inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
@@ -151,8 +152,10 @@ impl Routing<'_> {
         }
         let edits = route.request_edits.as_ref().map(|edits| (edits, edits.values(&facts)));
         let address = self.prepare(route, origin, &request, attached)?;
-        let room = route.room_query.as_deref().and_then(|name| room(request.uri().query()?, name));
-        let room = room.map(|room| RoomKey::of(&self.core.options.cluster, &room));
+        let cluster = &self.core.options.cluster;
+        let room = route.rooms.room(cluster, uri);
+        let affinity =
+            route.sticky.map(|mode| Box::new(Affinity::of(mode, cluster, origin.scheme, uri, headers)));
         let websocket = request.method() == Method::GET && headers::wants_websocket(request.headers());
         let mut request = request;
         let client = websocket.then(|| hyper::upgrade::on(&mut request));
@@ -170,7 +173,7 @@ impl Routing<'_> {
         let has_body = body.is_some();
         Ok(Routed::Asks(
             place,
-            Asked { method: head.method, target, headers, body, has_body, client, room, address },
+            Asked { method: head.method, target, headers, body, has_body, client, room, affinity, address },
         ))
     }
 
@@ -268,39 +271,4 @@ fn compressed(response: Response<AnswerBody>, wish: Wish) -> Response<AnswerBody
         }
     };
     Response::from_parts(head, body)
-}
-
-/// The room that a query names. The name never leaves this function's caller but as a hash.
-fn room(query: &str, parameter: &str) -> Option<String> {
-    let mut pairs = form_urlencoded::parse(query.as_bytes());
-    let (_, room) = pairs.find(|(name, room)| name == parameter && !room.is_empty())?;
-    Some(room.into_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rooms_are_decoded() {
-        assert_eq!(room("peerId=1&roomId=board%20room", "roomId").as_deref(), Some("board room"));
-        assert_eq!(room("roomId=&x=1", "roomId"), None);
-        assert_eq!(room("x=roomId", "roomId"), None);
-    }
-
-    proptest::proptest! {
-        #![proptest_config(twinsite_fuzz::config())]
-
-        /// Whatever the query: a room that is found has a name, and is found again by it.
-        #[test]
-        fn fuzz_room_query(bytes in twinsite_fuzz::mutated(
-            ["peerId=1&roomId=board%20room", "roomId=&roomId=%e2%82%ac+x", "room%49d=a;b"].map(Vec::from).into()
-        )) {
-            if let Some(found) = room(&String::from_utf8_lossy(&bytes), "roomId") {
-                let query = form_urlencoded::Serializer::new(String::new()).append_pair("roomId", &found).finish();
-                proptest::prop_assert!(!found.is_empty());
-                proptest::prop_assert_eq!(room(&query, "roomId"), Some(found));
-            }
-        }
-    }
 }

@@ -1,7 +1,7 @@
-//! The rooms of this node's tunnels. Touched when a tunnel begins or ends, never by a request.
+//! The rooms of this node's tunnels. Requests for a known room on a healthy upstream never touch them.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::Notify;
 use twinsite_model::{RoomKey, UpstreamName};
@@ -20,6 +20,8 @@ pub(crate) enum Leave {
 pub(crate) struct Farewell {
     why: OnceLock<Leave>,
     told: Notify,
+    /// Whether the client has closed its side. A hung upstream never closes the other one.
+    pub(crate) client_left: AtomicBool,
 }
 
 impl Farewell {
@@ -89,6 +91,14 @@ impl LiveRooms {
         let rooms = self.rooms();
         let tunnels = rooms.iter().flat_map(|(room, tunnels)| tunnels.values().map(|tunnel| (*room, tunnel)));
         tunnels.map(|(room, tunnel)| (room, tunnel.upstream.clone())).collect()
+    }
+
+    /// The upstream of the room's newest tunnel that still has a client.
+    pub(crate) fn upstream_of(&self, room: RoomKey) -> Option<UpstreamName> {
+        let in_use = |tunnel: &&InRoom| {
+            tunnel.farewell.why.get().is_none() && !tunnel.farewell.client_left.load(Ordering::Relaxed)
+        };
+        Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
     }
 
     /// Ends the room's tunnels to elsewhere.

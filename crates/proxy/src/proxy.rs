@@ -8,8 +8,10 @@ use crate::descriptors::Descriptors;
 use crate::group::{Closing, Group, Load, Phase, What};
 use crate::last_clients::LastClients;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
+use crate::loss::Reachability;
 use crate::open::{Changed, OpenConnections};
 use crate::rooms::Rooms;
+use crate::sticky::SidTable;
 use crate::table::{RoutingTable, UpstreamLoad};
 use crate::tally::Tallies;
 use crate::tls::{CertificatesState, Tls};
@@ -125,6 +127,7 @@ struct Inner {
     admission: Arc<Admission>,
     failures: broadcast::Sender<UpstreamName>,
     live: Arc<LiveRooms>,
+    sids: Arc<SidTable>,
     tls: Arc<Tls>,
     routes: Tallies,
     upstreams: Tallies,
@@ -176,6 +179,7 @@ impl Proxy {
         });
         let (failures, _) = broadcast::channel(FAILURES_KEPT);
         let (own, live) = (Group::new(None), Arc::new(LiveRooms::default()));
+        let sids = Arc::<SidTable>::default();
         let admission = Admission::new(Descriptors::now());
         let (no_more, open, stop) = (CancellationToken::new(), TaskTracker::new(), CancellationToken::new());
         let (cores, receivers) = Cores::new(count);
@@ -186,6 +190,7 @@ impl Proxy {
                 table: Arc::clone(&table),
                 failures: failures.clone(),
                 live: Arc::clone(&live),
+                sids: Arc::clone(&sids),
                 tls: Arc::clone(&tls),
                 listeners: listeners.pop().unwrap_or_default(),
                 own: Arc::clone(&own),
@@ -214,6 +219,7 @@ impl Proxy {
             admission,
             failures,
             live,
+            sids,
             tls,
             routes: Tallies::default(),
             upstreams: Tallies::default(),
@@ -255,8 +261,28 @@ impl Proxy {
         given_up.extend(removed.map(|(_, load)| (load, true)));
         self.inner.table.table.store(Arc::new(table));
         for (load, is_given_up) in given_up {
-            load.given_up.send_if_modified(|known| std::mem::replace(known, is_given_up) != is_given_up);
+            load.set_given_up(is_given_up);
         }
+    }
+
+    /// Checks the unhealthy upstreams against this node's probe results, and closes the tunnels to those that are gone or hung.
+    /// Call it several times a second.
+    pub fn review_upstreams(&self, probes: impl Fn(&UpstreamName) -> Option<Reachability>) {
+        let _no_publish = self.inner.table.loads.lock().unwrap_or_else(PoisonError::into_inner);
+        let table = self.inner.table.table.load();
+        for index in &table.unhealthy {
+            let upstream = &table.upstreams[*index];
+            let was_lost = upstream.load.is_lost();
+            upstream.load.loss.review(probes(&upstream.name));
+            if upstream.load.is_lost() != was_lost {
+                upstream.load.set_given_up(table.gives_up(*index));
+            }
+        }
+    }
+
+    /// The upstream to which this node carries a room's tunnels, or a Socket.IO session.
+    pub fn upstream_in_use(&self, key: RoomKey) -> Option<UpstreamName> {
+        self.inner.live.upstream_of(key).or_else(|| self.inner.sids.get(key))
     }
 
     /// Serves a connection that came in at a floating IP, as long as the authority holds.

@@ -2,6 +2,8 @@
 
 use crate::edits::Edits;
 use crate::facts::Facts;
+use crate::loss::LossDetector;
+use crate::room_name::RoomSelector;
 use crate::standing::{Strikes, Warmth};
 use crate::tally::Tally;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,9 +13,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::spec::{
     Balance, CertificateSpec, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
-    RespondSpec, RouteSpec, Scheme,
+    RespondSpec, RouteSpec, Scheme, Sticky,
 };
-use twinsite_model::{FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict};
+use twinsite_model::{
+    FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
+};
 use twinsite_upstream::Target;
 
 /// Immutable once published.
@@ -22,6 +26,9 @@ pub struct RoutingTable {
     pub(crate) routes: Vec<Route>,
     pub(crate) upstreams: Vec<Upstream>,
     index: BTreeMap<UpstreamName, usize>,
+    by_id: BTreeMap<u64, usize>,
+    /// Indices of the unhealthy upstreams.
+    pub(crate) unhealthy: Vec<usize>,
     pub(crate) limits: ProxySpec,
     pub(crate) health: HealthSpec,
     /// The shortest silence that any route allows a body.
@@ -40,6 +47,8 @@ pub struct RoutingTable {
 #[derive(Debug, Clone)]
 pub(crate) struct Upstream {
     pub(crate) name: UpstreamName,
+    /// Hash of the name, for cookies. It is the same on all nodes.
+    pub(crate) id: u64,
     pub(crate) target: Arc<Target>,
     pub(crate) weight: u32,
     pub(crate) verdict: Verdict,
@@ -56,6 +65,7 @@ pub(crate) struct UpstreamLoad {
     pub(crate) tunnels: AtomicU32,
     /// Whether the upstream is given up, and tunnels to it must end.
     pub(crate) given_up: watch::Sender<bool>,
+    pub(crate) loss: LossDetector,
     /// What this node makes of its failures.
     pub(crate) strikes: Strikes,
     /// Whether it is getting warm.
@@ -70,6 +80,7 @@ impl Default for UpstreamLoad {
             open: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
             given_up: watch::Sender::new(false),
+            loss: LossDetector::default(),
             strikes: Strikes::default(),
             warmth: Warmth::default(),
             was_unhealthy: AtomicBool::new(false),
@@ -80,7 +91,7 @@ impl Default for UpstreamLoad {
 /// Counts one request or tunnel while it lives.
 #[derive(Debug)]
 pub(crate) struct Opened {
-    load: Arc<UpstreamLoad>,
+    pub(crate) load: Arc<UpstreamLoad>,
     tunnel: bool,
 }
 
@@ -90,7 +101,17 @@ impl UpstreamLoad {
         let was_unhealthy = self.was_unhealthy.swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
         if was_unhealthy && verdict != Verdict::Unhealthy {
             self.warmth.begin(slow_start);
+            self.loss.review(None);
         }
+    }
+
+    /// Whether the upstream is unhealthy, and this node finds it gone or hung.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.loss.is_lost()
+    }
+
+    pub(crate) fn set_given_up(&self, given_up: bool) {
+        self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
     }
 
     pub(crate) fn open(self: &Arc<Self>, tunnel: bool) -> Opened {
@@ -129,7 +150,8 @@ pub(crate) struct Route {
     pub(crate) balance: Balance,
     /// Whether its upstreams have different weights.
     pub(crate) is_uneven: bool,
-    pub(crate) room_query: Option<String>,
+    pub(crate) rooms: RoomSelector,
+    pub(crate) sticky: Option<Sticky>,
     pub(crate) connect_timeout: Duration,
     pub(crate) response_timeout: Duration,
     pub(crate) body_idle_timeout: Duration,
@@ -170,6 +192,7 @@ impl RoutingTable {
             .iter()
             .map(|upstream| Upstream {
                 name: upstream.name.clone(),
+                id: rendezvous::score(upstream.name.as_str(), spec.cluster.as_str().as_bytes()),
                 target: Arc::new(Target::of(upstream)),
                 weight: upstream.weight,
                 verdict: state.verdict(&upstream.name),
@@ -190,6 +213,10 @@ impl RoutingTable {
         let silence_min = silences.min().unwrap_or(limits.keep_alive_timeout.0);
         let tls_ports = spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.tls_ports.clone())).collect();
         Self {
+            by_id: upstreams.iter().enumerate().map(|(index, upstream)| (upstream.id, index)).collect(),
+            unhealthy: (0..upstreams.len())
+                .filter(|index| upstreams[*index].verdict == Verdict::Unhealthy)
+                .collect(),
             routes,
             upstreams,
             index,
@@ -210,6 +237,8 @@ impl RoutingTable {
             routes: Vec::new(),
             upstreams: Vec::new(),
             index: BTreeMap::new(),
+            by_id: BTreeMap::new(),
+            unhealthy: Vec::new(),
             limits: ProxySpec::default(),
             health: HealthSpec::default(),
             silence_min: ProxySpec::default().keep_alive_timeout.0,
@@ -251,17 +280,22 @@ impl RoutingTable {
         route.members.contains(index).then(|| &self.upstreams[*index])
     }
 
-    /// Whether a room that is there may stay there.
+    /// The upstream with this id, if the route may use it.
+    pub(crate) fn of_route_by_id(&self, route: &Route, id: u64) -> Option<&Upstream> {
+        let index = self.by_id.get(&id)?;
+        route.members.contains(index).then(|| &self.upstreams[*index])
+    }
+
+    /// Whether a room stays at the upstream even without tunnels.
     pub(crate) fn keeps_rooms(route: &Route, upstream: &Upstream) -> bool {
         upstream.verdict != Verdict::Unhealthy || route.is_all_bad()
     }
 
-    /// Whether tunnels to the upstream at this index have no future: it is bad, and none of its routes keeps its rooms
-    /// there all the same.
+    /// Whether the tunnels to the upstream at this index must close: it is lost, and each of its routes has an alternative.
     pub(crate) fn gives_up(&self, index: usize) -> bool {
         let upstream = &self.upstreams[index];
         let mut routes = self.routes.iter().filter(|route| route.members.contains(&index));
-        upstream.verdict == Verdict::Unhealthy && !routes.any(|route| Self::keeps_rooms(route, upstream))
+        upstream.load.is_lost() && !routes.any(|route| Self::keeps_rooms(route, upstream))
     }
 
     /// The groups of upstreams to try, the best first: the healthy ones site after site, then those of which nothing is
@@ -317,7 +351,8 @@ impl Route {
             compress: spec.compress.clone(),
             balance: spec.balance,
             is_uneven,
-            room_query: spec.room_query.clone(),
+            rooms: RoomSelector::of(spec),
+            sticky: spec.sticky,
             connect_timeout: spec.connect_timeout.0,
             response_timeout: spec.response_timeout.0,
             body_idle_timeout: spec.body_idle_timeout.0,

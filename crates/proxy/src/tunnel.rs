@@ -4,11 +4,11 @@ use crate::connection::{Context, Place, cut_off};
 use crate::edge::Edge;
 use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
 use crate::group::{Closing, Counted, Phase, What};
-use crate::live_rooms::{Leave, LiveRoom};
+use crate::live_rooms::{Farewell, Leave, LiveRoom};
 use crate::patience::coarse_now;
 use crate::read_ahead::read_and;
 use crate::seldom::seldom;
-use crate::table::{Opened, Upstream};
+use crate::table::{Opened, Upstream, UpstreamLoad};
 use crate::worker::Core;
 use bytes::Bytes;
 use hyper::upgrade::{OnUpgrade, Parts};
@@ -17,6 +17,8 @@ use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context as Waker, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -93,7 +95,7 @@ pub(crate) struct Tunnel {
     _as_open: Counted,
     /// That it began during a drain.
     as_late: Option<Counted>,
-    _opened: Opened,
+    opened: Opened,
     live: Option<LiveRoom>,
 }
 
@@ -112,7 +114,7 @@ impl Tunnel {
             _place: Rc::clone(&context.place),
             as_late: context.group.is_leaving().then(|| context.group.count(What::LateTunnel)),
             _as_open: context.group.count(What::Tunnel),
-            _opened: upstream.load.open(true),
+            opened: upstream.load.open(true),
             live: room.map(|room| core.live.note(room, &upstream.name)),
         }
     }
@@ -138,6 +140,8 @@ impl Tunnel {
             active: coarse_now(),
             holding_back: false,
             upwards_first: true,
+            load: Arc::clone(&self.opened.load),
+            in_room: self.live.as_ref().map(|live| Arc::clone(&live.farewell)),
         };
         let ended = self.carry(&mut copy).await;
         if let Some(goodbye) = ended.goodbye() {
@@ -236,22 +240,30 @@ struct Copy {
     holding_back: bool,
     /// Which direction has the first turn.
     upwards_first: bool,
+    load: Arc<UpstreamLoad>,
+    in_room: Option<Arc<Farewell>>,
 }
 
 impl Copy {
     /// Carries what can be carried; ready when both directions are done.
     fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
-        let mut moved = false;
+        let (mut sent, mut received) = (false, false);
         self.upwards_first = !self.upwards_first;
         let (up, down) = if self.upwards_first {
-            let up = self.poll_up(cx, &mut moved);
-            (up, self.poll_down(cx, &mut moved))
+            let up = self.poll_up(cx, &mut sent);
+            (up, self.poll_down(cx, &mut received))
         } else {
-            let down = self.poll_down(cx, &mut moved);
-            (self.poll_up(cx, &mut moved), down)
+            let down = self.poll_down(cx, &mut received);
+            (self.poll_up(cx, &mut sent), down)
         };
-        if moved {
+        if sent || received {
             self.active = coarse_now();
+        }
+        if received {
+            self.load.loss.received(self.active);
+        }
+        if let Some(in_room) = self.in_room.take_if(|_| self.to_upstream.read_ended) {
+            in_room.client_left.store(true, Ordering::Relaxed);
         }
         match (up, down) {
             (Poll::Ready(Err(error)), _) | (_, Poll::Ready(Err(error))) => Poll::Ready(Err(error)),
@@ -438,15 +450,15 @@ mod tests {
     struct Woken(std::sync::atomic::AtomicBool);
 
     impl std::task::Wake for Woken {
-        fn wake(self: std::sync::Arc<Self>) {
-            self.0.store(true, std::sync::atomic::Ordering::Relaxed);
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
         }
     }
 
     #[test]
     fn a_stream_without_a_pause_lets_others_have_a_turn() {
-        let woken = std::sync::Arc::new(Woken(false.into()));
-        let waker = std::sync::Arc::clone(&woken).into();
+        let woken = Arc::new(Woken(false.into()));
+        let waker = Arc::clone(&woken).into();
         let mut direction = Direction::new(Bytes::from_static(b"read ahead"));
         let (mut moved, mut written) = (false, 0);
         let turn =
@@ -456,6 +468,6 @@ mod tests {
             });
         assert!(turn.is_pending() && moved);
         assert!(written > READ_BYTES && written < STEPS_MAX * READ_BYTES, "{written}");
-        assert!(woken.0.load(std::sync::atomic::Ordering::Relaxed), "there is more to do");
+        assert!(woken.0.load(Ordering::Relaxed), "there is more to do");
     }
 }

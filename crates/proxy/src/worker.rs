@@ -12,6 +12,7 @@ use crate::pool::Pool;
 use crate::proxy::{BACKLOG, ProxyOptions, Published};
 use crate::retries::RetryBudget;
 use crate::rooms::Rooms;
+use crate::sticky::SidTable;
 use crate::table::{RoutingTable, Upstream};
 use crate::tls::Tls;
 use arc_swap::ArcSwap;
@@ -56,6 +57,7 @@ pub(crate) struct Start {
     pub(crate) table: Arc<Published>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
     pub(crate) live: Arc<LiveRooms>,
+    pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
     pub(crate) own: Arc<Group>,
@@ -84,6 +86,7 @@ pub(crate) struct Core {
     pub(crate) turns: Turns,
     pub(crate) retries: RetryBudget,
     pub(crate) live: Arc<LiveRooms>,
+    pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) admission: Arc<Admission>,
     table: RefCell<Cache<Arc<ArcSwap<RoutingTable>>, Arc<RoutingTable>>>,
@@ -110,6 +113,11 @@ impl Core {
             metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
                 .increment(1);
         }
+        self.suspect(upstream);
+    }
+
+    /// Brings the next probe of an upstream forward.
+    pub(crate) fn suspect(&self, upstream: &Upstream) {
         let _nobody_listens = self.failures.send(upstream.name.clone());
     }
 }
@@ -141,6 +149,7 @@ async fn work(start: Start) -> io::Result<()> {
         table,
         failures,
         live,
+        sids,
         tls,
         listeners,
         own,
@@ -165,6 +174,7 @@ async fn work(start: Start) -> io::Result<()> {
         turns: Turns::default(),
         retries: RetryBudget::default(),
         live,
+        sids,
         tls,
         admission,
         table: RefCell::new(Cache::new(Arc::clone(&table.table))),

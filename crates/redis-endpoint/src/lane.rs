@@ -71,7 +71,7 @@ impl Lost {
 /// The way of one database.
 pub(crate) struct Lane {
     database: u8,
-    options: Rc<Options>,
+    options: Cell<Options>,
     queue: RefCell<Queue>,
     /// Told when a command comes and no other waits.
     begun: Notify,
@@ -81,32 +81,46 @@ pub(crate) struct Lane {
     frank: Cell<Option<Instant>>,
     tally: Rc<Tally>,
     /// What servers have answered, if that is to be given again.
-    memory: Option<RefCell<Memory>>,
+    memory: RefCell<Option<Memory>>,
 }
 
 impl Lane {
     pub(crate) fn start(
         database: u8,
-        options: &Rc<Options>,
+        options: Options,
         tally: &Rc<Tally>,
         route: watch::Receiver<Route>,
     ) -> Rc<Self> {
         let lane = Rc::new(Self {
             database,
-            options: Rc::clone(options),
+            options: Cell::new(options),
             queue: RefCell::default(),
             begun: Notify::new(),
             away: RefCell::new(Some((Instant::now(), Why::Starting.to_string()))),
             frank: Cell::new(None),
             tally: Rc::clone(tally),
-            memory: options.serve_stale.map(|lasts| RefCell::new(Memory::new(lasts))),
+            memory: RefCell::new(options.serve_stale.map(Memory::new)),
         });
-        if options.serve_stale.is_some() {
-            tokio::task::spawn_local(Rc::clone(&lane).recall());
-        }
+        tokio::task::spawn_local(Rc::clone(&lane).recall());
         tokio::task::spawn_local(Rc::clone(&lane).run(route));
         tokio::task::spawn_local(Rc::clone(&lane).expire());
         lane
+    }
+
+    pub(crate) fn configure(&self, options: Options) {
+        self.options.set(options);
+        if let (Some(memory), Some(lasts)) = (&mut *self.memory.borrow_mut(), options.serve_stale) {
+            memory.set_lifetime(lasts);
+        }
+        self.memory.borrow_mut().take_if(|_| options.serve_stale.is_none());
+    }
+
+    /// Starts the memory after a change of the options. It reads single commands, so earlier batches must have left the queue.
+    fn start_memory(&self) {
+        let mut memory = self.memory.borrow_mut();
+        if memory.is_none() && self.remembers() && !self.queue.borrow().has_batches() {
+            *memory = self.options.get().serve_stale.map(Memory::new);
+        }
     }
 
     /// Adds how it stands.
@@ -125,17 +139,17 @@ impl Lane {
 
     /// Whether it is time to answer from memory.
     fn is_forsaken(&self) -> bool {
-        let after = STALE_AFTER.min(self.options.patience / 2);
+        let after = STALE_AFTER.min(self.options.get().patience / 2);
         self.away.borrow().as_ref().is_some_and(|(since, _)| since.elapsed() >= after)
     }
 
     /// Answers from memory what has begun to wait before that was time.
     async fn recall(self: Rc<Self>) {
-        let Some(memory) = &self.memory else { return };
         loop {
             sleep(LOOK_EVERY).await;
-            if self.is_forsaken() {
-                let memory = memory.borrow();
+            if self.is_forsaken()
+                && let Some(memory) = &*self.memory.borrow()
+            {
                 let recalled = self.queue.borrow_mut().recall(|message| memory.recall(message));
                 add(&self.tally.stale, recalled.len());
                 for (request, answer) in recalled {
@@ -146,14 +160,14 @@ impl Lane {
     }
 
     /// Whether each command is looked at, so that none may come together with others.
-    pub(crate) const fn remembers(&self) -> bool {
-        self.memory.is_some()
+    pub(crate) fn remembers(&self) -> bool {
+        self.options.get().serve_stale.is_some()
     }
 
     /// Takes commands in.
     pub(crate) fn submit(&self, request: Request) {
-        if let Some(memory) = &self.memory {
-            let mut memory = memory.borrow_mut();
+        self.start_memory();
+        if let Some(memory) = &mut *self.memory.borrow_mut() {
             memory.sent(&request.message);
             if self.is_forsaken()
                 && let Some(answer) = memory.recall(&request.message)
@@ -163,7 +177,7 @@ impl Lane {
             }
         }
         if let Some((since, why)) = &*self.away.borrow()
-            && since.elapsed() >= self.options.patience
+            && since.elapsed() >= self.options.get().patience
         {
             // Whoever asks now need not wait for what others waited for in vain.
             return self.no_answer(request, why);
@@ -171,7 +185,7 @@ impl Lane {
         let mut queue = self.queue.borrow_mut();
         // What has expired may still be in it, and nobody watches that.
         let is_first = queue.oldest().is_none();
-        match queue.push(request, self.options.waiting_bytes_max) {
+        match queue.push(request, self.options.get().waiting_bytes_max) {
             Ok(()) if is_first => self.begun.notify_one(),
             Ok(()) => {}
             Err(request) => {
@@ -188,9 +202,10 @@ impl Lane {
                 self.begun.notified().await;
                 continue;
             };
-            let left = self.options.patience.saturating_sub(came.elapsed());
+            let left = self.options.get().patience.saturating_sub(came.elapsed());
             if !left.is_zero() {
-                sleep(left).await;
+                // The patience may change meanwhile.
+                sleep(left.min(LOOK_EVERY)).await;
                 continue;
             }
             let why = self
@@ -198,7 +213,7 @@ impl Lane {
                 .borrow()
                 .as_ref()
                 .map_or_else(|| Why::ResponseTimeout.to_string(), |(_, why)| why.clone());
-            let expired = self.queue.borrow_mut().expire(self.options.patience, &no_answer(&why));
+            let expired = self.queue.borrow_mut().expire(self.options.get().patience, &no_answer(&why));
             add(&self.tally.unanswered, expired);
         }
     }
@@ -208,7 +223,7 @@ impl Lane {
         let mut pause = PAUSE_MIN;
         loop {
             let to = route.borrow_and_update().clone();
-            if !to.permits(&to, self.options.clock) {
+            if !to.permits(&to, self.options.get().clock) {
                 self.lost(&Lost::Nowhere(to.why_not()));
                 if route.changed().await.is_err() {
                     return; // nobody guides any more: the process ends
@@ -220,7 +235,7 @@ impl Lane {
                 Ok(stream) => {
                     if let Some((since, _)) = self.away.take() {
                         let after = since.elapsed();
-                        tracing::info!(database = self.database, ?to, ?after, "Redis answers");
+                        tracing::info!(database = self.database, %to, ?after, "Redis answers");
                     }
                     let (begun, lost) = (Instant::now(), self.hold(stream, &to, &mut route).await);
                     if begun.elapsed() > PAUSE_MAX {
@@ -247,7 +262,7 @@ impl Lane {
         let Route::To { server, under } = to else { return Err(Lost::Nowhere(to.why_not())) };
         let mut stream = server.connect().await.map_err(Lost::Why)?;
         let greeting = greet(&mut stream, server, self.database, under.is_some());
-        match timeout(self.options.answer_within, greeting).await {
+        match timeout(self.options.get().answer_within, greeting).await {
             Ok(Ok(())) => Ok(stream),
             Ok(Err(why)) => Err(Lost::Why(why)),
             Err(_) => Err(Lost::Why(Why::ResponseTimeout)),
@@ -282,7 +297,7 @@ impl Lane {
             sleep(LOOK_EVERY).await;
             if !self.queue.borrow().is_awaiting() {
                 heard.set(Instant::now());
-            } else if heard.get().elapsed() > self.options.answer_within {
+            } else if heard.get().elapsed() > self.options.get().answer_within {
                 return;
             }
         }
@@ -316,7 +331,8 @@ impl Lane {
         }
         let now = Instant::now();
         let oldest = self.queue.borrow().oldest();
-        let is_tired = oldest.is_some_and(|came| now.duration_since(came) >= self.options.patience / 4 * 3);
+        let is_tired =
+            oldest.is_some_and(|came| now.duration_since(came) >= self.options.get().patience / 4 * 3);
         if is_tired {
             self.frank.set(Some(now + FRANK_FOR));
         }
@@ -336,8 +352,8 @@ impl Lane {
     fn answered(&self, answers: &[u8], commands: usize) -> Result<(), Lost> {
         let mut queue = self.queue.borrow_mut();
         let request = queue.awaited().ok_or(Lost::Why(Why::Protocol))?;
-        if let Some(memory) = &self.memory {
-            memory.borrow_mut().answered(&request.message, answers);
+        if let Some(memory) = &mut *self.memory.borrow_mut() {
+            memory.answered(&request.message, answers);
         }
         queue.answered(answers, commands);
         add(&self.tally.answered, commands);
@@ -393,7 +409,7 @@ impl Talk<'_> {
     }
 
     fn is_permitted(&self) -> bool {
-        self.route.borrow().permits(self.to, self.lane.options.clock)
+        self.route.borrow().permits(self.to, self.lane.options.get().clock)
     }
 
     /// As much as the server takes.

@@ -62,7 +62,7 @@ impl Options {
 
 /// The ways of the databases that were asked for.
 struct Lanes {
-    options: Rc<Options>,
+    options: Cell<Options>,
     route: watch::Receiver<Route>,
     by_database: RefCell<BTreeMap<u8, Rc<Lane>>>,
     tally: Rc<Tally>,
@@ -72,7 +72,7 @@ struct Lanes {
 
 impl Lanes {
     fn of(&self, database: u8) -> Rc<Lane> {
-        let start = || Lane::start(database, &self.options, &self.tally, self.route.clone());
+        let start = || Lane::start(database, self.options.get(), &self.tally, self.route.clone());
         Rc::clone(self.by_database.borrow_mut().entry(database).or_insert_with(start))
     }
 }
@@ -85,7 +85,7 @@ impl Endpoint {
     /// Connects to where the route leads, before the first client asks.
     pub fn start(route: watch::Receiver<Route>, options: Options) -> Self {
         let lanes = Lanes {
-            options: Rc::new(options),
+            options: Cell::new(options),
             route,
             by_database: RefCell::default(),
             tally: Rc::default(),
@@ -94,6 +94,15 @@ impl Endpoint {
         };
         lanes.of(0);
         Self(Rc::new(lanes))
+    }
+
+    /// Changes [`Options::patience`] and [`Options::serve_stale`]. No connection is closed.
+    pub fn configure(&self, patience: Duration, serve_stale: Option<Duration>) {
+        let options = Options { patience, serve_stale, ..self.0.options.get() };
+        self.0.options.set(options);
+        for lane in self.0.by_database.borrow().values() {
+            lane.configure(options);
+        }
     }
 
     /// What it has done, and how it stands.

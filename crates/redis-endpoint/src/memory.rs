@@ -55,6 +55,10 @@ impl Memory {
         Self { lasts, newer: Half::default(), older: Half::default() }
     }
 
+    pub(crate) fn set_lifetime(&mut self, lasts: Duration) {
+        self.lasts = lasts;
+    }
+
     fn forget(&mut self, key: &[u8]) {
         for half in [&mut self.newer, &mut self.older] {
             if let Some((key, (_, answer))) = half.answers.remove_entry(key) {

@@ -201,6 +201,11 @@ impl Queue {
         recalled
     }
 
+    /// Whether any entry has more than one command.
+    pub(crate) fn has_batches(&self) -> bool {
+        self.requests.iter().any(|request| request.commands > 1)
+    }
+
     /// When the oldest command that still waits came.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.requests.iter().find(|request| request.asker.is_some()).map(|request| request.came)

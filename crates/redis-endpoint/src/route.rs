@@ -63,11 +63,12 @@ impl Route {
     }
 }
 
-impl fmt::Debug for Route {
+impl fmt::Display for Route {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Nowhere { why } => write!(f, "nowhere: {why}"),
-            Self::To { server, under } => write!(f, "to {server} under {under:?}"),
+            Self::To { server, under: None } => write!(f, "{server}"),
+            Self::To { server, under: Some(permit) } => write!(f, "{server} (token {})", permit.token),
         }
     }
 }

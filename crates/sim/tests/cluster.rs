@@ -23,3 +23,9 @@ fn a_life_that_breaks_a_rule_is_made_shorter() {
     assert!(left * 2 <= all, "{left} of {all}");
     assert!(shrink(&Run::of(run.seed), |_| {}).is_none(), "without the mistake nothing is broken");
 }
+
+/// In this life, a call that was lost in a partition once blocked replication long after the partition had ended.
+#[test]
+fn a_lost_call_ends_with_its_partition() {
+    assert_eq!(Run::of(10_006_537).live().violation.map(|violation| violation.to_string()), None);
+}

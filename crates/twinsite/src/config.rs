@@ -151,8 +151,11 @@ pub struct AnnounceConfig {
 pub struct SessionsConfig {
     /// A file that holds the user name.
     pub username_file: Option<PathBuf>,
-    /// A file that holds the password.
+    /// A file that holds the password. For the managed Redis the default is `credentials/redis.password`, if it exists.
     pub password_file: Option<PathBuf>,
+    /// Path of that default, if the file exists.
+    #[serde(skip)]
+    pub default_password_file: Option<PathBuf>,
     /// The certificate authority of a `rediss://` server, if it is not a public one.
     pub ca_file: Option<PathBuf>,
 }
@@ -338,6 +341,8 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
     for path in secrets.into_iter().flatten().chain(node.notify.secrets()) {
         *path = secret(path, base, credentials);
     }
+    let password = secret(Path::new("credentials/redis.password"), base, credentials);
+    node.sessions.default_password_file = password.exists().then_some(password);
     let instances = node.instances.iter_mut().map(|instance| &mut instance.announced_file);
     let sockets = node.redis.iter_mut().filter_map(|redis| redis.socket.as_mut());
     let others = [&mut node.cluster_file, &mut node.data].into_iter().chain(node.access_log.as_mut());

@@ -27,7 +27,7 @@ pub fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<Lab>>, CliError
 
 /// How many of what, and with which addresses.
 fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> Shape {
-    let shape = scenario.map_or_else(Shape::default, |scenario| scenario.topology.shape());
+    let shape = scenario.map_or_else(Shape::default, Scenario::shape);
     let family = if arguments.ipv6 { Family::Ipv6 } else { shape.family };
     Shape { family, ..shape }
 }

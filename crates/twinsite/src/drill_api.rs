@@ -85,6 +85,20 @@ impl DrillApi {
         })
     }
 
+    /// A reason why a switchover to some node would be refused now.
+    pub async fn obstacle_to_moves(&self) -> Result<Option<String>, ApiError> {
+        let state = self.answer().await?.state.unwrap_or_default();
+        if let Some(upstream) =
+            state.upstreams.iter().find(|upstream| upstream.verdict() != v1::Verdict::Healthy)
+        {
+            return Ok(Some(format!("{} is not healthy ({})", upstream.name, upstream.evidence.join("; "))));
+        }
+        let explained = self.client.explain(self.named().as_deref()).await.map_err(refused)?;
+        let mut unfit = explained.candidates.into_iter().map(|candidate| candidate.unfit);
+        let moving = explained.moving.map(|_| "the address is being placed".to_owned());
+        Ok(moving.or_else(|| unfit.find(|why| !why.is_empty())))
+    }
+
     /// The names of the cluster's nodes, for lines that people read.
     pub async fn names(&self) -> crate::cli::events::Names {
         let state = self.client.state().await.ok().and_then(|answer| answer.state);

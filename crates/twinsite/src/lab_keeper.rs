@@ -15,7 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use twinsite_drill::lab::{Lab, leftovers};
-use twinsite_drill::layout::{Family, Ground, Layout, Shape, Store};
+use twinsite_drill::layout::{Family, Ground, HTTPS_PORT, Layout, Shape, Store};
 use twinsite_drill::process::{self, Cluster, ClusterOptions, Launcher, MeetingProgram};
 use twinsite_drill::standing::{Claim, ControlSocket, Keeper, LabName, Register};
 use twinsite_model::{NodeName, SiteName};
@@ -55,6 +55,8 @@ pub struct Ready {
     pub what: String,
     /// The floating address.
     pub floating: SocketAddr,
+    /// The same with the port for HTTPS, if there is one.
+    pub https: Option<SocketAddr>,
     /// The file by which commands reach its cluster.
     pub client_file: PathBuf,
     /// The folder with a folder for each process, and its log in it.
@@ -76,7 +78,7 @@ impl Ready {
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
         format!(
             "The lab `{lab}` is up, and all in it is healthy: {what}.\n\n\
-             The floating address is http://{floating}, on a network of the lab's own.\n\n\
+             The floating address is http://{floating}{https}, on a network of the lab's own.\n\n\
              Try:\n\
              \x20 export TWINSITE_CLIENT={client}\n\
              \x20 twinsite status\n\
@@ -89,6 +91,7 @@ impl Ready {
              \x20 twinsite lab down{name}\n\n\
              The processes' folders and logs are in {directory}\n\
              (`twinsite` is {program}.)",
+            https = self.https.map(|at| format!(" and https://{at}")).unwrap_or_default(),
             lab = self.name,
             what = self.what,
             floating = self.floating,
@@ -230,10 +233,15 @@ fn keep_lab(
 ) -> Result<Exit, CliError> {
     let program = std::env::current_exe().map_err(CliError::Output)?;
     let launcher = Launcher { meeting, ..Launcher::new(program) };
+    if arguments.managed_redis && !launcher.has_redis() {
+        return Err(CliError::Usage(format!("--managed-redis: {}", local_cluster::INSTALL_REDIS)));
+    }
     let shape = Shape {
         nodes_per_site: arguments.nodes_per_site,
         instances_per_site: arguments.instances_per_site,
         family: if arguments.ipv6 { Family::Ipv6 } else { Family::Ipv4 },
+        https: arguments.https,
+        managed_redis: arguments.managed_redis,
         ..Shape::default()
     };
     let options = ClusterOptions {
@@ -281,7 +289,7 @@ async fn attend(
         let cluster = Cluster::start(options, &mut tell).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), Some(lab.clients()))?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
-        drop(local_cluster::watch(&DrillApi::connect(&file, cluster.layout())?).await?);
+        local_cluster::wait_until_healthy(&DrillApi::connect(&file, cluster.layout())?).await?;
         Ok::<_, CliError>(cluster)
     };
     let mut interrupts = Interrupts::new();
@@ -301,6 +309,7 @@ async fn attend(
         pid: std::process::id(),
         what: local_cluster::in_words(layout),
         floating: layout.floating,
+        https: layout.https.as_ref().map(|_| SocketAddr::new(layout.floating.ip(), HTTPS_PORT)),
         client_file: found.client_file(),
         directory: found.files(),
         clients: lab.clients(),

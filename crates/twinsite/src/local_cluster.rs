@@ -18,6 +18,8 @@ use twinsite_model::dial::DialMap;
 
 /// How long the API of a healthy cluster may take until it answers.
 const API_PATIENCE: Duration = Duration::from_secs(10);
+/// Time that a serving cluster may take to agree that all its parts are healthy.
+const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// How a cluster is reached, in its own folder.
 pub const CLIENT_FILE: &str = "client.toml";
@@ -95,6 +97,7 @@ impl LocalCluster {
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
         let api = DrillApi::connect(&file, cluster.layout())?;
+        wait_until_healthy(&api).await?;
         Ok(Self { cluster, api })
     }
 
@@ -124,6 +127,18 @@ pub fn write_client_file(
     };
     file.write(&directory.join(CLIENT_FILE))?;
     Ok(file)
+}
+
+/// Waits until the cluster would accept a switchover. It serves clients earlier, before it has agreed on all verdicts.
+pub async fn wait_until_healthy(api: &DrillApi) -> Result<(), CliError> {
+    let deadline = tokio::time::Instant::now() + HEALTHY_TIMEOUT;
+    while let Some(why) = api.obstacle_to_moves().await.unwrap_or_else(|error| Some(error.message)) {
+        if tokio::time::Instant::now() >= deadline {
+            return Err(CliError::Unreachable(format!("the cluster did not become healthy: {why}")));
+        }
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    Ok(())
 }
 
 /// Waits until the API of a healthy cluster answers, and follows its changes.

@@ -26,6 +26,7 @@ mod progress;
 mod recovery_note;
 mod redis_endpoint;
 mod redis_guide;
+mod redis_settings;
 mod scenarios;
 mod sealed_file;
 mod service_manager;

@@ -1,38 +1,30 @@
 //! `twinsite redis-endpoint`: what the meeting servers of this host use as their Redis.
 
+mod node_link;
+mod router;
+
 use crate::cli::CliError;
 use crate::cli::arguments::NodeArguments;
 use crate::config::{self, Loaded, RedisEndpointConfig};
-use crate::node::{ended_by_signal, exit_with_stdin, redis_credentials, redis_server};
-use crate::redis_guide::{self, Guide, LINE_BYTES_MAX, Said};
-use crate::{service_manager, telemetry};
+use crate::live_credentials::{self, LiveCredentials};
+use crate::node::{ended_by_signal, exit_with_stdin, follow_renewals};
+use crate::peer::Peers;
+use crate::redis_settings::{EndpointSettings, PrimarySource};
+use crate::{redis_guide, service_manager, telemetry};
+use router::Router;
 use rustix::fs::{FlockOperation, flock};
-use std::cell::Cell;
 use std::fs::{File, Permissions};
-use std::io;
-use std::net::SocketAddr;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
-use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::{Builder, LocalOptions};
-use tokio::sync::{Notify, watch};
-use twinsite_agents::Machine;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Machine, renew_from_peers};
 use twinsite_consensus::TokioRuntime;
-use twinsite_model::Token;
-use twinsite_model::spec::RedisSentinelSpec;
-use twinsite_redis_endpoint::{Endpoint, Listener, Options, Permit, Route};
-use twinsite_sessions::{RedisConfigError, RedisServer, primary_by_sentinels};
+use twinsite_redis_endpoint::{Endpoint, Listener, Options};
 
-/// The pause before the node is called again.
-const PAUSE: Duration = Duration::from_millis(100);
 /// How many connections are looked at before what they said goes on: the server works while the next ones are read.
 const CLIENTS_PER_TURN: usize = 8;
-/// How often Sentinels are asked who is primary.
-const SENTINELS_ASKED_EVERY: Duration = Duration::from_millis(500);
 
 /// Runs until it is told to end.
 pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
@@ -57,17 +49,7 @@ pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
         })?;
         let in_files = socket.as_deref().map(listen_in_files).transpose()?;
         let stop = ended_by_signal()?;
-        let (route, guided) = watch::channel(route(&loaded)?);
-        let mut options = Options::new(TokioRuntime::boot_now);
-        options.patience = loaded.spec.redis.patience.0;
-        options.serve_stale = loaded.spec.redis.serve_stale.map(|lasts| lasts.0);
-        let endpoint = Endpoint::start(guided, options);
-        if let Some(sentinel) = loaded.spec.redis.sentinel.clone() {
-            tokio::task::spawn_local(follow_sentinels(loaded.clone(), sentinel, route.clone()));
-        }
-        let (obeyed, has_obeyed) = (Cell::default(), Notify::new());
-        let line = Line { loaded, route, endpoint: endpoint.clone(), obeyed, has_obeyed };
-        tokio::task::spawn_local(line.keep());
+        let endpoint = start(loaded, &stop)?;
         if let Some(in_files) = in_files {
             let endpoint = endpoint.clone();
             tokio::task::spawn_local(async move { endpoint.serve(Listener::Unix(in_files)).await });
@@ -77,6 +59,34 @@ pub fn run(arguments: &NodeArguments) -> Result<(), CliError> {
         stop.run_until_cancelled(endpoint.serve(Listener::Tcp(listener))).await;
         Ok(())
     })
+}
+
+/// Starts the endpoint and the tasks that route it. The agreed settings have priority over the host's `cluster.toml`.
+fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, CliError> {
+    let (file, socket) = (loaded.node.cluster_file.clone(), redis_guide::socket(&loaded.node.data));
+    let invalid = |problem: String| CliError::Usage(format!("{}: {problem}", file.display()));
+    let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
+    let settings =
+        settings.ok_or_else(|| invalid("it names no Redis; write a [redis] section".to_owned()))?;
+    let peers = connect_peers(&loaded, stop);
+    if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
+        tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
+    }
+    let mut options = Options::new(TokioRuntime::boot_now);
+    (options.patience, options.serve_stale) = (settings.patience, settings.serve_stale);
+    let router =
+        Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
+    let endpoint = Endpoint::start(router.route(), options);
+    let handle = endpoint.clone();
+    tokio::task::spawn_local(async move {
+        tokio::join!(
+            node_link::run(&socket, &router, &endpoint),
+            renew_from_peers::<TokioRuntime>(&router),
+            router.follow_settings(&endpoint),
+            router.follow_sentinels(),
+        )
+    });
+    Ok(handle)
 }
 
 /// Listens at a path. Only a socket that an earlier endpoint has left is replaced.
@@ -106,138 +116,12 @@ fn be_alone(data: &Path) -> Result<File, CliError> {
     Ok(lock)
 }
 
-/// Where commands go at first: to the server that the specification names, or nowhere before somebody has said where.
-fn route(loaded: &Loaded) -> Result<Route, CliError> {
-    if loaded.spec.redis.sentinel.is_some() {
-        return Ok(nowhere("no Sentinel has said yet which Redis is primary"));
-    }
-    let Some(url) = &loaded.spec.redis.url else {
-        return Ok(nowhere("the node of this host has not said yet which Redis is primary"));
-    };
-    to_server_of_others(loaded, url).map_err(|error| {
-        CliError::Usage(format!("{}: redis.url: {error}", loaded.node.cluster_file.display()))
-    })
-}
-
-/// To a server that this cluster does not manage.
-fn to_server_of_others(loaded: &Loaded, url: &str) -> Result<Route, RedisConfigError> {
-    let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
-    (server.credentials, server.dial) = (redis_credentials(loaded), loaded.node.dial.clone());
-    Ok(Route::To { server: Arc::new(server), under: None })
-}
-
-/// Asks the Sentinels again and again, and goes where they say. While none answers, the last one stays.
-async fn follow_sentinels(loaded: Loaded, sentinel: RedisSentinelSpec, route: watch::Sender<Route>) {
-    let mut known = None;
-    loop {
-        let said = primary_by_sentinels(&sentinel.addresses, &sentinel.name, &loaded.node.dial).await;
-        if let Some((host, port)) = said.filter(|said| known.as_ref() != Some(said)) {
-            let in_url = if host.contains(':') { format!("[{host}]") } else { host.clone() };
-            match to_server_of_others(&loaded, &format!("redis://{in_url}:{port}")) {
-                Ok(to) => {
-                    tracing::info!(%host, port, "the Sentinels name this server as primary");
-                    route.send_replace(to);
-                }
-                Err(error) => tracing::error!(%host, port, %error, "the Sentinels name this server"),
-            }
-            known = Some((host, port));
-        }
-        tokio::time::sleep(SENTINELS_ASKED_EVERY).await;
-    }
-}
-
-fn nowhere(why: &str) -> Route {
-    Route::Nowhere { why: why.to_owned() }
-}
-
-/// The line to the node.
-struct Line {
-    loaded: Loaded,
-    route: watch::Sender<Route>,
-    endpoint: Endpoint,
-    /// What the node is to hear at once: no primary up to this one is used any more.
-    obeyed: Cell<Option<Token>>,
-    has_obeyed: Notify,
-}
-
-impl Line {
-    /// Keeps it open for ever.
-    async fn keep(self) {
-        loop {
-            if let Err(error) = self.converse().await {
-                tracing::debug!(%error, "the line to the node");
-            }
-            // What was permitted is so to its end.
-            tokio::time::sleep(PAUSE).await;
-        }
-    }
-
-    async fn converse(&self) -> io::Result<()> {
-        let stream = UnixStream::connect(redis_guide::socket(&self.loaded.node.data)).await?;
-        let (read, write) = stream.into_split();
-        tokio::select! {
-            heard = self.obey(read) => heard,
-            told = self.tell(write) => told,
-        }
-    }
-
-    /// Does what the node says, until it is gone. Where the cluster manages no server it only listens: what a node says then is of
-    /// a time when there were some.
-    async fn obey(&self, read: OwnedReadHalf) -> io::Result<()> {
-        let is_guided = !self.loaded.spec.redis.servers.is_empty();
-        let mut read = BufReader::new(read);
-        let mut known: Option<(SocketAddr, Token, Arc<RedisServer>)> = None;
-        loop {
-            let mut line = Vec::new();
-            if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
-                return Ok(());
-            }
-            match serde_json::from_slice(&line)? {
-                _ if !is_guided => {}
-                // A node that has just begun knows of none, and so does one whose cluster manages none; what its earlier life
-                // permitted is so to its end.
-                Guide::Stop { upto: None } => {}
-                Guide::Stop { upto: Some(upto) } => {
-                    // On this thread answers are taken too: from here on none counts that came by an earlier permit.
-                    self.route.send_replace(nowhere("which Redis is primary is being decided"));
-                    self.obeyed.set(Some(upto.into()));
-                    self.has_obeyed.notify_one();
-                }
-                Guide::Use { server: at, token, until_ns } => {
-                    let token = Token::from(token);
-                    let server = match &known {
-                        Some((known, of, server)) if (*known, *of) == (at, token) => Arc::clone(server),
-                        _ => {
-                            let dial = self.loaded.node.dial.clone();
-                            let Some(server) = redis_server(at, redis_credentials(&self.loaded), dial) else {
-                                continue;
-                            };
-                            let server = Arc::new(server);
-                            known = Some((at, token, Arc::clone(&server)));
-                            server
-                        }
-                    };
-                    let permit = Permit { token, until: redis_guide::until(until_ns) };
-                    self.route.send_replace(Route::To { server, under: Some(permit) });
-                }
-            }
-        }
-    }
-
-    /// Says what was obeyed, and every second how the endpoint stands.
-    async fn tell(&self, mut write: OwnedWriteHalf) -> io::Result<()> {
-        let mut ticks = tokio::time::interval(redis_guide::TOLD_EVERY);
-        loop {
-            let said = tokio::select! {
-                biased;
-                () = self.has_obeyed.notified() => {
-                    Said { upto: self.obeyed.take().map(Into::into), ..Said::default() }
-                }
-                _ = ticks.tick() => Said { counts: Some(self.endpoint.counts()), ..Said::default() },
-            };
-            let mut line = serde_json::to_vec(&said)?;
-            line.push(b'\n');
-            write.write_all(&line).await?;
-        }
-    }
+/// Connections to the nodes, with the certificate of this host's node. Without it, only that node can grant permits.
+fn connect_peers(loaded: &Loaded, stop: &CancellationToken) -> Result<Peers, CliError> {
+    let credentials = live_credentials::load(loaded)?;
+    let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    let credentials = LiveCredentials::new(loaded, credentials);
+    tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()));
+    tokio::spawn(credentials.follow_files(stop.clone()));
+    Ok(peers)
 }

@@ -68,7 +68,13 @@ impl From<&Guidance> for Guide {
     }
 }
 
-/// The end of a permit.
-pub fn until(nanos: u64) -> BootTime {
-    BootTime(Duration::from_nanos(nanos))
+impl From<Guide> for Guidance {
+    fn from(guide: Guide) -> Self {
+        match guide {
+            Guide::Stop { upto } => Self::Stop { upto: upto.map(Token::from) },
+            Guide::Use { server, token, until_ns } => {
+                Self::Use { server, token: token.into(), until: BootTime(Duration::from_nanos(until_ns)) }
+            }
+        }
+    }
 }

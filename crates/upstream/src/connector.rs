@@ -9,7 +9,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::TlsConnector;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::UpstreamProtocol;
@@ -49,6 +49,9 @@ pub enum ConnectError {
     /// It took too long.
     #[error("not connected within {0:?}")]
     Late(Duration),
+    /// The TCP connection is open, and the TLS or HTTP/2 handshake timed out.
+    #[error("no handshake within {0:?}")]
+    HandshakeTimeout(Duration),
     /// There is no trust, or nobody who speaks TLS.
     #[error("TLS: {0}")]
     Tls(String),
@@ -91,8 +94,15 @@ impl Connector {
         purpose: Purpose,
         within: Duration,
     ) -> Result<(Stream, Spoken), ConnectError> {
-        let connected = timeout(within, self.connect_in_time(target, purpose, within)).await;
-        let connected = connected.unwrap_or(Err(ConnectError::Late(within)));
+        let deadline = Instant::now() + within;
+        let connected = match timeout_at(deadline, self.reach(target, within)).await {
+            Ok(Ok(stream)) => {
+                let handshake = timeout_at(deadline, self.handshake(stream, target, purpose, within));
+                handshake.await.unwrap_or(Err(ConnectError::HandshakeTimeout(within)))
+            }
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(ConnectError::Late(within)),
+        };
         if connected.is_err() {
             // It may have moved, or become another program.
             self.doubt(target);
@@ -100,13 +110,13 @@ impl Connector {
         connected
     }
 
-    async fn connect_in_time(
+    async fn handshake(
         &self,
+        stream: TcpStream,
         target: &Target,
         purpose: Purpose,
         within: Duration,
     ) -> Result<(Stream, Spoken), ConnectError> {
-        let stream = self.reach(target, within).await?;
         match target.protocol {
             UpstreamProtocol::Http => Ok((Stream::Left(stream), Spoken::Http1)),
             UpstreamProtocol::Https => {

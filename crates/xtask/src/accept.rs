@@ -18,7 +18,7 @@ use twinsite_machine::Awake;
 /// Which parts.
 #[derive(Args)]
 pub struct Arguments {
-    /// The part: exercises, scenarios, availability, stress, provider, rooms, logins, kills, overload, freezes, flips, fuzz, simulation; all of them if none is named
+    /// The part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings, kills, overload, freezes, flips, fuzz, simulation; all of them if none is named
     name: Option<String>,
     /// How often each holder of an address is frozen, in the part `freezes`
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
@@ -109,6 +109,7 @@ pub fn run_parts(arguments: &Arguments) -> Result<(), TaskError> {
         "provider",
         "rooms",
         "logins",
+        "meetings",
         "kills",
         "overload",
         "freezes",
@@ -244,6 +245,12 @@ fn jobs(part: &str, freezes: u32) -> Result<Vec<Job>, TaskError> {
                 tests("writes on every host, 50 times", &["--test", "managed_redis"], "redis", rounds),
             ]
         }
+        "meetings" => vec![tests(
+            "meetings of real Socket.IO clients, 20 times",
+            &["--test", "meetings"],
+            "meetings",
+            ("TWINSITE_ROUNDS", "20"),
+        )],
         "kills" => vec![tests("kills, 200", &["--test", "kills"], "kills", ("TWINSITE_KILLS", "200"))],
         "overload" => vec![tests(
             "10 times as many clients as there is room for, for 60 s",

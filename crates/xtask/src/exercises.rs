@@ -25,7 +25,7 @@ const CORE: [&str; 14] = [
 /// Of these, those that `cargo xtask test` runs with both stores; of the others with Redis alone.
 const WITH_BOTH_STORES: [&str; 4] = ["owner-killed", "site-loss", "switchover", "upstream-down"];
 /// Those beside the core that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
-const ALSO_IN_SAMPLE: [&str; 15] = [
+const ALSO_IN_SAMPLE: [&str; 16] = [
     "breaker-open",
     "firewall-flushed",
     "guardian-killed",
@@ -39,6 +39,7 @@ const ALSO_IN_SAMPLE: [&str; 15] = [
     "provider-foreign-move",
     "provider-witness-only",
     "sessions-redis-killed",
+    "sessions-redis-outage",
     "sessions-site-loss",
     "upstream-truncated",
 ];

@@ -100,7 +100,10 @@ fn check_silence(service: &Service) {
 #[track_caller]
 fn probes(page: &Page) -> f64 {
     let probes = &page.json()["probes"];
-    assert_eq!(probes["path"], "/health");
+    assert_eq!(
+        probes["path"], "/socket.io/socket.io.js",
+        "`adapt` replaces the page behind the session store"
+    );
     probes["count"].as_f64().unwrap()
 }
 

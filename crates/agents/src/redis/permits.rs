@@ -1,21 +1,21 @@
 //! Permits to use the primary Redis. Each follows from a question that a quorum answered: the server was still primary after it
 //! was asked. So it ends a known time after the primary was given up, whoever is cut off or stands still.
 
+use super::holder::PermitGrant;
 use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::quorum::{confirmed, differs};
 use crate::report::timing;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
-use twinsite_model::{BootTime, Fault, Faults, Incarnation, NodeId, RedisPrimary, State, Token};
+use twinsite_model::{BootTime, Fault, Faults, Format, Incarnation, NodeId, RedisPrimary, State, Token};
 
 /// How often in the time of a permit another one is asked for.
-const ASKED: u32 = 8;
+pub(super) const RENEWALS: u32 = 8;
 
 /// What the endpoint of this host is told.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,15 +52,12 @@ struct Known {
     stopped: Option<Token>,
     /// The endpoint says the same of itself.
     obeyed: Option<Token>,
-    /// When all permits that were given have ended.
-    ended: BootTime,
 }
 
 impl Permits {
-    /// An earlier life of this node may have given permits that last so long from now. `changed` is told when the leader should
-    /// hear of something.
-    pub fn new<M: Machine>(longest: Duration, changed: Arc<Notify>) -> Self {
-        let known = Known { stopped: None, obeyed: None, ended: M::boot_now() + longest };
+    /// `changed` is notified when a report is due.
+    pub fn new(changed: Arc<Notify>) -> Self {
+        let known = Known { stopped: None, obeyed: None };
         let guidance = watch::Sender::new(Guidance::Stop { upto: None });
         Self(Arc::new(Shared { guidance, known: Mutex::new(known), changed }))
     }
@@ -81,16 +78,12 @@ impl Permits {
         self.0.changed.notify_one();
     }
 
-    /// What the leader may rely on.
-    pub fn view<M: Machine>(&self) -> EndpointView {
+    /// State for the leader. Only the endpoint's confirmation counts, because other nodes grant permits too.
+    pub fn view(&self) -> EndpointView {
         let known = self.known();
-        let is_over = known.obeyed >= known.stopped
-            || M::boot_now() >= known.ended
-            || Faults::here().has(Fault::EndpointNotWaitedFor);
-        match known.stopped.filter(|_| is_over) {
-            Some(token) => EndpointView::Stopped(token),
-            None => EndpointView::InUse,
-        }
+        let stopped =
+            if Faults::here().has(Fault::EndpointNotWaitedFor) { known.stopped } else { known.obeyed };
+        stopped.map_or(EndpointView::InUse, EndpointView::Stopped)
     }
 
     fn stop(&self, upto: Option<Token>) {
@@ -103,12 +96,11 @@ impl Permits {
     }
 
     fn give(&self, server: SocketAddr, primary: &RedisPrimary, asked: BootTime) {
-        let mut known = self.known();
+        let known = self.known();
         let (token, until) = (primary.token, asked + primary.permit);
         if known.stopped.is_some_and(|stopped| token <= stopped) {
             return;
         }
-        known.ended = known.ended.max(until);
         self.tell(Guidance::Use { server, token, until });
     }
 
@@ -133,7 +125,7 @@ impl Permits {
             let state = raft.state();
             let primary = state.redis.usable().cloned();
             let again =
-                primary.as_ref().map_or_else(|| timing(&raft).lease, |primary| primary.permit / ASKED);
+                primary.as_ref().map_or_else(|| timing(&raft).lease, |primary| primary.permit / RENEWALS);
             let work = async {
                 match &primary {
                     None => self.stop(state.redis.token()),
@@ -171,6 +163,25 @@ impl Permits {
     }
 }
 
+/// A permit for the endpoint on the host of `node`. The quorum round starts with this call.
+pub(crate) async fn grant<M: Machine, P: Peers>(
+    raft: &Consensus<M>,
+    peers: &P,
+    me: NodeId,
+    node: NodeId,
+) -> Option<PermitGrant> {
+    let timeout = raft.state().redis.usable()?.permit;
+    let state = confirmed(raft, peers, me, timeout).await?;
+    // An older node reports its endpoint as stopped when its own permits have expired.
+    let is_allowed = state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
+    let primary = state.redis.usable().filter(|_| is_allowed)?;
+    Some(PermitGrant {
+        server: address(&state, primary.node)?,
+        token: primary.token,
+        duration: primary.permit,
+    })
+}
+
 fn address(state: &State, node: NodeId) -> Option<SocketAddr> {
     Some(state.spec.as_ref()?.redis_server(node)?.address)
 }
@@ -178,6 +189,7 @@ fn address(state: &State, node: NodeId) -> Option<SocketAddr> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
     use twinsite_consensus::TokioRuntime;
     use twinsite_model::{RedisLife, RedisMode, WallTime};
 
@@ -199,38 +211,24 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_has_stopped_when_it_says_so_or_when_its_permit_has_ended() {
-        let long = Duration::from_secs(600);
-        let permits = Permits::new::<M>(Duration::ZERO, Arc::default());
-        permits.give(server(), &primary(1, long), M::boot_now());
+    fn an_endpoint_has_stopped_only_when_it_says_so() {
+        let permits = Permits::new(Arc::default());
+        permits.give(server(), &primary(1, Duration::ZERO), M::boot_now());
         permits.stop(Some(Token::new(1, 1)));
-        assert_eq!(permits.view::<M>(), EndpointView::InUse);
+        assert_eq!(permits.view(), EndpointView::InUse, "another node may have renewed the expired permit");
         permits.obeyed(Token::new(1, 1));
-        assert_eq!(permits.view::<M>(), EndpointView::Stopped(Token::new(1, 1)));
-
-        let short = Permits::new::<M>(Duration::ZERO, Arc::default());
-        short.give(server(), &primary(1, Duration::ZERO), M::boot_now());
-        short.stop(Some(Token::new(1, 1)));
-        assert_eq!(short.view::<M>(), EndpointView::Stopped(Token::new(1, 1)));
+        assert_eq!(permits.view(), EndpointView::Stopped(Token::new(1, 1)));
     }
 
     /// A question may be answered after the primary was given up.
     #[test]
     fn what_was_stopped_is_never_permitted_again() {
         let long = Duration::from_secs(600);
-        let permits = Permits::new::<M>(Duration::ZERO, Arc::default());
+        let permits = Permits::new(Arc::default());
         permits.stop(Some(Token::new(1, 1)));
         permits.give(server(), &primary(1, long), M::boot_now());
         assert_eq!(*permits.guidance().borrow(), Guidance::Stop { upto: Some(Token::new(1, 1)) });
-        assert_eq!(permits.view::<M>(), EndpointView::Stopped(Token::new(1, 1)));
         permits.give(server(), &primary(2, long), M::boot_now());
         assert!(matches!(*permits.guidance().borrow(), Guidance::Use { .. }));
-    }
-
-    #[test]
-    fn what_an_earlier_life_permitted_is_waited_out() {
-        let permits = Permits::new::<M>(Duration::from_secs(600), Arc::default());
-        permits.stop(Some(Token::new(1, 1)));
-        assert_eq!(permits.view::<M>(), EndpointView::InUse);
     }
 }

@@ -15,6 +15,9 @@ use twinsite_model::{BootTime, Fault, Faults, NodeId, RedisMode, State};
 
 /// How long the server may take to answer. One that hangs is as good as none.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+/// Bounds of the time between two inspections.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// A server, as it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -97,8 +100,14 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
             } else {
                 self.beside.note(M::boot_now(), None);
             }
-            let again =
-                (timing(&self.raft).renew * 2).clamp(Duration::from_millis(50), Duration::from_millis(250));
+            // Commands wait until the leader has seen both new roles.
+            let is_swapping =
+                state.redis.switch.as_ref().is_some_and(|switch| switch.fenced && switch.to.is_some());
+            let again = if is_swapping {
+                INTERVAL_MIN
+            } else {
+                (timing(&self.raft).renew * 2).clamp(INTERVAL_MIN, INTERVAL_MAX)
+            };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,

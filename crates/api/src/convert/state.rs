@@ -163,6 +163,8 @@ fn upstreams(state: &State, spec: &ClusterSpec) -> Vec<v1::UpstreamState> {
             verdict: verdict_to_pb(state.verdict(&upstream.name)).into(),
             since_ms: record.map_or(0, |record| record.since.0),
             evidence: record.map(|record| record.evidence.clone()).unwrap_or_default(),
+            evidence_age_ms: None,
+            invalid_announcement: None,
             drain: state.drains.get(&upstream.name).map(|drain| v1::Drain {
                 since_ms: drain.since.0,
                 by: drain.by.clone(),

@@ -35,12 +35,8 @@ impl ClusterService for Service {
         // A successful linearizable read already proves that there is a quorum.
         let has_quorum = knows_quorum || !local;
         let consistency = if local { v1::Consistency::Local } else { v1::Consistency::Linearizable };
-        let (mut shown, mut newest) = (state_to_pb(&state), backend.upstream_evidence().await);
-        for upstream in &mut shown.upstreams {
-            if let Some(evidence) = newest.remove(&upstream.name) {
-                upstream.evidence = evidence;
-            }
-        }
+        let mut shown = state_to_pb(&state);
+        backend.refresh_upstreams(&mut shown.upstreams).await;
         Ok(Response::new(v1::GetStateResponse {
             revision: state.revision.0,
             state: Some(shown),

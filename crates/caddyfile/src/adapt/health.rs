@@ -1,7 +1,6 @@
-//! Health checks. Caddy has some for each `reverse_proxy`; twinsite looks after each upstream once, for all routes.
+//! Timing of health checks. Caddy has one for each `reverse_proxy`; twinsite looks after each upstream once, for all routes.
 
-use super::notes::{Notes, shown};
-use super::path::Paths;
+use super::notes::Notes;
 use super::{duration, line};
 use crate::document::Directive;
 use crate::place::Place;
@@ -14,7 +13,6 @@ const SLOW: Duration = Duration::from_secs(10);
 /// What one `reverse_proxy` says of it, with the place of each line.
 #[derive(Debug, Default)]
 pub(super) struct Said {
-    path: Option<(String, Place)>,
     interval: Option<(Duration, Place)>,
     timeout: Option<(Duration, Place)>,
     rise: Option<(u32, Place)>,
@@ -30,7 +28,6 @@ impl Said {
         const HOUR: Duration = Duration::from_secs(3_600);
         let place = || line.name.place.clone();
         match line.name.text.as_str() {
-            "health_uri" | "health_path" => self.path = path(line, notes).map(|path| (path, place())),
             "health_interval" => {
                 self.interval = duration::of_line(line, 50 * MS..=HOUR, notes).map(|it| (it, place()));
             }
@@ -39,7 +36,6 @@ impl Said {
             }
             "health_passes" => self.rise = count(line, 100, notes).map(|it| (it, place())),
             "health_fails" => self.fall = count(line, 100, notes).map(|it| (it, place())),
-            "health_status" => status(line, notes),
             "max_fails" => self.eject_after = count(line, 10_000, notes).map(|it| (it, place())),
             "fail_duration" => {
                 self.eject_for = duration::of_line(line, 100 * MS..=HOUR, notes).map(|it| (it, place()));
@@ -48,21 +44,6 @@ impl Said {
         }
         true
     }
-
-    /// Whether Caddy looks whether upstreams are well.
-    pub(super) fn is_probed(&self) -> bool {
-        self.path.is_some()
-    }
-}
-
-fn path(line: &Directive, notes: &mut Notes) -> Option<String> {
-    let word = line::one(line, &format!("{} /PATH", line.name.text), notes)?;
-    let problem = match Paths::new(&word.text) {
-        Ok(_) if word.text.ends_with('*') => "a probe asks for one path",
-        Ok(_) => return Some(word.text.clone()),
-        Err(problem) => problem,
-    };
-    notes.error(&word.place, format!("`{}`: {problem}", shown(&word.text)), "write a path as in `/health`")
 }
 
 fn count(line: &Directive, max: u32, notes: &mut Notes) -> Option<u32> {
@@ -78,15 +59,6 @@ fn count(line: &Directive, max: u32, notes: &mut Notes) -> Option<u32> {
     Some(number)
 }
 
-fn status(line: &Directive, notes: &mut Notes) {
-    let Some(word) = line::one(line, "health_status 2xx", notes) else { return };
-    if !matches!(word.text.as_str(), "2xx" | "200") {
-        let what =
-            format!("`{}`: an upstream is well if it answers 2xx, and not otherwise", shown(&word.text));
-        notes.error::<()>(&word.place, what, "write `health_status 2xx`, and let the upstream answer so");
-    }
-}
-
 /// What counts for all: what the first says who says it.
 #[derive(Debug, Default)]
 pub(super) struct Health {
@@ -99,24 +71,12 @@ impl Health {
         let said = self.first.as_ref()?;
         let durations = [&said.interval, &said.timeout, &said.eject_for];
         let counts = [&said.rise, &said.fall, &said.eject_after];
-        let path = said.path.iter().map(|(_, place)| place);
-        let rest = durations.into_iter().flatten().map(|(_, place)| place);
-        path.chain(rest).chain(counts.into_iter().flatten().map(|(_, place)| place)).next()
+        let places = durations.into_iter().flatten().map(|(_, place)| place);
+        places.chain(counts.into_iter().flatten().map(|(_, place)| place)).next()
     }
 
     /// Takes what one `reverse_proxy` says, where no other has said it.
     pub(super) fn add(&mut self, said: Said, notes: &mut Notes) {
-        let is_first = self.first.as_ref().is_none_or(|first| first.path.is_none());
-        if let Some((path, place)) = said.path.as_ref().filter(|(path, _)| is_first && path == "/health") {
-            let what = format!(
-                "multiparty-meeting has no `{path}`: it answers 200 to any path, also when it is not well"
-            );
-            notes.trap(
-                place,
-                what,
-                "write `socket_io = true` below [health], so that a handshake must answer too",
-            );
-        }
         if let (Some((_, place)), None) = (&said.eject_after, &said.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite does, and leaves an upstream out for 5s";
             notes.trap(place, what, "write `fail_duration`, or remove `max_fails`");
@@ -126,7 +86,6 @@ impl Health {
             self.warn_of_slowness(notes);
             return;
         };
-        keep(&mut first.path, said.path, notes);
         keep(&mut first.interval, said.interval, notes);
         keep(&mut first.timeout, said.timeout, notes);
         keep(&mut first.rise, said.rise, notes);
@@ -156,9 +115,6 @@ impl Health {
         self.place()?;
         let said = self.first.as_ref()?;
         let mut spec = HealthSpec::default();
-        if let Some((path, _)) = &said.path {
-            spec.path.clone_from(path);
-        }
         let duration = |said: &Option<(Duration, Place)>| said.as_ref().map(|(it, _)| HumanDuration(*it));
         let count = |said: &Option<(u32, Place)>| said.as_ref().map(|(it, _)| *it);
         spec.interval = duration(&said.interval).unwrap_or(spec.interval);

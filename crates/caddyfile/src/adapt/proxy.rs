@@ -4,6 +4,7 @@ use super::headers::{Changes, Of};
 use super::health::{Health, Said};
 use super::line;
 use super::notes::{Notes, shown};
+use super::probe::Probe;
 use super::transport::Transport;
 use super::upstream::{self, Pool, Speaks};
 use crate::document::{Directive, Word};
@@ -42,6 +43,7 @@ struct Reading<'d> {
     up: Changes,
     down: Changes,
     health: Said,
+    probe: Probe,
     transport: Option<Transport>,
 }
 
@@ -60,15 +62,16 @@ pub(super) fn read(
         up: Changes::none(place),
         down: Changes::none(place),
         health: Said::default(),
+        probe: Probe::default(),
         transport: None,
     };
     for one in directive.block.iter().flatten() {
         reading.line(one, notes);
     }
-    let Reading { to, balance, weights, mut up, mut down, health, transport } = reading;
+    let Reading { to, balance, weights, mut up, mut down, health, probe, transport } = reading;
     up.put_in_order();
     down.put_in_order();
-    let is_probed = health.is_probed();
+    let is_probed = probe.is_active();
     backends.health.add(health, notes);
     let transport = transport.unwrap_or_default();
     if let Some((idle, at)) = &transport.idle {
@@ -86,6 +89,9 @@ pub(super) fn read(
         return notes.error(place, "`reverse_proxy` has no upstreams", "write `reverse_proxy HOST:PORT ...`");
     }
     let upstreams = upstreams(&to, &transport, backends, notes)?;
+    for index in &upstreams {
+        backends.pool.add_probe(*index, &probe, notes);
+    }
     if let Some(weights) = weights {
         weigh(weights, &upstreams, &mut backends.pool, notes);
     }
@@ -154,7 +160,7 @@ fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Not
 impl<'d> Reading<'d> {
     fn line(&mut self, one: &'d Directive, notes: &mut Notes) -> Option<()> {
         let place = &one.name.place;
-        if self.health.line(one, notes) {
+        if self.health.line(one, notes) || self.probe.line(one, notes) {
             return Some(());
         }
         match one.name.text.as_str() {
@@ -204,7 +210,7 @@ impl<'d> Reading<'d> {
             }
             name if name.starts_with("health_") || name.starts_with("unhealthy_") => {
                 let remedy = "use health_uri, health_interval, health_timeout, health_status, health_passes, health_fails, \
-                              max_fails and fail_duration";
+                              health_port, health_headers, max_fails and fail_duration";
                 return line::unknown("subdirective", &one.name, remedy, notes);
             }
             _ => {

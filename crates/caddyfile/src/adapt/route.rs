@@ -9,8 +9,11 @@ use super::proxy::Rule;
 use super::upstream::Upstream;
 use super::walk::Way;
 use crate::place::Place;
-use twinsite_model::RouteName;
-use twinsite_model::spec::{Balance, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Template};
+use std::collections::BTreeSet;
+use twinsite_model::spec::{
+    Balance, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky, Template,
+};
+use twinsite_model::{RouteName, UpstreamName};
 
 /// The parameter by which multiparty-meeting names the room.
 const ROOM: &str = "roomId";
@@ -86,6 +89,35 @@ pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Notes
             notes.trap(&websockets.place, what, "leave it so, or match by the path alone");
         }
     }
+}
+
+/// Sends a login during a meeting to the instance of that meeting. The callback of a login does not name its room.
+pub(super) fn keep_logins_with_rooms(routes: &mut [Route]) {
+    for index in 0..routes.len() {
+        let rooms = &routes[index].spec;
+        if rooms.room_query.is_none() || !rooms.path.starts_with(SOCKET_IO) {
+            continue;
+        }
+        let (hosts, upstreams) = (rooms.hosts.clone(), rooms.upstreams.clone());
+        for spec in routes.iter_mut().map(|route| &mut route.spec) {
+            let takes_logins = "/auth/callback".starts_with(spec.path.trim_end_matches('*'));
+            if (takes_logins || spec.room_query.is_some())
+                && spec.hosts == hosts
+                && spec.upstreams == upstreams
+            {
+                (spec.room_query, spec.sticky) = (Some(ROOM.to_owned()), Some(Sticky::Websocket));
+            }
+        }
+    }
+}
+
+/// The upstreams of all Socket.IO routes.
+pub(super) fn socket_io_upstreams(routes: &[Route]) -> BTreeSet<&UpstreamName> {
+    routes
+        .iter()
+        .filter(|route| route.spec.path.starts_with(SOCKET_IO))
+        .flat_map(|route| &route.spec.upstreams)
+        .collect()
 }
 
 fn takes_websockets_alone(spec: &RouteSpec) -> bool {
@@ -201,7 +233,7 @@ impl Answering<'_> {
             spec.room_query = Some(ROOM.to_owned());
             let what = format!(
                 "`ip_hash` puts two people of one room, with different addresses, on different instances; route `{}` got \
-                 `room_query = \"{ROOM}\"`, which keeps them together",
+                 `room_query = \"{ROOM}\"`, which keeps them together, and `sticky = \"websocket\"` for their logins",
                 spec.name
             );
             notes.trap(&rule.balance_place, what, "leave it so; `--keep-ip-hash` does what Caddy does");

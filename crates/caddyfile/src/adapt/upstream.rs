@@ -3,6 +3,7 @@
 use super::Wishes;
 use super::names::Names;
 use super::notes::{Notes, shown};
+use super::probe::Probe;
 use crate::document::Word;
 use crate::place::Place;
 use std::collections::BTreeSet;
@@ -84,6 +85,7 @@ pub(super) struct Backend {
     speaks: Vec<(Speaks, Place)>,
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
+    probe: Probe,
 }
 
 impl Backend {
@@ -132,6 +134,7 @@ impl Pool {
                 speaks: Vec::new(),
                 tls: None,
                 weight: None,
+                probe: Probe::default(),
             });
             self.0.len() - 1
         });
@@ -156,6 +159,13 @@ impl Pool {
         index
     }
 
+    /// Adds the probe of one `reverse_proxy` to a backend.
+    pub(super) fn add_probe(&mut self, index: usize, probe: &Probe, notes: &mut Notes) {
+        if let Some(backend) = self.0.get_mut(index) {
+            backend.probe.merge(probe, notes);
+        }
+    }
+
     /// One upstream has one weight, whatever routes it has.
     pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &Place, notes: &mut Notes) {
         let Some(backend) = self.0.get_mut(index) else { return };
@@ -173,6 +183,7 @@ impl Pool {
 pub(super) struct Upstream {
     pub(super) name: UpstreamName,
     pub(super) spec: Option<UpstreamSpec>,
+    pub(super) probe: Probe,
 }
 
 /// Every backend as an upstream.
@@ -191,7 +202,7 @@ pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upst
             weight: backend.weight.unwrap_or(1),
             ..UpstreamSpec::new(name.clone(), site, backend.address())
         });
-        upstreams.push(Upstream { name, spec });
+        upstreams.push(Upstream { name, spec, probe: backend.probe.clone() });
     }
     upstreams
 }

@@ -69,6 +69,10 @@ pub(crate) struct Cluster {
     pub(crate) wall_ahead: u64,
     /// Upstreams that every node finds bad.
     pub(crate) sick: BTreeSet<String>,
+    /// Whether sick upstreams accept connections.
+    pub(crate) site_reachable: bool,
+    /// Number of tunnels on each node.
+    pub(crate) tunnels: u32,
     /// Nodes of which nothing is heard.
     pub(crate) silent: BTreeSet<NodeId>,
     /// Nodes that a person empties.
@@ -159,6 +163,8 @@ impl Cluster {
             state: State::default(),
             wall_ahead: 0,
             sick: BTreeSet::new(),
+            site_reachable: false,
+            tunnels: 0,
             silent: BTreeSet::new(),
             emptied: BTreeSet::new(),
             unprobed: BTreeSet::new(),
@@ -359,6 +365,7 @@ impl Cluster {
     pub(crate) fn report(&mut self, node: NodeId) -> NodeReport {
         let mut report = NodeReport::empty(node, self.state.nodes[&node].incarnation, self.number());
         report.applied = if self.deaf.contains(&node) { Revision(1) } else { self.state.revision };
+        (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
         report.draining = self.emptied.contains(&node);
         report.not_ready =
             self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());
@@ -369,6 +376,7 @@ impl Cluster {
                 upstream: upstream.name.clone(),
                 healthy: !self.sick.contains(upstream.name.as_str()),
                 detail: "probed".to_owned(),
+                age: Duration::ZERO,
             };
             report.upstreams = Some(spec.upstreams.iter().map(view).collect());
         }

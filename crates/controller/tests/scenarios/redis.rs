@@ -4,8 +4,8 @@ use crate::cluster::{Cluster, GRA_1, SBG_1, wanted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::{
-    Alarm, EndpointView, MoveKind, MoveTarget, Notice, OperatorAction, OperatorAnswer, RedisPart,
-    RedisServerView, RedisView,
+    Alarm, EndpointView, MoveKind, MoveTarget, Notice, OperatorAction, OperatorAnswer, QuietReason,
+    RedisPart, RedisServerView, RedisView,
 };
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{Command, NodeId, RedisCommand, RedisLife, RedisMode, State, Token};
@@ -20,6 +20,8 @@ pub(crate) struct Servers {
     ahead: u64,
     /// Nodes whose endpoint does not say that it has stopped.
     deaf: BTreeSet<NodeId>,
+    /// Nodes that know of no endpoint.
+    without_endpoint: BTreeSet<NodeId>,
     /// Nodes that do not know what was agreed last, and leave the server beside them as it is.
     outdated: BTreeSet<NodeId>,
 }
@@ -35,6 +37,7 @@ impl Servers {
         let redis = &state.redis;
         let stopped = redis.switch.is_some() && !self.deaf.contains(&node);
         let endpoint = match redis.token().filter(|_| stopped) {
+            _ if self.without_endpoint.contains(&node) => EndpointView::None,
             Some(token) => EndpointView::Stopped(token),
             None => EndpointView::InUse,
         };
@@ -46,10 +49,10 @@ impl Servers {
             self.known.keys().filter(|other| **other != node && !self.dead.contains(other)).count();
         let replicas = u32::try_from(replicas).unwrap();
         let Some(server) = self.known.get_mut(&node).filter(|_| !self.dead.contains(&node)) else {
-            return RedisView { endpoint, server: None };
+            return RedisView { endpoint, server: None, ..RedisView::default() };
         };
         if self.outdated.contains(&node) {
-            return RedisView { endpoint, server: Some(*server) };
+            return RedisView { endpoint, server: Some(*server), ..RedisView::default() };
         }
         let is_wanted = match hands_over {
             Some(to) => to == node,
@@ -66,7 +69,7 @@ impl Servers {
         } else if let RedisPart::Replica { linked } = &mut server.part {
             *linked = false;
         }
-        RedisView { endpoint, server: Some(*server) }
+        RedisView { endpoint, server: Some(*server), ..RedisView::default() }
     }
 
     /// The process ends and another one begins, with so many keys on its disk.
@@ -307,4 +310,60 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     let loss = cluster.state.redis.moves.back().unwrap().loss.unwrap();
     assert!(loss.last.unwrap() > frozen, "{loss:?}");
+}
+
+#[test]
+fn a_node_that_knows_of_no_endpoint_does_not_shorten_the_fence() {
+    let mut cluster = managed();
+    cluster.redis.without_endpoint.insert(SBG_1);
+    cluster.redis.dead.insert(GRA_1);
+    let took =
+        cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    assert!(took > permit(&cluster), "{took:?}");
+}
+
+#[test]
+fn a_redis_outage_moves_no_address_until_the_instances_had_time_to_recover() {
+    let mut cluster = managed();
+    cluster.site_reachable = true;
+    cluster.redis.dead.extend([GRA_1, SBG_1]);
+    cluster.fall_sick("gra");
+    cluster.run(Duration::from_secs(30));
+    assert_eq!(cluster.explain().quiet, [QuietReason::RedisOutage]);
+    cluster.redis.restart(GRA_1, 10);
+    cluster.run(Duration::from_secs(9));
+    assert_eq!(cluster.owner_node(), Some(GRA_1));
+    cluster.run(Duration::from_secs(15));
+    assert_eq!(cluster.owner_node(), Some(SBG_1), "Redis was not the cause");
+}
+
+#[test]
+fn open_tunnels_keep_the_address_until_their_upstreams_are_gone() {
+    let mut cluster = Cluster::new(|_| ());
+    (cluster.site_reachable, cluster.tunnels) = (true, 12);
+    cluster.fall_sick("gra");
+    cluster.run(Duration::from_secs(30));
+    assert_eq!(cluster.explain().quiet, [QuietReason::OpenTunnels]);
+    cluster.site_reachable = false;
+    cluster.run_until("a move", |cluster| cluster.owner_node() == Some(SBG_1));
+}
+
+#[test]
+fn the_permit_of_a_removed_node_is_waited_out() {
+    let mut cluster = managed();
+    cluster.silent.insert(crate::cluster::SBG_2);
+    cluster.agree(Command::RetireNode { node: crate::cluster::SBG_2 });
+    cluster.redis.dead.insert(GRA_1);
+    let took =
+        cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    assert!(took > permit(&cluster), "{took:?}");
+}
+
+#[test]
+fn a_stopping_node_hands_its_primary_over_without_loss() {
+    let mut cluster = managed();
+    cluster.emptied.insert(GRA_1);
+    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(cluster.state.redis.moves.iter().map(|change| change.loss).collect::<Vec<_>>(), [None]);
 }

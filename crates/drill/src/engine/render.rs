@@ -139,11 +139,10 @@ fn write_numbers(run: &RunReport, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn summary(run: &RunReport) -> String {
-    let logins = if run.logins_lost == 0 {
-        String::new()
-    } else {
-        format!("; {} had to log in again", run.logins_lost)
-    };
+    let people =
+        |count: u64, what: &str| if count == 0 { String::new() } else { format!("; {count} {what}") };
+    let logins =
+        people(run.logins_lost, "had to log in again") + &people(run.participants_lost, "cannot come back");
     let ms = |gap: Option<u64>| gap.map_or_else(|| "-".to_owned(), |ms| format!("{ms} ms"));
     format!(
         "gap http {}, websocket {}; requests {} ok, {} retried, {} failed; attempts {} refused, {} broken; tunnels {} lost, {} back, longest {} ms{logins}",

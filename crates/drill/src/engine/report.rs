@@ -174,6 +174,9 @@ pub struct RunReport {
     /// Participants that had to log in again, up to the end of the observation.
     #[serde(default)]
     pub logins_lost: u64,
+    /// Participants that the meeting server rejected for good.
+    #[serde(default)]
+    pub participants_lost: u64,
     /// Which hosts answered; only in a lab, where each can be asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answering: Option<AnsweringReport>,

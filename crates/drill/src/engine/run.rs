@@ -262,6 +262,7 @@ impl<'a> Run<'a> {
             attempts: super::report::Attempts::of(&seen.requests, &seen.connects),
             tunnels: gap::tunnels(&seen.tunnels, fault, observed_at).into(),
             logins_lost: seen.logins_lost.len() as u64,
+            participants_lost: seen.participants_lost.len() as u64,
             answering: answering.map(|answering| hosts::report(&answering, |at| since(fault, at))),
             owner_before: before.owner.as_ref().map(|(node, token)| format!("{node} ({token})")),
             owner_after: after

@@ -178,6 +178,7 @@ fn counts(limits: &Limits, runs: &[RunReport]) -> Vec<CountReport> {
         ("broken_attempts", limits.broken_attempts, highest(|run| run.attempts.broken)),
         ("tunnels_lost", limits.tunnels_lost, runs.iter().map(lost).max()),
         ("logins_lost", limits.logins_lost, highest(|run| run.logins_lost)),
+        ("participants_lost", limits.participants_lost, highest(|run| run.participants_lost)),
     ]
     .into_iter()
     .filter_map(|(name, limit, highest)| {
@@ -197,6 +198,7 @@ fn too_many(limits: &Limits, run: &RunReport) -> Vec<String> {
         (limits.broken_attempts, run.attempts.broken, broken.as_str()),
         (limits.tunnels_lost, lost, "WebSockets lost"),
         (limits.logins_lost, run.logins_lost, "participants had to log in again"),
+        (limits.participants_lost, run.participants_lost, "participants cannot come back"),
     ];
     let above = counts
         .into_iter()

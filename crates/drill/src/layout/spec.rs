@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 use twinsite_model::spec::{
     CertificateSpec, FloatingIpSpec, HealthSpec, HumanDuration, NodeSpec, PolicySpec, ProviderKind,
-    RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, UpstreamSpec,
+    RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, Sticky, UpstreamSpec,
 };
 use twinsite_model::{ClusterSpec, InterfaceName, Profile, SiteName};
 use twinsite_provider_simulator::Provider as Api;
@@ -58,12 +58,12 @@ impl Layout {
             certificates: self.https.as_deref().map(certificate).into_iter().collect(),
             routes: vec![RouteSpec {
                 room_query: Some("roomId".to_owned()),
+                sticky: Some(Sticky::Websocket),
                 connect_timeout: ms(500),
-                response_timeout: ms(10_000),
                 body_idle_timeout: ms(10_000),
                 ..RouteSpec::new(name("meeting"))
             }],
-            health,
+            health: HealthSpec { probe: self.probe, ..health },
             media: twinsite_model::spec::MediaSpec::default(),
             sessions: SessionsSpec { store, url: self.redis_url(), audit: true, ..SessionsSpec::default() },
             redis: RedisSpec {

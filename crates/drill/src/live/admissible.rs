@@ -143,6 +143,7 @@ pub fn not_measured(limits: &Limits) -> Vec<&'static str> {
         ("tunnels_back", limits.tunnels_back.is_some()),
         ("tunnels_lost", limits.tunnels_lost.is_some()),
         ("logins_lost", limits.logins_lost.is_some()),
+        ("participants_lost", limits.participants_lost.is_some()),
     ]
     .into_iter()
     .filter_map(|(name, limited)| limited.then_some(name))
@@ -157,6 +158,7 @@ pub(super) fn measured(limits: &Limits) -> Limits {
         tunnels_back: None,
         tunnels_lost: None,
         logins_lost: None,
+        participants_lost: None,
         ..limits.clone()
     }
 }

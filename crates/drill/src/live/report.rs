@@ -54,6 +54,7 @@ impl Measured<'_> {
             attempts: Attempts::of(&self.recording.requests, &self.recording.connects),
             tunnels: TunnelReport::default(),
             logins_lost: 0,
+            participants_lost: 0,
             answering: None,
             owner_before: self.owners.0.clone(),
             owner_after: self.owners.1.clone(),

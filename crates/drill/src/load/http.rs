@@ -7,6 +7,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use socket2::SockRef;
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -28,8 +29,6 @@ pub struct Answer {
     pub identity: Option<Identity>,
     /// Whether the server will close this connection.
     pub closes: bool,
-    /// The cookie that it sets, as a client sends it back.
-    pub cookie: Option<HeaderValue>,
     /// The body.
     pub body: Bytes,
 }
@@ -80,10 +79,33 @@ fn bound_socket(from: IpAddr) -> io::Result<TcpSocket> {
     Ok(socket)
 }
 
+/// A client's cookies, by name.
+#[derive(Debug, Clone, Default)]
+pub struct Cookies(BTreeMap<String, String>);
+
+impl Cookies {
+    /// Stores the cookies of a response.
+    pub fn store(&mut self, headers: &HeaderMap) {
+        let lines = headers.get_all(http::header::SET_COOKIE).iter();
+        let pairs = lines.filter_map(|line| line.to_str().ok()?.split(';').next()?.split_once('='));
+        self.0.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    }
+
+    /// Adds them to a request.
+    pub fn add_to(&self, headers: &mut HeaderMap) {
+        let pairs: Vec<_> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
+        if let Some(line) = HeaderValue::from_str(&pairs.join("; ")).ok().filter(|line| !line.is_empty()) {
+            headers.insert(http::header::COOKIE, line);
+        }
+    }
+}
+
 /// A keep-alive connection.
 pub struct Connection {
     sender: http1::SendRequest<Empty<Bytes>>,
     driver: tokio::task::JoinHandle<()>,
+    /// Cookies of every request.
+    pub cookies: Cookies,
 }
 
 impl Drop for Connection {
@@ -106,7 +128,7 @@ impl Connection {
             // Errors reach the requests too, and are counted there.
             connection.await.ok();
         });
-        Ok(Self { sender, driver })
+        Ok(Self { sender, driver, cookies: Cookies::default() })
     }
 
     /// Sends a traced GET and reads the whole answer.
@@ -119,11 +141,12 @@ impl Connection {
 
     async fn exchange(&mut self, to: SocketAddr, path: &str) -> Result<Answer, Failure> {
         self.sender.ready().await.map_err(|_| Failure::Closed)?;
-        let request = Request::get(path)
+        let mut request = Request::get(path)
             .header(http::header::HOST, to.to_string())
             .header("x-twinsite-trace", "1")
             .body(Empty::new())
             .map_err(|_| Failure::Broken)?;
+        self.cookies.add_to(request.headers_mut());
         let answer = self
             .sender
             .send_request(request)
@@ -140,11 +163,8 @@ impl Connection {
             return Err(Failure::ServerError);
         }
         let identity = identity(&head.headers).or_else(|| identity_in_body(&body));
-        let cookie = head.headers.get(http::header::SET_COOKIE).and_then(|value| {
-            let pair = value.as_bytes().split(|byte| *byte == b';').next()?;
-            HeaderValue::from_bytes(pair).ok()
-        });
-        Ok(Answer { status: head.status.as_u16(), identity, closes, cookie, body })
+        self.cookies.store(&head.headers);
+        Ok(Answer { status: head.status.as_u16(), identity, closes, body })
     }
 }
 

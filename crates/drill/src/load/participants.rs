@@ -13,7 +13,6 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 use tokio_tungstenite::tungstenite::http::HeaderValue;
-use tokio_tungstenite::tungstenite::http::header::COOKIE;
 use tokio_tungstenite::tungstenite::{Error as WsError, Message};
 use twinsite_model::UpstreamName;
 
@@ -44,7 +43,8 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
             source: layout.client(FIRST_ADDRESS + number),
             // Neighbours in a room enter through different addresses.
             entry: entries[(number / plan.rooms.max(1)) % entries.len()],
-            cookie: None,
+            cookies: http::Cookies::default(),
+            login: Login::Missing,
             path: format!(
                 "/socket.io/?EIO=4&transport=websocket&roomId=drill-{meeting:x}-{room}&peerId=p{number}"
             ),
@@ -61,8 +61,19 @@ struct Participant {
     source: IpAddr,
     entry: SocketAddr,
     path: String,
-    /// What it got when it logged in, if it did.
-    cookie: Option<HeaderValue>,
+    cookies: http::Cookies,
+    login: Login,
+}
+
+/// State of a participant's login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Login {
+    Missing,
+    /// The session has it. The callback follows during the meeting.
+    Stored,
+    Complete,
+    /// The instance could not read the session. The real client does not retry after that.
+    Rejected,
 }
 
 /// What the meeting instance says.
@@ -94,9 +105,12 @@ impl Participant {
         // Arriving in step is what real participants do not do.
         sleep(self.plan.say_every.mul_f64(fastrand::f64())).await;
         let mut pause = self.plan.reconnect;
-        loop {
+        while self.login != Login::Rejected {
             if let Ok(mut seat) = self.sit_down().await {
                 pause = self.plan.reconnect;
+                if self.login == Login::Stored {
+                    self.complete_login().await;
+                }
                 let ended = self.converse(&mut seat).await;
                 self.client.recorder.tunnel_lost(seat.tunnel, Instant::now());
                 if ended == Ended::Silent {
@@ -108,17 +122,30 @@ impl Participant {
         }
     }
 
-    async fn log_in(&mut self) -> Result<(), WsError> {
-        let path = format!("/auth/login?peerId=p{}", self.number);
-        let asked = http::ask_once(self.source, self.entry, &path, self.plan.silence_max).await;
-        let answer = asked.map_err(|failure| WsError::Io(std::io::Error::other(failure)))?;
-        self.cookie = answer.cookie.filter(|_| answer.status == 200);
-        if self.cookie.is_some() { Ok(()) } else { Err(WsError::ConnectionClosed) }
+    /// Requests a page of the login, with this participant's cookies. Returns the status.
+    async fn visit(&mut self, page: &str) -> Result<u16, http::Failure> {
+        let timeout = self.plan.silence_max;
+        let mut connection = http::Connection::open(self.source, self.entry, timeout, true).await?;
+        connection.cookies.clone_from(&self.cookies);
+        let answer = connection.ask(self.entry, &format!("{page}?peerId=p{}", self.number), timeout).await?;
+        self.cookies.clone_from(&connection.cookies);
+        Ok(answer.status)
+    }
+
+    /// The callback names no room, and must still reach the instance of the meeting.
+    async fn complete_login(&mut self) {
+        self.login = Login::Complete;
+        if self.visit("/auth/callback").await == Ok(409) {
+            self.client.recorder.login_lost(Instant::now());
+        }
     }
 
     async fn sit_down(&mut self) -> Result<Seat, WsError> {
-        if self.plan.logins && self.cookie.is_none() {
-            self.log_in().await?;
+        if self.plan.logins && self.login == Login::Missing {
+            if self.visit("/auth/login").await != Ok(200) {
+                return Err(WsError::ConnectionClosed);
+            }
+            self.login = Login::Stored;
         }
         let within = self.plan.silence_max;
         let late = |_| WsError::Io(std::io::ErrorKind::TimedOut.into());
@@ -127,17 +154,21 @@ impl Participant {
             .map_err(|failure| WsError::Io(std::io::Error::other(failure)))?;
         let mut request = format!("ws://{}{}", self.entry, self.path).into_client_request()?;
         request.headers_mut().insert("x-twinsite-trace", HeaderValue::from_static("1"));
-        if let Some(cookie) = &self.cookie {
-            request.headers_mut().insert(COOKIE, cookie.clone());
-        }
+        self.cookies.add_to(request.headers_mut());
         let upgrade = tokio_tungstenite::client_async(request, stream);
         let (mut socket, answer) = timeout(within, upgrade).await.map_err(late)??;
+        self.cookies.store(answer.headers());
         let identity = http::identity(answer.headers());
         let welcome = timeout(within, next(&mut socket)).await.map_err(late)??;
         let now = Instant::now();
+        if welcome.kind == "rejected" {
+            self.client.recorder.participant_lost(now);
+            self.login = Login::Rejected;
+            return Err(WsError::ConnectionClosed);
+        }
         if self.plan.logins && welcome.user.is_none() {
             self.client.recorder.login_lost(now);
-            self.cookie = None;
+            self.login = Login::Missing;
             return Err(WsError::ConnectionClosed); // it has to log in again first
         }
         let tunnel = Tunnel {
@@ -231,7 +262,7 @@ async fn next(socket: &mut Socket) -> Result<Heard, WsError> {
         match socket.next().await {
             Some(Ok(Message::Text(text))) => {
                 if let Ok(heard) = serde_json::from_str::<Heard>(&text)
-                    && (heard.kind == "welcome" || heard.kind == "message")
+                    && matches!(heard.kind.as_str(), "welcome" | "message" | "rejected")
                 {
                     return Ok(heard);
                 }

@@ -67,6 +67,8 @@ pub struct Recording {
     pub tunnels: Vec<Tunnel>,
     /// When a participant was not logged in any more.
     pub logins_lost: Vec<Instant>,
+    /// Times at which the meeting server rejected a participant for good.
+    pub participants_lost: Vec<Instant>,
     /// What the instances announced.
     pub announced: Vec<AnnouncedSample>,
     /// Which processes listened on the floating address.
@@ -157,6 +159,12 @@ impl Recorder {
     pub fn login_lost(&self, at: Instant) {
         let recording = &mut *self.lock();
         push(&mut recording.logins_lost, at, &mut recording.overflow);
+    }
+
+    /// Records that the meeting server rejected a participant for good.
+    pub fn participant_lost(&self, at: Instant) {
+        let recording = &mut *self.lock();
+        push(&mut recording.participants_lost, at, &mut recording.overflow);
     }
 
     /// Takes down what an instance announces.

@@ -1,6 +1,7 @@
 //! The sample meeting instance: a small real server with the contract of the meeting service, for demos and drills.
 //!
-//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as the meeting service answers it.
+//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as the meeting service answers it. With a Redis it
+//!   is behind the session store: it hangs and fails when Redis does.
 //! * `GET /announced`: `{"announcedIp":…}`, read anew each time.
 //! * `GET /rooms`: who is where, by hashed room key (room names may be secrets).
 //! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from the server is
@@ -8,8 +9,9 @@
 //!   participant goes to all in the room, itself included, as
 //!   `{"type":"message","instance":…,"from":P,"data":…}`.
 //! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then says `"user":P`, or `null` to who has
-//!   no session there.
-//! * anything else: one static page.
+//!   no session there. If the session cannot be read, the only message is `{"type":"rejected"}`, and the client must not retry.
+//! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is not on this instance.
+//! * anything else: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
 //! It can be told to answer as broken servers do ([`Answers`]), by a file; `/announced` and `/rooms` are never broken.
 //!

@@ -39,6 +39,14 @@ pub(super) async fn converse(participant: Participant, mut presence: Presence, u
     participant.instance.rooms.leave(&participant.room, seat);
 }
 
+/// Rejects a participant for good. The meeting service takes a client without a readable session for a hijacker.
+pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
+    let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else { return };
+    let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
+    let message = json!({"type": "rejected", "instance": instance.name});
+    let _gone = send(&mut socket, Message::text(message.to_string())).await;
+}
+
 /// Somebody in a room.
 pub(super) struct Participant {
     pub(super) instance: Arc<Instance>,

@@ -94,6 +94,11 @@ impl Rooms {
         }
     }
 
+    /// Whether a participant is in any room.
+    pub(super) fn has_peer(&self, id: &str) -> bool {
+        self.lock().rooms.values().flat_map(BTreeMap::values).any(|peer| peer.id == id)
+    }
+
     /// How many rooms and participants there are.
     pub(super) fn counts(&self) -> (usize, usize) {
         let inner = self.lock();

@@ -59,6 +59,9 @@ async fn route(
 ) -> Answer {
     match request.uri().path() {
         "/health" => {
+            if user(instance, session).await.is_err() {
+                return refuse(StatusCode::INTERNAL_SERVER_ERROR, "the sessions cannot be reached");
+            }
             let (rooms, peers) = instance.rooms.counts();
             let timestamp = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
             json_answer(&json!({"status": "ok", "timestamp": timestamp, "rooms": rooms, "peers": peers}))
@@ -75,7 +78,21 @@ async fn route(
             }
         }
         "/auth/login" => log_in(instance, &request, session).await,
+        "/auth/callback" => {
+            match parameter(&request, "peerId").filter(|peer| instance.rooms.has_peer(peer)) {
+                Some(peer) => json_answer(&json!({"user": peer})),
+                None => refuse(StatusCode::CONFLICT, "this participant is in no meeting of this instance"),
+            }
+        }
         _ => with_type(Response::new(FullBody::new(Bytes::from_static(PAGE.as_bytes()))), "text/html"),
+    }
+}
+
+/// The user of a session, if one is logged in.
+async fn user(instance: &Instance, session: &str) -> redis::RedisResult<Option<String>> {
+    match &instance.logins {
+        Some(logins) => logins.who(session).await,
+        None => Ok(None),
     }
 }
 
@@ -121,12 +138,9 @@ async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session:
         return refuse(StatusCode::BAD_REQUEST, "sec-websocket-key is required");
     };
     let accept = derive_accept_key(key.as_bytes());
-    let user = match &instance.logins {
-        None => None,
-        Some(logins) => match logins.who(session).await {
-            Ok(user) => user,
-            Err(_) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "the sessions cannot be reached"),
-        },
+    let Ok(user) = user(instance, session).await else {
+        tokio::spawn(room_socket::reject(Arc::clone(instance), hyper::upgrade::on(&mut request)));
+        return switch_protocols(&accept);
     };
     let presence = match instance.rooms.enter(&room, &peer) {
         Ok(presence) => presence,
@@ -136,13 +150,16 @@ async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session:
     let upgrade = hyper::upgrade::on(&mut request);
     let participant = Participant { instance: Arc::clone(instance), room, peer, user };
     tokio::spawn(room_socket::converse(participant, presence, upgrade));
+    switch_protocols(&accept)
+}
 
+fn switch_protocols(accept: &str) -> Answer {
     let mut answer = Response::new(FullBody::default());
     *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = answer.headers_mut();
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    if let Ok(accept) = HeaderValue::from_str(&accept) {
+    if let Ok(accept) = HeaderValue::from_str(accept) {
         headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
     }
     answer

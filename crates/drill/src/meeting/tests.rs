@@ -217,3 +217,11 @@ async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
         assert_eq!(body.len() + 1, length.parse::<usize>().unwrap(), "{answer}");
     }
 }
+
+#[tokio::test]
+async fn a_login_callback_needs_the_instance_of_the_meeting() {
+    let (home, other) = (server().await, server().await);
+    let _meeting = home.join("board", "anna").await;
+    assert!(home.get("/auth/callback?peerId=anna", "").await.starts_with("HTTP/1.1 200"));
+    assert!(other.get("/auth/callback?peerId=anna", "").await.starts_with("HTTP/1.1 409"));
+}

@@ -188,7 +188,7 @@ impl Cluster {
             self.layout.managed_servers().map(|(node, _)| ProcessName::ManagedRedis(node.name.clone()));
         let endpoints = self.layout.nodes.iter().filter(|node| self.layout.endpoint(node).is_some());
         let endpoints = endpoints.map(|node| ProcessName::Endpoint(node.name.clone()));
-        redis.into_iter().chain(managed).chain(instances).chain(nodes).chain(endpoints).collect()
+        redis.into_iter().chain(managed).chain(endpoints).chain(instances).chain(nodes).collect()
     }
 
     /// Who lives where.

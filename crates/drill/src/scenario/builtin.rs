@@ -47,6 +47,7 @@ exercises![
     "disk-full-owner",
     "disk-full-leader",
     "sessions-redis-killed",
+    "sessions-redis-outage",
     "sessions-site-loss",
     "sessions-sites-cut",
     "sessions-switchover",

@@ -168,10 +168,14 @@ impl Findings<'_> {
             let problem = "sessions need a Redis; set topology.managed_redis = true";
             self.add(self.find("logins"), "logins", problem);
         }
-        let limited = scenario.limits.logins_lost.or(scenario.limits_in_lab.logins_lost);
-        if limited.is_some() && !load.logins {
-            let problem = "nobody logs in; set load.logins = true";
-            self.add(self.find("logins_lost"), "logins_lost", problem);
+        let (limits, in_lab) = (&scenario.limits, &scenario.limits_in_lab);
+        for (key, limit) in [
+            ("logins_lost", limits.logins_lost.or(in_lab.logins_lost)),
+            ("participants_lost", limits.participants_lost.or(in_lab.participants_lost)),
+        ] {
+            if limit.is_some() && !load.logins {
+                self.add(self.find(key), key, "nobody logs in; set load.logins = true");
+            }
         }
         if load.participants > 0 && load.rooms == 0 {
             self.add(self.find("rooms"), "rooms", "0: participants need at least one room");

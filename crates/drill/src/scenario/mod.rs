@@ -24,12 +24,13 @@ pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 
 use crate::layout::{self, Ground};
 use crate::load::{Entry, LoadPlan};
+use crate::meeting::Answers;
 use crate::provider::ProviderPlan;
 use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
 use toml::Spanned;
-use twinsite_model::spec::{AnnounceMode, HumanDuration};
+use twinsite_model::spec::{AnnounceMode, HumanDuration, ProbeKind};
 use twinsite_model::{Profile, Timing};
 
 /// The version of the format that this program reads.
@@ -141,6 +142,7 @@ impl Topology {
             https: self.https,
             provider: self.provider.clone(),
             managed_redis: self.managed_redis,
+            ..layout::Shape::default()
         }
     }
 }
@@ -342,6 +344,8 @@ pub struct Limits {
     pub tunnels_lost: Option<u64>,
     /// Participants that had to log in again. Needs `load.logins`.
     pub logins_lost: Option<u64>,
+    /// Participants that the meeting server rejected for good. Needs `load.logins`.
+    pub participants_lost: Option<u64>,
 }
 
 /// The way back.
@@ -375,6 +379,15 @@ impl Scenario {
     /// Reads and checks a scenario; `file` is for messages.
     pub fn parse(file: &str, text: &str) -> Result<Self, Vec<ScenarioError>> {
         check::parse(file, text)
+    }
+
+    /// The shape of its cluster. Only a probe that reads the body notices wrong and truncated responses.
+    pub fn shape(&self) -> layout::Shape {
+        let breaks_bodies = self.steps.iter().any(|step| {
+            matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, Answers::Wrong | Answers::Truncated))
+        });
+        let probe = if breaks_bodies { ProbeKind::Http } else { ProbeKind::SocketIo };
+        layout::Shape { probe, ..self.topology.shape() }
     }
 
     /// Reads and checks a scenario file.
@@ -448,6 +461,7 @@ impl Limits {
             refused_attempts: self.refused_attempts.or(others.refused_attempts),
             broken_attempts: self.broken_attempts.or(others.broken_attempts),
             tunnels_lost: self.tunnels_lost.or(others.tunnels_lost),
+            participants_lost: self.participants_lost.or(others.participants_lost),
             logins_lost: self.logins_lost.or(others.logins_lost),
         }
     }

@@ -72,13 +72,13 @@ fn is_newer(result: &Result<impl std::fmt::Debug, DecodeError>) -> bool {
 #[test]
 fn a_later_format_is_left_to_a_newer_program() {
     let mut bytes = encode_proposal(&samples::proposals()[0].1);
-    bytes[3] = 10;
+    bytes[3] = 99;
     let error = decode_proposal(&bytes).unwrap_err();
     assert_eq!(
         error.to_string(),
-        "written by a newer version of twinsite (format 10): upgrade this node, then start it again"
+        "written by a newer version of twinsite (format 99): upgrade this node, then start it again"
     );
-    assert!(is_newer(&decode_state(&altered_state(|state| state.format = 10))));
+    assert!(is_newer(&decode_state(&altered_state(|state| state.format = crate::Format::NEWEST.0 + 1))));
 }
 
 #[test]

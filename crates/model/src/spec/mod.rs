@@ -12,6 +12,7 @@ mod floating_ip;
 #[cfg(test)]
 mod fuzz;
 mod headers;
+mod health;
 pub mod media;
 mod parse;
 mod pattern;
@@ -28,11 +29,12 @@ pub use drills::{BlockedWindow, Day, DayTime, DayTimeError, DrillsSpec};
 pub use duration::HumanDuration;
 pub use floating_ip::{Failback, FloatingIpSpec, OnQuorumUnknown, ProviderKind};
 pub use headers::{HeaderEdits, HeaderName, HeaderNameError};
+pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, PortRange};
 pub use parse::{Place, SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
 pub use pattern::{Pattern, PatternError};
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
-pub use route::{Balance, Compression, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme};
+pub use route::{Balance, Compression, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
 pub use template::{Part, Template, TemplateError, Variable};
 pub use upstream::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
@@ -241,68 +243,6 @@ impl NodeSpec {
     }
 }
 
-/// How every serving node probes every upstream.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct HealthSpec {
-    /// The path of the probe; its answer must be 2xx within the deadline, to the last byte.
-    pub path: String,
-    /// The pause between probes.
-    pub interval: HumanDuration,
-    /// The deadline of one probe, body included.
-    pub timeout: HumanDuration,
-    /// How many good probes in a row make an upstream healthy.
-    pub rise: u32,
-    /// How many bad probes in a row make it unhealthy.
-    pub fall: u32,
-    /// Whether a Socket.IO handshake must answer too.
-    pub socket_io: bool,
-    /// After so many failed requests in a row a node by itself leaves an upstream out for a while, without waiting for the
-    /// cluster's verdict; 0 for never. Rooms stay where they are.
-    #[serde(skip_serializing_if = "is_zero")]
-    pub eject_after: u32,
-    /// For how long, the first time; then twice as long each time, up to ten times.
-    #[serde(skip_serializing_if = "is_eject_for_default")]
-    pub eject_for: HumanDuration,
-    /// How long an upstream that was unhealthy takes, once it is healthy again, to get as much as the others.
-    #[serde(skip_serializing_if = "HumanDuration::is_zero")]
-    pub slow_start: HumanDuration,
-}
-
-/// See [`HealthSpec::eject_for`].
-const EJECT_FOR: HumanDuration = HumanDuration(Duration::from_secs(5));
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
-const fn is_zero(number: &u32) -> bool {
-    *number == 0
-}
-
-fn is_eject_for_default(duration: &HumanDuration) -> bool {
-    *duration == EJECT_FOR
-}
-
-impl HealthSpec {
-    fn is_of_format_6(&self) -> bool {
-        self.eject_after != 0 || self.eject_for != EJECT_FOR || self.slow_start != HumanDuration::default()
-    }
-}
-
-impl Default for HealthSpec {
-    fn default() -> Self {
-        Self {
-            path: "/health".to_owned(),
-            interval: HumanDuration(Duration::from_secs(1)),
-            timeout: HumanDuration(Duration::from_millis(800)),
-            rise: 2,
-            fall: 3,
-            socket_io: false,
-            eject_after: 0,
-            eject_for: EJECT_FOR,
-            slow_start: HumanDuration::default(),
-        }
-    }
-}
-
 /// Which store holds session placement.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
@@ -453,7 +393,9 @@ impl ClusterSpec {
 
     /// The oldest format whose programs read all that is written here.
     pub(crate) fn required_format(&self) -> Format {
-        if !self.redis.is_default() {
+        if self.is_of_format_10() {
+            Format::MEETINGS
+        } else if !self.redis.is_default() {
             Format::REDIS
         } else if self.is_of_format_7() {
             Format::TWO_SITES
@@ -467,6 +409,13 @@ impl ClusterSpec {
         } else {
             Format::FIRST
         }
+    }
+
+    /// Whether it uses a setting of [`Format::MEETINGS`].
+    fn is_of_format_10(&self) -> bool {
+        self.health.is_of_format_10()
+            || self.upstreams.iter().any(|upstream| !upstream.health.is_empty())
+            || self.routes.iter().any(|route| route.sticky.is_some() || route.room_path.is_some())
     }
 
     /// Whether it says what [`Format::TWO_SITES`] brought.

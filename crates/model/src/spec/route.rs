@@ -25,6 +25,18 @@ pub enum Balance {
     First,
 }
 
+/// The way in which a client keeps its upstream when its address changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Sticky {
+    /// Requests go to the upstream of the client's room or WebSocket, by a cookie. The WebSocket's route needs this too.
+    Websocket,
+    /// Requests go to the upstream that served the first one, by a cookie.
+    Cookie,
+    /// Requests with Socket.IO's `sid` go to the upstream that issued it. Needs no cookie.
+    Sid,
+}
+
 /// Which requests go where.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -56,6 +68,12 @@ pub struct RouteSpec {
     /// whatever their addresses; requests without it use `balance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room_query: Option<String>,
+    /// The path that names the room, as in `/doc/{room}`. Paths below it belong to the same room.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub room_path: Option<String>,
+    /// Client affinity for requests that name no room. Clients without one use `balance`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sticky: Option<Sticky>,
     /// What is changed of the request, after what the proxy itself sets.
     #[serde(default, skip_serializing_if = "HeaderEdits::is_empty")]
     pub request_headers: HeaderEdits,
@@ -91,6 +109,16 @@ impl RouteSpec {
             || self.respond.is_some()
     }
 
+    /// The part of `room_path` in front of the room's name.
+    pub fn room_path_prefix(&self) -> Option<&str> {
+        self.room_path.as_deref()?.strip_suffix("{room}")
+    }
+
+    /// Whether its requests may name rooms.
+    pub const fn has_rooms(&self) -> bool {
+        self.room_query.is_some() || self.room_path.is_some()
+    }
+
     /// A route for everything, to all upstreams.
     pub fn new(name: RouteName) -> Self {
         Self {
@@ -103,6 +131,8 @@ impl RouteSpec {
             upstreams: Vec::new(),
             balance: Balance::default(),
             room_query: None,
+            room_path: None,
+            sticky: None,
             request_headers: HeaderEdits::default(),
             response_headers: HeaderEdits::default(),
             compress: Vec::new(),

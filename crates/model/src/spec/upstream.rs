@@ -1,6 +1,6 @@
 //! Upstreams: where they are, what they speak, how much of the requests each gets.
 
-use super::PortRange;
+use super::{PortRange, ProbeOverrides};
 use crate::ids::{SiteName, UpstreamName};
 use crate::state::Format;
 use schemars::JsonSchema;
@@ -30,6 +30,9 @@ pub struct UpstreamSpec {
     /// The ports at which it receives media, which no other instance uses; without, [`MediaSpec`](super::MediaSpec) says.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_ports: Option<PortRange>,
+    /// Probe settings that differ from `[health]`.
+    #[serde(default, skip_serializing_if = "ProbeOverrides::is_empty")]
+    pub health: ProbeOverrides,
 }
 
 /// What an upstream speaks. `WebSockets` are HTTP/1.1 whatever it is.
@@ -85,7 +88,16 @@ impl UpstreamSpec {
     /// One that speaks HTTP/1.1 in clear.
     pub fn new(name: UpstreamName, site: SiteName, address: String) -> Self {
         let (protocol, tls) = (UpstreamProtocol::default(), UpstreamTlsSpec::default());
-        Self { name, site, address, protocol, tls, weight: 1, media_ports: None }
+        Self {
+            name,
+            site,
+            address,
+            protocol,
+            tls,
+            weight: 1,
+            media_ports: None,
+            health: ProbeOverrides::default(),
+        }
     }
 
     /// The oldest format whose programs read what is written here of requests.

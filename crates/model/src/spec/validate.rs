@@ -5,12 +5,14 @@ mod floating_ips;
 mod media;
 mod nodes;
 mod policies;
+mod probes;
 mod redis;
 mod routes;
 mod sites;
 mod timing;
 mod upstreams;
 
+pub use probes::probe_path;
 pub use routes::path_pattern;
 pub use upstreams::{host_and_port, is_host_name};
 

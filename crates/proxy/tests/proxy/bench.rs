@@ -17,7 +17,7 @@ use twinsite_model::{
     ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, State, Token, UpstreamName, Verdict,
     WallTime,
 };
-use twinsite_proxy::{Authority, Proxy, ProxyOptions, RoomRefused, Rooms, RoutingTable};
+use twinsite_proxy::{Authority, Proxy, ProxyOptions, Reachability, RoomRefused, Rooms, RoutingTable};
 
 /// Longer than anything here takes.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
@@ -27,6 +27,8 @@ pub(crate) const SOON: Duration = Duration::from_secs(10);
 pub(crate) struct Book {
     rooms: Mutex<BTreeMap<RoomKey, UpstreamName>>,
     pub(crate) refuses: AtomicBool,
+    /// The proxy of another node.
+    pub(crate) peer: Mutex<Option<Proxy>>,
     /// The threads that asked, in their order.
     pub(crate) asked_by: Mutex<Vec<String>>,
 }
@@ -36,6 +38,14 @@ impl Rooms for Book {
         let thread = std::thread::current().name().unwrap_or_default().to_owned();
         self.asked_by.lock().unwrap().push(thread);
         self.rooms.lock().unwrap().get(&room).cloned()
+    }
+
+    fn last_known(&self, room: RoomKey) -> Option<UpstreamName> {
+        self.rooms.lock().unwrap().get(&room).cloned()
+    }
+
+    fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>> {
+        Box::pin(async move { self.peer.lock().unwrap().as_ref()?.upstream_in_use(key) })
     }
 
     fn place<'a>(
@@ -59,6 +69,11 @@ impl Rooms for Book {
 }
 
 impl Book {
+    /// Loses all rooms, like a flushed store.
+    pub(crate) fn clear(&self) {
+        self.rooms.lock().unwrap().clear();
+    }
+
     /// Every room is there now.
     pub(crate) fn move_all(&self, to: &UpstreamName) {
         self.rooms.lock().unwrap().values_mut().for_each(|place| place.clone_from(to));
@@ -211,7 +226,19 @@ impl Bench {
         self.proxy.publish(RoutingTable::build(&self.state));
     }
 
+    /// Sets a verdict. Unhealthy upstreams are gone.
     pub(crate) fn judge(&mut self, upstream: &str, health: Verdict) {
+        self.set_verdict(upstream, health);
+        self.proxy.review_upstreams(|_| Some(Reachability { gone: true, silence: Duration::ZERO }));
+    }
+
+    /// Makes an upstream unhealthy that has accepted connections and answered no probe for an hour.
+    pub(crate) fn judge_late(&mut self, upstream: &str) {
+        self.set_verdict(upstream, Verdict::Unhealthy);
+        self.proxy.review_upstreams(|_| Some(Reachability { gone: false, silence: Duration::from_hours(1) }));
+    }
+
+    pub(crate) fn set_verdict(&mut self, upstream: &str, health: Verdict) {
         self.state.verdicts.get_mut(&name(upstream)).unwrap().health = health;
         self.proxy.publish(RoutingTable::build(&self.state));
     }

@@ -1,6 +1,7 @@
 //! The proxy from outside: real sockets, real tunnels, upstreams that behave and upstreams that do not.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
+mod affinity;
 mod balancers;
 mod balancing;
 mod bench;

@@ -146,13 +146,17 @@ impl RedisAdmin {
         self.say(&["REPLICAOF", &other.ip().to_string(), &other.port().to_string()]).await
     }
 
+    /// Makes a replica acknowledge its offset now. A hand-over would otherwise wait up to a second for that.
+    pub async fn request_acknowledgement(self) {
+        // Redis sends no reply to this command, so the connection cannot be used again.
+        let _timed_out = self.say::<()>(&["REPLCONF", "GETACK", "*"]).await;
+    }
+
     /// Makes its replica primary as soon as that has everything, and itself that one's replica.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), Why> {
         self.may_follow().await?;
         let (host, port, within) =
             (other.ip().to_string(), other.port().to_string(), HAND_OVER_WITHIN.to_string());
-        // Replicas say once a second how far they are, and `FAILOVER` waits for that word; this asks for it.
-        let _replicas: u32 = self.say(&["WAIT", "1", "200"]).await?;
         self.say(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &within]).await
     }
 

@@ -114,7 +114,12 @@ impl Life {
             told: Told::default(),
         };
         let managed = plan.managed.map(|how| {
-            let mut managed = Managed::new(how, net.clone(), mistake == Some(Mistake::AnswerAfterPermit));
+            let mut managed = Managed::new(
+                how,
+                net.clone(),
+                plan.spec.timing().permit(),
+                mistake == Some(Mistake::AnswerAfterPermit),
+            );
             for node in &nodes {
                 managed.add(&plan.spec, node.id, node.machine);
             }

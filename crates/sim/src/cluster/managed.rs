@@ -5,19 +5,20 @@ use super::managed_check::Kept;
 use super::managed_endpoints::{Endpoint, Story};
 use super::managed_servers::Servers;
 use super::misfortunes::{RESTART_MAX, Undo};
-use super::net::Net;
+use super::net::{End, Net};
 use super::node::Node;
 use super::oracle::Oracle;
 use super::people::operate;
 use super::process::Raft;
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, MachineId, ProcessId, spawn};
+use crate::violation::Rule;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::Permits;
+use twinsite_agents::{Peers, Permits};
 use twinsite_controller::OperatorAction;
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
@@ -84,6 +85,10 @@ struct Host {
 pub(super) struct Managed {
     servers: Servers,
     story: Arc<Mutex<Story>>,
+    /// The network of the endpoints. They ask every node that has ever existed.
+    peers: End,
+    /// Validity of a permit in the first specification.
+    permit: Duration,
     plan: ManagedPlan,
     looks_too_early: bool,
     /// By the place of the machine in the list of nodes; none for a witness.
@@ -104,8 +109,10 @@ pub(super) fn specify(spec: &mut ClusterSpec) {
 }
 
 impl Managed {
-    pub(super) fn new(plan: ManagedPlan, net: Net, looks_too_early: bool) -> Self {
+    pub(super) fn new(plan: ManagedPlan, net: Net, permit: Duration, looks_too_early: bool) -> Self {
         Self {
+            peers: End::new(net.clone(), NodeId(0), BTreeSet::new()),
+            permit,
             servers: Servers::new(net, plan.lag_max),
             story: Arc::default(),
             plan,
@@ -116,8 +123,13 @@ impl Managed {
         }
     }
 
+    fn introduce(&self, node: NodeId) {
+        self.peers.know(self.peers.everybody().into_iter().chain([node]).collect());
+    }
+
     /// Adds the host of the next node.
     pub(super) fn add(&mut self, spec: &ClusterSpec, node: NodeId, machine: MachineId) {
+        self.introduce(node);
         let serves = spec.node(node).is_some_and(|node| node.kind.serves());
         let server = spec.redis_server(node).map(|server| server.address);
         if let Some(at) = server {
@@ -142,9 +154,11 @@ impl Managed {
             self.servers.start(at);
         }
         let (servers, line, story) = (self.servers.clone(), host.line.subscribe(), Arc::clone(&self.story));
-        let how = (self.plan.write_every, self.looks_too_early);
-        host.endpoint
-            .get_or_insert_with(|| Endpoint::start(host.machine, host.node, servers, line, story, how));
+        // The first endpoint expects longer permits than it gets, so it asks the other nodes all the time.
+        let permit = if place == 0 { 2 * self.permit } else { self.permit };
+        let how = (self.plan.write_every, permit, self.looks_too_early);
+        let peers = self.peers.for_node(host.node);
+        host.endpoint.get_or_insert_with(|| Endpoint::start(host.machine, peers, servers, line, story, how));
     }
 
     fn end_endpoint(&mut self, place: usize) {
@@ -164,6 +178,7 @@ impl Managed {
     /// The machine has lost its disk, and its node has another name from now on.
     pub(super) fn replace(&mut self, place: usize, node: NodeId) {
         self.power_off(place);
+        self.introduce(node);
         let Some(host) = &mut self.hosts[place] else { return };
         host.node = node;
         if let Some(at) = host.server {
@@ -201,7 +216,12 @@ impl Managed {
         oracle: &mut Oracle,
     ) {
         let story = std::mem::take(&mut *self.story.lock().unwrap_or_else(PoisonError::into_inner));
-        let (acknowledged, late) = story;
+        let Story { acknowledged, late, sent_after_stop } = story;
+        for (node, token) in sent_after_stop {
+            let detail =
+                format!("the endpoint of {node} sends a write under {token} after its confirmed stop");
+            oracle.report(Rule::OnePrimary, now, detail);
+        }
         self.late += late;
         for done in acknowledged {
             let is_excused = |host: &Host| host.node == done.by && now < host.excused;

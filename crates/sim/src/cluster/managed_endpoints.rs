@@ -2,15 +2,17 @@
 //! pause. What a meeting server was answered is put down, for it must not get lost unsaid.
 
 use super::managed_servers::Servers;
+use super::net::End;
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, MachineId, ProcessId, SimRuntime, spawn};
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::{Guidance, Machine, Permits};
+use twinsite_agents::{
+    Guidance, HeldPermit, Machine, Peers, PermitClient, PermitGrant, PermitHolder, Permits, renew_from_peers,
+};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{BootTime, NodeId, RedisLife, Token};
+use twinsite_model::{NodeId, RedisLife, Token};
 
 /// How long a line of the node, or to it, is on its way.
 const LINE_MAX: Duration = Duration::from_millis(10);
@@ -29,25 +31,27 @@ pub(super) struct Acknowledged {
     pub(super) life: RedisLife,
 }
 
-/// What happened at endpoints since somebody looked: answers that count, and how many did not, for the permit had ended.
-pub(super) type Story = (Vec<Acknowledged>, u64);
-
-/// The right to use a server.
-#[derive(Debug, Clone, Copy)]
-struct Use {
-    server: SocketAddr,
-    token: Token,
-    until: BootTime,
+/// Events at the endpoints since the last check.
+#[derive(Default)]
+pub(super) struct Story {
+    pub(super) acknowledged: Vec<Acknowledged>,
+    /// Number of responses that were dropped, because the permit had ended.
+    pub(super) late: u64,
+    /// Writes sent under a token that their endpoint had confirmed as stopped.
+    pub(super) sent_after_stop: Vec<(NodeId, Token)>,
 }
 
 /// An endpoint. Clones are the same one.
 #[derive(Clone)]
 pub(super) struct Endpoint {
-    node: NodeId,
+    peers: End,
     servers: Servers,
     /// Where the node says what to do; each of its lives has one of its own.
     line: watch::Receiver<Option<Permits>>,
-    may: Arc<Mutex<Option<Use>>>,
+    holder: Arc<Mutex<PermitHolder>>,
+    /// The newest token that the endpoint has confirmed as stopped. Only the check reads it.
+    confirmed: watch::Sender<Option<Token>>,
+    permit_duration: Duration,
     story: Arc<Mutex<Story>>,
     write_every: Duration,
     /// A mistake: the end of the permit is looked at when a command goes, not when its answer comes.
@@ -58,21 +62,33 @@ impl Endpoint {
     /// Starts one on a machine, with somebody who writes.
     pub(super) fn start(
         machine: MachineId,
-        node: NodeId,
+        peers: End,
         servers: Servers,
         line: watch::Receiver<Option<Permits>>,
         story: Arc<Mutex<Story>>,
-        (write_every, looks_too_early): (Duration, bool),
+        (write_every, permit_duration, looks_too_early): (Duration, Duration, bool),
     ) -> ProcessId {
         let process = Executor::add_process(machine);
-        let endpoint = Self { node, servers, line, may: Arc::default(), story, write_every, looks_too_early };
+        let endpoint = Self {
+            peers,
+            servers,
+            line,
+            holder: Arc::default(),
+            confirmed: watch::Sender::default(),
+            permit_duration,
+            story,
+            write_every,
+            looks_too_early,
+        };
+        let client = endpoint.clone();
+        drop(spawn(process, async move { renew_from_peers::<SimRuntime>(&client).await }));
         drop(spawn(process, endpoint.clone().obey(Executor::random())));
         drop(spawn(process, endpoint.write(Executor::random())));
         process
     }
 
-    fn may(&self) -> MutexGuard<'_, Option<Use>> {
-        self.may.lock().unwrap_or_else(PoisonError::into_inner)
+    fn holder(&self) -> MutexGuard<'_, PermitHolder> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn story(&self) -> MutexGuard<'_, Story> {
@@ -97,16 +113,11 @@ impl Endpoint {
             loop {
                 let said = guidance.borrow_and_update().clone();
                 pause(LINE_MAX).await;
-                match said {
-                    Guidance::Stop { upto: None } => {}
-                    Guidance::Stop { upto: Some(upto) } => {
-                        *self.may() = None;
-                        pause(LINE_MAX).await;
-                        permits.obeyed(upto);
-                    }
-                    Guidance::Use { server, token, until } => {
-                        *self.may() = Some(Use { server, token, until });
-                    }
+                self.apply(&said);
+                if let Guidance::Stop { upto: Some(upto) } = said {
+                    pause(LINE_MAX).await;
+                    permits.obeyed(upto);
+                    self.confirmed.send_replace(Some(upto));
                 }
                 tokio::select! {
                     biased;
@@ -121,25 +132,56 @@ impl Endpoint {
         let pause = 2 * self.write_every.as_nanos() as u64;
         loop {
             SimRuntime::sleep(Duration::from_nanos(random.u64(..=pause))).await;
-            let may = *self.may();
+            let may = self.permit();
             if let Some(way) = may.filter(|may| SimRuntime::boot_now() < may.until) {
+                if Some(way.token) <= *self.confirmed.borrow() {
+                    self.story().sent_after_stop.push((self.peers.node, way.token));
+                }
                 drop(SimRuntime::spawn(self.clone().write_once(way)));
             }
         }
     }
 
-    async fn write_once(self, way: Use) {
+    async fn write_once(self, way: HeldPermit) {
         let write = Executor::number();
-        let done = self.servers.ask(self.node, way.server, move |server| server.write(write)).await;
+        let done = self.servers.ask(self.peers.node, way.server, move |server| server.write(write)).await;
         let Some(Some((written, life))) = done else { return };
-        let permits = |may: Use| may.token == way.token && SimRuntime::boot_now() < may.until;
-        let counts = self.looks_too_early || self.may().is_some_and(permits);
+        let permits = |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
+        let counts = self.looks_too_early || self.permit().is_some_and(permits);
         let mut story = self.story();
         if counts {
-            let (by, under) = (self.node, way.token);
-            story.0.push(Acknowledged { write, written, by, under, life });
+            let (by, under) = (self.peers.node, way.token);
+            story.acknowledged.push(Acknowledged { write, written, by, under, life });
         } else {
-            story.1 += 1;
+            story.late += 1;
         }
+    }
+}
+
+impl PermitClient for Endpoint {
+    fn nodes(&self) -> Vec<NodeId> {
+        self.peers.everybody()
+    }
+
+    fn permit_duration(&self) -> Duration {
+        self.permit_duration
+    }
+
+    fn permit(&self) -> Option<HeldPermit> {
+        self.holder().permit()
+    }
+
+    async fn request(&self, node: NodeId, timeout: Duration) -> Option<PermitGrant> {
+        let grant = self.peers.redis_permit(node, timeout).await?;
+        // A retransmission may delay the response beyond a stop.
+        let mut random = Executor::random();
+        if random.bool() {
+            SimRuntime::sleep(grant.duration * random.u32(..100) / 100).await;
+        }
+        Some(grant)
+    }
+
+    fn apply(&self, guidance: &Guidance) {
+        self.holder().apply(guidance);
     }
 }

@@ -93,6 +93,7 @@ impl Mistake {
                     Fault::RedisNotWaitedFor
                         | Fault::RedisLifeIgnored
                         | Fault::PermitFromReceipt
+                        | Fault::PermitAfterStop
                         | Fault::EndpointNotWaitedFor
                 )
         )

@@ -7,7 +7,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use twinsite_agents::{Desk, Heard, Noted, Peers};
+use twinsite_agents::{Desk, Heard, Noted, Peers, PermitGrant};
 use twinsite_consensus::{
     AsyncRuntime, Destination, Inbound, Lane, LogIndex, SnapshotTransfer, Transport, TransportError, pb,
 };
@@ -129,9 +129,11 @@ impl Net {
         self.links().cut.contains(&(from, to))
     }
 
-    /// Nothing is cut any more.
+    /// Removes all cuts. Calls with lost messages fail now; a real connection would retransmit, or miss its keep-alive.
     pub(super) fn mend(&self) {
-        self.links().cut.clear();
+        let mut links = self.links();
+        links.cut.clear();
+        links.healed.notify_waiters();
     }
 
     /// Everything passes again, as quickly as the timings ask of a network.
@@ -224,6 +226,11 @@ impl End {
         Self { net, node, known: Arc::new(Mutex::new(known)) }
     }
 
+    /// The end of another process that shares this list of nodes.
+    pub(super) fn for_node(&self, node: NodeId) -> Self {
+        Self { node, ..self.clone() }
+    }
+
     /// The nodes are these from now on.
     pub(super) fn know(&self, nodes: BTreeSet<NodeId>) {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
@@ -256,6 +263,12 @@ impl End {
     ) -> Result<A, TransportError> {
         let answer = self.net.carry(self.node, to, move |door| std::future::ready(Ok(ask(&door.sessions))));
         SimRuntime::timeout(within, answer).await.unwrap_or_else(|_| Err(silent()))
+    }
+
+    /// Asks a node for a permit for this host's Redis endpoint.
+    pub(super) async fn redis_permit(&self, to: NodeId, timeout: Duration) -> Option<PermitGrant> {
+        let from = self.node;
+        self.ask(to, timeout, move |desk| async move { desk.redis_permit(from).await }).await.ok()
     }
 
     /// Has another node propose something.

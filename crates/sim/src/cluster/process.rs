@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
     AllHands, Announcing, Brain, Desk, Employer, Errands, Follower, Keeper, Luggage, Permits, QuorumWatch,
     RecoveryNote, Reporter, Routes, Runner, ServerBeside, ServerKeeper, Supervisor, Surroundings, Tools,
-    hand_leadership_over, listen_to_peers,
+    hand_leadership_over, listen_to_peers, wait_for_redis_handover,
 };
 use twinsite_consensus::{AsyncRuntime, Change, Consensus, Disk, Options, StartError};
 use twinsite_model::spec::FloatingIpSpec;
@@ -197,8 +197,7 @@ fn tend_redis(
         changed: Arc::clone(changed),
     };
     drop(SimRuntime::spawn(supervisor.lasting("the Redis beside a node", keeper.run(stop.clone()))));
-    let longest = raft.state().lease_bound().lease.max(birth.spec.timing().lease);
-    let permits = Permits::new::<SimRuntime>(longest, Arc::clone(changed));
+    let permits = Permits::new(Arc::clone(changed));
     let asking = permits.clone().run((me, birth.incarnation), raft.clone(), birth.end.clone(), stop.clone());
     drop(SimRuntime::spawn(supervisor.lasting("permits for the primary Redis", asking)));
     line.send_replace(Some(permits.clone()));
@@ -250,6 +249,7 @@ impl Running {
         if let Some(following) = following {
             let _killed = following.await;
         }
+        wait_for_redis_handover(me, &self.raft).await;
         self.raft.shutdown().await;
     }
 }

@@ -163,6 +163,7 @@ impl Observations for Eyes {
             upstream: upstream.clone(),
             healthy: *healthy,
             detail: String::new(),
+            age: Duration::ZERO,
         });
         let (hands, outside) = (self.hands.now(), self.outside.borrow());
         let errands = self.errands.each::<SimRuntime>();
@@ -205,10 +206,14 @@ impl Observations for Eyes {
             upstreams: full.then(|| upstreams.collect()),
             floating_ips: views.collect(),
             announced: self.announced(),
+            unannounced: BTreeMap::new(),
+            // Unhealthy upstreams are gone here, never late.
+            site_reachable: false,
             load: LoadView { rooms: 0, tunnels: 0 },
             redis: RedisView {
-                endpoint: self.redis.0.as_ref().map_or(EndpointView::None, Permits::view::<SimRuntime>),
+                endpoint: self.redis.0.as_ref().map_or(EndpointView::None, Permits::view),
                 server: self.redis.1.now::<SimRuntime>(),
+                ..RedisView::default()
             },
             certificate: None,
             rooms_in_use: if full { self.rooms.live().into_keys().collect() } else { Vec::new() },

@@ -55,6 +55,7 @@ impl World {
         let upstreams = (host.kind.serves() && (full || changed)).then(|| {
             let spec = &self.scenario.spec;
             let view = |(place, upstream): (usize, &twinsite_model::spec::UpstreamSpec)| UpstreamView {
+                age: std::time::Duration::ZERO,
                 upstream: upstream.name.clone(),
                 healthy: self.upstreams[place] != noisy,
                 detail: String::new(),
@@ -85,6 +86,8 @@ impl World {
             announced,
             rooms_in_use: Vec::new(),
             load: LoadView::default(),
+            unannounced: BTreeMap::new(),
+            site_reachable: false,
             redis: RedisView::default(),
             certificate: None,
         })

@@ -2,6 +2,7 @@
 
 mod host;
 mod network;
+mod redis;
 mod user;
 
 use super::arguments::CheckArguments;
@@ -57,6 +58,7 @@ pub fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     }
     found.add(host::examine(&loaded, path));
     found.add(of_providers(&loaded)?);
+    found.add(super::runtime()?.block_on(redis::examine(&loaded, arguments.network)));
     if loaded.spec.media.forward {
         let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(&loaded, ip));
         found.warnings.extend(held.filter_map(|ip| {

@@ -92,7 +92,7 @@ pub fn conduct(plan: Plan, cluster: &ClusterArguments, outcome: &OutcomeArgument
     engine::suits(scenario, plan.ground, &plan.store)?;
     let mut reports = Reports::open(outcome)?;
     let claim = reports.archive.claim(scenario.name())?;
-    let shape = scenario.topology.shape();
+    let shape = scenario.shape();
     let temporary = match &cluster.keep {
         Some(_) => None,
         None => Some(temporary_folder()?),

@@ -116,6 +116,10 @@ fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     for upstream in upstreams {
         let v1::UpstreamState { name, site, announced_ip, announced_since_ms, expected_ip, .. } = upstream;
         let what = match (announced_ip.as_str(), expected_ip.as_str()) {
+            ("", expected) if upstream.invalid_announcement.is_some() => {
+                let expected = if expected.is_empty() { "an address" } else { expected };
+                format!("{}, and SHOULD BE {expected}", super::status::announcement(upstream))
+            }
             ("", _) => "not known: it does not say".to_owned(),
             (announced, expected) => {
                 let since =

@@ -67,6 +67,7 @@ pub struct LabQueryArguments {
   twinsite lab up
   twinsite lab up --profile lan --name fast
   twinsite lab up --ipv6
+  twinsite lab up --https --managed-redis                  rehearse logins
   twinsite lab up --foreground
   twinsite lab up --meeting-program 'node meeting.mjs'     rehearse with your own server
 
@@ -97,6 +98,12 @@ pub struct UpArguments {
     /// Do not do without a Redis [default: with one, if there is a redis-server]
     #[arg(long)]
     pub redis: bool,
+    /// Serve HTTPS too, with a certificate for `localhost`; login cookies need it
+    #[arg(long)]
+    pub https: bool,
+    /// Run a managed Redis at each site for logins; the meeting program gets --redis ADDRESS:PORT
+    #[arg(long)]
+    pub managed_redis: bool,
     /// The program of the meeting instances, with its arguments [default: a sample server]
     #[arg(long, value_name = "COMMAND")]
     pub meeting_program: Option<Words>,

@@ -27,19 +27,22 @@ async fn switch(arguments: &RedisSwitchArguments) -> Result<Exit, CliError> {
 
 async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let (answer, exit) = read(&connect(&arguments.client)?, async |client| client.state().await).await?;
-    let (state, servers) = (answer.state.unwrap_or_default(), answer.health.unwrap_or_default().redis);
+    let state = answer.state.unwrap_or_default();
+    let v1::ClusterHealth { redis: servers, redis_problems: problems, .. } =
+        answer.health.unwrap_or_default();
     let Some(redis) = &state.redis else {
         return Err(CliError::Usage(
-            "this cluster manages no Redis: there is no [[redis.server]]".to_owned(),
+            "this cluster manages no Redis: there is no [[redis.server]]; add it to cluster.toml, and run `twinsite apply`".to_owned(),
         ));
     };
     if arguments.client.json {
         let mut shown = redis_json(redis);
         shown["servers"] = servers.iter().map(server_json).collect();
+        shown["problems"] = json!(problems);
         output::json(&shown)?;
         return Ok(exit);
     }
-    output::line(&line(redis))?;
+    output::line(&summary(redis, &problems))?;
     if !servers.is_empty() {
         output::line(&servers_text(&servers))?;
     }
@@ -95,8 +98,14 @@ fn server_json(server: &v1::RedisServer) -> Value {
     })
 }
 
+/// The primary, and one line for each unusable server.
+pub fn summary(redis: &v1::Redis, problems: &[String]) -> String {
+    let problems = problems.iter().map(|problem| format!("\n  UNUSABLE   {problem}"));
+    std::iter::once(line(redis)).chain(problems).collect()
+}
+
 /// How it stands, on a line.
-pub fn line(redis: &v1::Redis) -> String {
+fn line(redis: &v1::Redis) -> String {
     let primary = redis.primary.as_ref().map_or_else(
         || "no Redis is primary yet".to_owned(),
         |primary| {

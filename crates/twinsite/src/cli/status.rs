@@ -219,7 +219,10 @@ impl Look {
             text.push_str(&format!("  DIFFERS    {difference}\n"));
         }
         if let Some(redis) = &self.state.redis {
-            text.push_str(&format!("\nredis  {}\n", super::redis::line(redis)));
+            text.push_str(&format!(
+                "\nredis  {}\n",
+                super::redis::summary(redis, &self.health.redis_problems)
+            ));
         }
         if let Some(pause) = &self.state.pause {
             let until = words::time(pause.until_ms);
@@ -350,13 +353,10 @@ impl Look {
 
     /// Instances that announce something else than who holds the addresses explains.
     fn misannounced(&self) -> Vec<String> {
-        let wrong = self.state.upstreams.iter().filter(|upstream| {
-            let is_known = !upstream.announced_ip.is_empty() && !upstream.expected_ip.is_empty();
-            is_known && upstream.announced_ip != upstream.expected_ip
-        });
-        let wrong = wrong.map(|upstream| {
-            let v1::UpstreamState { name, announced_ip, expected_ip, .. } = upstream;
-            format!("{name} announces {announced_ip}, and should announce {expected_ip}")
+        let wrong = self.state.upstreams.iter().filter_map(|upstream| {
+            let (v1::UpstreamState { name, expected_ip, .. }, announced) = (upstream, announcement(upstream));
+            let differs = !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
+            differs.then(|| format!("{name} announces {announced}, and should announce {expected_ip}"))
         });
         wrong.collect()
     }
@@ -411,21 +411,37 @@ fn provider_json(sight: &v1::ProviderSight) -> Value {
     })
 }
 
+/// Announced address as the instance reports it; empty if unknown.
+pub fn announcement(upstream: &v1::UpstreamState) -> String {
+    match upstream.invalid_announcement.as_deref() {
+        None => upstream.announced_ip.clone(),
+        Some("") => "nothing".to_owned(),
+        Some(text) => format!("`{text}`, which is no address"),
+    }
+}
+
 /// The upstreams, with the verdict and the evidence against it.
 pub fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut table =
         output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
     for upstream in upstreams {
         let verdict = words::verdict(upstream.verdict());
-        let evidence = by_opinion(&upstream.evidence);
         let since = words::ago(upstream.since_ms);
+        // Without the leader, the evidence is that of the last change of the verdict.
+        let age =
+            upstream.evidence_age_ms.map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
+        let evidence = if upstream.evidence.is_empty() {
+            String::new()
+        } else {
+            format!("{} [{age} ago]", by_opinion(&upstream.evidence))
+        };
         table.add_row([
             &*upstream.name,
             &upstream.site,
             &upstream.address,
             verdict,
             &since,
-            &upstream.announced_ip,
+            &announcement(upstream),
             &evidence,
         ]);
     }
@@ -455,6 +471,8 @@ pub fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "verdict": words::verdict(upstream.verdict()),
         "since_ms": upstream.since_ms,
         "evidence": upstream.evidence,
+        "evidence_age_ms": upstream.evidence_age_ms,
+        "invalid_announcement": upstream.invalid_announcement,
         "drain": upstream.drain.is_some(),
         "announced": (!upstream.announced_ip.is_empty()).then_some(&upstream.announced_ip),
         "announced_since_ms": (upstream.announced_since_ms > 0).then_some(upstream.announced_since_ms),

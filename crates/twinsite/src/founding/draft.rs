@@ -238,11 +238,19 @@ const ROUTES: &str = r#"
 name = "signalling"
 path = "/socket.io/*"
 room_query = "roomId"
+sticky = "websocket"
 
+# A login during a meeting must reach the instance of that meeting.
 [[route]]
 name = "all"
 path = "/*"
 balance = "ip_hash"
+room_query = "roomId"
+sticky = "websocket"
+
+# Socket.IO answers this probe without the session store. The service's own /health fails when Redis does.
+[health]
+probe = "socket.io"
 "#;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, watch};
 use twinsite_agents::{Instances, Outside};
 use twinsite_announce::{Announcement, Announcer, Endpoint, Reconciled, Told};
 use twinsite_controller::OutsideView;
-use twinsite_health::{OutsideAnswers, ReadBack};
+use twinsite_health::{AnnouncedPage, OutsideAnswers, ReadBack};
 use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, UpstreamName};
 use twinsite_upstream::Target;
 
@@ -83,20 +83,28 @@ impl Announced {
 
 /// What the instances of this node announce: by their own answers, or else by what they said when they asked.
 pub struct SeenAnnounced {
-    read_back: watch::Receiver<BTreeMap<UpstreamName, Option<String>>>,
+    read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
     told: watch::Receiver<BTreeMap<UpstreamName, Told>>,
     names: Names,
 }
 
 impl SeenAnnounced {
-    /// As of now.
-    pub fn now(&self) -> BTreeMap<UpstreamName, IpAddr> {
-        let told = self.told.borrow();
-        let told = told.iter().filter_map(|(upstream, told)| Some((upstream, told.announces()?)));
-        let read_back = self.read_back.borrow();
-        let read_back = read_back.iter().filter_map(|(upstream, read)| Some((upstream, read.as_deref()?)));
-        let all = told.chain(read_back); // what was read back replaces what was said
-        all.filter_map(|(upstream, said)| Some((upstream.clone(), self.names.address(said)?))).collect()
+    /// The address of each instance that responds. The error is its invalid text, or `None` if it does not report one.
+    pub fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
+        let parse = |text: String| self.names.address(&text).ok_or(Some(text));
+        let mut all = BTreeMap::new();
+        for (upstream, told) in self.told.borrow().iter() {
+            all.extend(
+                told.announces().map(|text| (upstream.clone(), parse(text.escape_debug().to_string()))),
+            );
+        }
+        for (upstream, page) in self.read_back.borrow().iter() {
+            let known = all.entry(upstream.clone()).or_insert(Err(None));
+            if let AnnouncedPage::Text(text) = page {
+                *known = parse(text.clone());
+            }
+        }
+        all
     }
 
     /// Ends when one announces something else.

@@ -77,6 +77,17 @@ fn quiet(reason: &QuietReason) -> v1::QuietReason {
         QuietReason::OwnerWell => {
             ("owner-well", "the owner renews its lease, and its site has healthy upstreams".to_owned(), &[])
         }
+        QuietReason::RedisOutage => (
+            "redis-outage",
+            "the upstreams fail their probes during or just after a Redis outage; a move would not help"
+                .to_owned(),
+            &[],
+        ),
+        QuietReason::OpenTunnels => (
+            "open-tunnels",
+            "the site's upstreams are unhealthy but reachable; a move would close WebSockets".to_owned(),
+            &[],
+        ),
         QuietReason::LeaseMayHold { remaining } => (
             "lease-may-hold",
             format!("the owner is silent, and its lease may still hold for {} ms", remaining.as_millis()),

@@ -238,6 +238,7 @@ impl Backend for NodeBackend {
             members: members.collect(),
             tolerated_failures: tolerated,
             truths: reported::truths(&state, &reports),
+            redis_problems: reported::redis_problems(&state, &reports),
             redis: reported::redis_servers(&state, &reports),
             hears: self
                 .voters()
@@ -249,13 +250,14 @@ impl Backend for NodeBackend {
         }
     }
 
-    async fn upstream_evidence(&self) -> BTreeMap<String, Vec<String>> {
+    async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]) {
         let state = self.shared.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
-            controller.upstream_evidence(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+            let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
+            (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
         };
-        let evidence = self.shared.brain.look(look).await.unwrap_or_default();
-        evidence.into_iter().map(|(upstream, lines)| (upstream.to_string(), lines)).collect()
+        let (evidence, reports) = self.shared.brain.look(look).await.unwrap_or_default();
+        reported::refresh_upstreams(upstreams, evidence, &reports);
     }
 
     fn quorum(&self) -> (bool, Option<Duration>) {

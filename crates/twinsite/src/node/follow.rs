@@ -22,7 +22,6 @@ use twinsite_model::{
     ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
 };
 use twinsite_proxy::{Closing, RoutingTable};
-use twinsite_upstream::Target;
 
 /// How often it is looked whether a drained address is empty.
 const DRAIN_POLL: Duration = Duration::from_millis(10);
@@ -125,11 +124,7 @@ impl Surroundings for Here {
         }
         let timing = spec.timing();
         if let Some(upstreams) = &self.upstreams {
-            let targets = spec
-                .upstreams
-                .iter()
-                .map(|upstream| UpstreamTarget { name: upstream.name.clone(), target: Target::of(upstream) });
-            upstreams.configure(&spec.health, targets.collect());
+            upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
         }
         // At a routed address that this host has itself it would see nobody else.
         let is_here = |ip: &FloatingIpSpec| {

@@ -169,6 +169,11 @@ pub fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaView> {
     view
 }
 
+/// The metric that is 1 while an instance announces an address.
+pub fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metrics::Gauge {
+    metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
+}
+
 /// Has rooms entered anew whose instance announces another address: who is in keeps the former one as long as he stays.
 #[derive(Debug, Default)]
 pub struct Rejoining(BTreeMap<UpstreamName, IpAddr>);
@@ -185,11 +190,10 @@ impl Rejoining {
     /// An instance announces this now. Says what it announced before, if that was something else.
     fn note(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
         let before = self.0.insert(upstream.clone(), address).filter(|before| *before != address);
-        let announced = |address: IpAddr| metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string());
         if let Some(before) = before {
-            announced(before).set(0.0);
+            announced_gauge(upstream, before).set(0.0);
         }
-        announced(address).set(1.0);
+        announced_gauge(upstream, address).set(1.0);
         before
     }
 

@@ -72,7 +72,7 @@ pub use handshake::Handshake;
 pub use notifying::{tidings, trial};
 pub use preflight::taken_ports;
 pub use providers::{Customers, ProviderSetupError, destination};
-pub use redis::{credentials as redis_credentials, managed as redis_server};
+pub use redis::{credentials as redis_credentials, failure as redis_failure, managed as redis_server};
 pub use renewal::follow as follow_renewals;
 pub use run::{ended_by_signal, exit_with_stdin, run};
 

@@ -4,17 +4,17 @@ use super::announcing::SeenAnnounced;
 use super::media;
 use super::preflight::Obstacles;
 use super::readiness::nothing_to_serve;
+use super::redis::RedisHere;
 use crate::live_credentials::LiveCredentials;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{AllHands, Changed, Errands, Machine, Observations, Permits, ServerBeside};
+use twinsite_agents::{AllHands, Changed, Errands, Machine, Observations, Permits};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
-    AnnouncedView, EndpointView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, RedisView,
-    StoreView, UpstreamView,
+    AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, StoreView, UpstreamView,
 };
 use twinsite_health::{MediaAnswers, Opinion, OutsideAnswer};
 use twinsite_model::spec::SessionStoreKind;
@@ -53,7 +53,7 @@ pub struct Sources {
     /// Whether this node is being shut down.
     pub draining: Arc<AtomicBool>,
     /// What the endpoint of this host may do, if it has one, and the Redis beside this node.
-    pub redis: (Option<Permits>, ServerBeside),
+    pub redis: (Option<Permits>, RedisHere),
     /// Told when something changed that should be reported at once.
     pub changed: Arc<Notify>,
     /// Certificates in use.
@@ -68,6 +68,7 @@ impl Observations for Sources {
         let rooms: BTreeSet<_> =
             load.iter().flat_map(|(_, rooms)| rooms.iter().map(|(room, _)| *room)).collect();
         let peers_heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (announced, unannounced) = self.announcements(state);
         NodeReport {
             node: self.me,
             incarnation: self.incarnation,
@@ -81,19 +82,14 @@ impl Observations for Sources {
             peers_heard,
             upstreams: full.then(|| self.upstreams()),
             floating_ips: self.floating_ips(state),
-            announced: self.announced(),
+            announced,
+            unannounced,
+            site_reachable: self.is_site_reachable(state),
             load: LoadView {
                 rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
                 tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
             },
-            redis: RedisView {
-                endpoint: self
-                    .redis
-                    .0
-                    .as_ref()
-                    .map_or_else(EndpointView::default, Permits::view::<TokioRuntime>),
-                server: self.redis.1.now::<TokioRuntime>(),
-            },
+            redis: self.redis.1.view(self.redis.0.as_ref()),
             certificate: self.credentials.view(),
             rooms_in_use: if embedded && full {
                 rooms.into_iter().take(REPORT_ROOMS_MAX).collect()
@@ -171,6 +167,7 @@ impl Sources {
             upstream: upstream.clone(),
             healthy: opinion.healthy,
             detail: opinion.detail.clone(),
+            age: opinion.probed_at.elapsed(),
         });
         views.collect()
     }
@@ -209,9 +206,26 @@ impl Sources {
         views
     }
 
-    fn announced(&self) -> Vec<AnnouncedView> {
+    fn is_site_reachable(&self, state: &State) -> bool {
+        let Some(spec) = &state.spec else { return false };
+        let (site, opinions) = (spec.node(self.me).map(|node| &node.site), self.upstreams.borrow());
+        let mut own = spec.upstreams.iter().filter(|upstream| Some(&upstream.site) == site);
+        own.any(|upstream| opinions.get(&upstream.name).is_none_or(|opinion| !opinion.gone))
+    }
+
+    /// The instances that announce an address, and those that do not.
+    fn announcements(&self, state: &State) -> (Vec<AnnouncedView>, BTreeMap<UpstreamName, Option<String>>) {
         let token = *self.announced_token.lock().unwrap_or_else(PoisonError::into_inner);
-        let announced = self.announced.now().into_iter();
-        announced.map(|(upstream, address)| AnnouncedView { upstream, address, token }).collect()
+        let (mut announced, mut unannounced) = (Vec::new(), BTreeMap::new());
+        for (upstream, seen) in self.announced.now() {
+            if let Some(record) = state.announced.get(&upstream) {
+                media::announced_gauge(&upstream, record.address).set(u8::from(seen == Ok(record.address)));
+            }
+            match seen {
+                Ok(address) => announced.push(AnnouncedView { upstream, address, token }),
+                Err(text) => drop(unannounced.insert(upstream, text)),
+            }
+        }
+        (announced, unannounced)
     }
 }

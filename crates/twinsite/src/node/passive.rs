@@ -1,23 +1,28 @@
 //! What real traffic says: upstreams that failed a request are probed at once; live tunnels prove where rooms are.
+//! In return, the probes tell the proxy which unhealthy upstreams are gone or hung.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
-use twinsite_health::UpstreamProbes;
+use twinsite_health::{Opinions, UpstreamProbes};
 use twinsite_model::{RoomKey, UpstreamName};
-use twinsite_proxy::Proxy;
+use twinsite_proxy::{Proxy, Reachability};
 use twinsite_sessions::{NodeConnections, PinEvent, Sessions};
 
 /// How often live tunnels are told to the session service.
 const LIVE_EVERY: Duration = Duration::from_secs(1);
+/// Time between two reviews of the unhealthy upstreams.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Passes both on until cancelled.
 pub async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Sessions, stop: CancellationToken) {
     let mut rooms = sessions.subscribe();
     let mut failures = proxy.upstream_failures();
     let mut live = tokio::time::interval(LIVE_EVERY);
+    let (opinions, mut reviews) = (probes.opinions(), tokio::time::interval(REVIEW_INTERVAL));
+    reviews.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -27,6 +32,7 @@ pub async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Sessions, 
                 Err(RecvError::Closed) => return,
             },
             _ = live.tick() => tell(&proxy, &sessions),
+            _ = reviews.tick() => review(&proxy, &opinions.borrow()),
             event = rooms.next() => match event {
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
                 Some(PinEvent::Removed { .. }) => {}
@@ -35,6 +41,14 @@ pub async fn run(proxy: Proxy, probes: Arc<UpstreamProbes>, sessions: Sessions, 
             },
         }
     }
+}
+
+fn review(proxy: &Proxy, opinions: &Opinions) {
+    proxy.review_upstreams(|upstream| {
+        // A long pause between good probes is no silence.
+        let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
+        Some(Reachability { gone: opinion.gone, silence: opinion.responded_at.elapsed() })
+    });
 }
 
 /// Brings every tunnel to where its room is.

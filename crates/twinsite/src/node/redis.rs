@@ -1,22 +1,30 @@
 //! The managed Redis, as far as this host goes: the server beside the node, and the line to the endpoint.
 
-use crate::config::Loaded;
+use super::Raft;
+use crate::config::NodeConfig;
 use crate::redis_guide::{Guide, LINE_BYTES_MAX, Said, TOLD_EVERY, socket};
+use crate::redis_settings::EndpointSettings;
 use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{Order, Permits, RedisControl, Seen, ServerBeside};
-use twinsite_controller::{RedisPart, RedisServerView};
+use twinsite_agents::{Order, Permits, QuorumWatch, RedisControl, Seen, ServerBeside, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{RedisPart, RedisServerView, RedisView};
 use twinsite_model::RedisLife;
-use twinsite_model::dial::DialMap;
 use twinsite_redis_endpoint::Counts;
 use twinsite_sessions::{Credentials, Inspected, RedisAdmin, RedisServer, SecretSource, Why};
+
+/// Time between two comparisons of the specification with the endpoint's settings.
+const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after the settings could not be written.
+const SETTINGS_RETRY: Duration = Duration::from_secs(10);
+const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
 /// What this host has of the Redis of meeting servers, for whoever watches the node. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -25,9 +33,21 @@ pub struct RedisHere {
     pub beside: ServerBeside,
     /// How the endpoint stands, and when it said so.
     endpoint: Arc<Mutex<Option<(Instant, Counts)>>>,
+    /// Failure of the last completed inspection of the server.
+    error: Arc<Mutex<Option<Why>>>,
 }
 
 impl RedisHere {
+    /// The report for the leader.
+    pub fn view(&self, permits: Option<&Permits>) -> RedisView {
+        RedisView {
+            endpoint: permits.map(Permits::view).unwrap_or_default(),
+            server: self.beside.now::<TokioRuntime>(),
+            server_error: self.error.lock().unwrap_or_else(PoisonError::into_inner).map(failure),
+            endpoint_waits: self.endpoint().is_some_and(|counts| counts.away_ms > 0),
+        }
+    }
+
     fn note(&self, counts: Counts) {
         let now = Some((Instant::now(), counts));
         *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner) = now;
@@ -41,31 +61,69 @@ impl RedisHere {
 }
 
 /// As whom this host talks to Redis.
-pub fn credentials(loaded: &Loaded) -> Credentials {
-    let own = &loaded.node.sessions;
+pub fn credentials(node: &NodeConfig) -> Credentials {
+    let own = &node.sessions;
     Credentials {
         username: SecretSource::file_or_environment(own.username_file.as_deref(), "TWINSITE_REDIS_USERNAME"),
-        password: SecretSource::file_or_environment(own.password_file.as_deref(), "TWINSITE_REDIS_PASSWORD"),
+        password: SecretSource::file_or_environment(own.password_file.as_deref(), PASSWORD_VARIABLE),
     }
 }
 
 /// The way to a managed server, by its address.
-pub fn managed(at: SocketAddr, credentials: Credentials, dial: DialMap) -> Option<RedisServer> {
+pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
-    (server.credentials, server.dial) = (credentials, dial);
+    (server.credentials, server.dial) = (credentials(node), node.dial.clone());
+    let is_configured =
+        node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
+    if let Some(file) = node.sessions.default_password_file.clone().filter(|_| !is_configured) {
+        server.credentials.password = SecretSource::File(file);
+    }
     Some(server)
+}
+
+/// A failure of a managed server, with its remedy.
+pub fn failure(why: Why) -> String {
+    let remedy = match why {
+        Why::Authentication => "put its password into credentials/redis.password, and restart twinsite-node",
+        Why::Refused => "start it (`systemctl start redis-server@twinsite`), and check its `bind` and `port`",
+        Why::Loading => "wait until it has finished",
+        _ => "see `journalctl -u redis-server@twinsite` on its host",
+    };
+    format!("{why}; {remedy}")
+}
+
+/// Keeps the endpoint's settings equal to the agreed specification.
+pub async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWatch) {
+    let mut stored = None;
+    loop {
+        tokio::time::sleep(SETTINGS_INTERVAL).await;
+        let state = raft.state();
+        // Before it has heard of a quorum, a starting node may have an older state than the file.
+        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let Some(spec) = &state.spec else { continue };
+        let (settings, data) = (EndpointSettings::of(spec), data.clone());
+        let store = tokio::task::spawn_blocking(move || EndpointSettings::store(settings.as_ref(), &data));
+        if let Ok(Err(error)) = store.await {
+            tracing::warn!(%error, "settings of the Redis endpoint not written");
+            tokio::time::sleep(SETTINGS_RETRY).await;
+        } else {
+            stored = Some(state.spec_changed());
+        }
+    }
 }
 
 /// The server beside this node.
 pub struct Beside {
-    credentials: Credentials,
-    dial: DialMap,
+    config: NodeConfig,
+    here: RedisHere,
     admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
 }
 
 impl Beside {
-    pub fn new(loaded: &Loaded) -> Self {
-        Self { credentials: credentials(loaded), dial: loaded.node.dial.clone(), admin: Mutex::default() }
+    pub fn new(config: NodeConfig, here: RedisHere) -> Self {
+        Self { config, here, admin: Mutex::default() }
     }
 
     fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
@@ -73,7 +131,7 @@ impl Beside {
         if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
             return Some(Arc::clone(admin));
         }
-        let server = managed(at, self.credentials.clone(), self.dial.clone())?;
+        let server = managed(&self.config, at)?;
         let admin = Arc::new(RedisAdmin::new(server, at));
         *known = Some((at, Arc::clone(&admin)));
         Some(admin)
@@ -83,8 +141,11 @@ impl Beside {
 impl RedisControl for Beside {
     async fn look(&self, at: SocketAddr) -> Option<Seen> {
         let seen = self.admin(at)?.inspect().await;
-        if let Err(why @ (Why::Authentication | Why::Protocol)) = &seen {
-            tracing::warn!(%at, %why, "the Redis beside this node");
+        let error = seen.as_ref().map_or_else(|why| Some(*why), |seen| seen.partial.then_some(Why::Loading));
+        let before =
+            std::mem::replace(&mut *self.here.error.lock().unwrap_or_else(PoisonError::into_inner), error);
+        if let Some(why) = error.filter(|_| error != before) {
+            tracing::warn!(%at, why = %failure(why), "the Redis beside this node is unusable");
         }
         let Inspected {
             life, leads, replicas, follows, linked, silence, offset, keys, paired, partial, ..
@@ -100,7 +161,11 @@ impl RedisControl for Beside {
         let done = match order {
             Order::Lead { paired } => admin.lead(paired).await,
             Order::Follow(other) => admin.follow(other).await,
-            Order::HandOver(other) => admin.hand_over(other).await,
+            Order::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
+                if let Some(replica) = managed(&self.config, other) {
+                    tokio::spawn(RedisAdmin::new(replica, other).request_acknowledgement());
+                }
+            }),
         };
         if let Err(why) = done {
             tracing::warn!(%at, ?order, %why, "the Redis beside this node does not do what it is told");

@@ -1,9 +1,12 @@
 //! What nodes report to the leader, as the public API says it.
 
 use super::answers;
+use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
-use twinsite_controller::{MediaView, NodeReport, OutsideView, ProviderView, RedisPart, RedisServerView};
-use twinsite_model::{FloatingIpName, NodeId, State};
+use twinsite_controller::{
+    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisPart, RedisServerView,
+};
+use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
 /// The servers of the managed Redis, as the nodes beside them see them.
 pub fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
@@ -24,6 +27,44 @@ pub fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServ
         keys: server.keys,
     };
     seen.iter().map(server).collect()
+}
+
+/// One line for each server of the managed Redis that cannot become primary. Empty on a follower, which has no reports.
+pub fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<String> {
+    let Some(spec) = state.spec.as_ref().filter(|_| !reports.is_empty()) else { return Vec::new() };
+    let problems = spec.redis.servers.iter().filter_map(|server| {
+        let node = spec.node_named(&server.node)?.id;
+        let why = match reports.iter().find(|report| report.node == node) {
+            None => "its node is not heard; start `twinsite-node` there",
+            Some(report) if report.redis.server.is_some() => return None,
+            Some(report) => report.redis.server_error.as_deref().unwrap_or("it does not answer"),
+        };
+        Some(format!("the Redis beside {} ({}): {why}", server.node, server.address))
+    });
+    problems.collect()
+}
+
+/// Replaces the evidence and the announcements of the agreed state with the newest observations.
+pub fn refresh_upstreams(
+    upstreams: &mut [v1::UpstreamState],
+    mut evidence: BTreeMap<UpstreamName, ProbeEvidence>,
+    reports: &[NodeReport],
+) {
+    let announcing: BTreeSet<_> =
+        reports.iter().flat_map(|report| &report.announced).map(|seen| &seen.upstream).collect();
+    for upstream in upstreams {
+        let Ok(name) = UpstreamName::new(upstream.name.as_str()) else { continue };
+        if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
+            (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(answers::millis(age)));
+        }
+        // An instance without `/announced` reports only to the node of its own host.
+        let text = reports.iter().filter_map(|report| report.unannounced.get(&name)).max();
+        if let Some(text) = text.filter(|text| text.is_some() || !announcing.contains(&name)) {
+            upstream.invalid_announcement.clone_from(text);
+            (upstream.announced_ip, upstream.announced_token, upstream.announced_since_ms) =
+                (String::new(), None, 0);
+        }
+    }
 }
 
 fn is_managed(state: &State, node: NodeId) -> bool {

@@ -5,7 +5,7 @@ use crate::cli::CliError;
 use crate::config::Loaded;
 use crate::peer::Peers;
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin as Pinned;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -44,7 +44,7 @@ pub fn store(loaded: &Loaded, raft: &Raft, peers: &Peers) -> Result<Arc<dyn Stor
         .map_err(|error| CliError::Usage(format!("{}: {error}", loaded.node.cluster_file.display())))?;
     config.server.dial = loaded.node.dial.clone();
     config.audit = spec.sessions.audit;
-    config.server.credentials = super::redis::credentials(loaded);
+    config.server.credentials = super::redis::credentials(&loaded.node);
     Ok(Arc::new(RedisStore::start(config)))
 }
 
@@ -144,11 +144,37 @@ impl Spread for PeerSpread {
 }
 
 /// What the proxy asks.
-pub struct ProxyRooms(pub Sessions);
+pub struct ProxyRooms {
+    pub sessions: Sessions,
+    pub peers: Peers,
+    /// The nodes that answer pings. A request does not wait for the others.
+    pub heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// Runtime of the connections to the peers. A proxy core may be busy, or end.
+    pub runtime: tokio::runtime::Handle,
+}
 
 impl Rooms for ProxyRooms {
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
-        self.0.remembered(room)
+        self.sessions.remembered(room)
+    }
+
+    fn last_known(&self, room: RoomKey) -> Option<UpstreamName> {
+        self.sessions.answer(room).map(|pin| pin.upstream)
+    }
+
+    fn find_at_peers(&self, key: RoomKey) -> BoxFuture<'_, Option<UpstreamName>> {
+        let (peers, heard) =
+            (self.peers.clone(), self.heard.lock().unwrap_or_else(PoisonError::into_inner).clone());
+        let search = self.runtime.spawn(async move {
+            let mut calls: FuturesUnordered<_> =
+                heard.into_iter().map(|node| peers.find_upstream(node, key, SPREAD_TIMEOUT)).collect();
+            loop {
+                if let Ok(Some(upstream)) = calls.next().await? {
+                    return Some(upstream);
+                }
+            }
+        });
+        Box::pin(async move { search.await.ok()? })
     }
 
     fn place<'a>(
@@ -158,7 +184,7 @@ impl Rooms for ProxyRooms {
         replace: Option<UpstreamName>,
     ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomRefused>> + Send + 'a>> {
         Box::pin(async move {
-            let placed = self.0.place(room, proposal, replace).await;
+            let placed = self.sessions.place(room, proposal, replace).await;
             placed.map(|placed| placed.upstream).map_err(|refused| match refused {
                 Refused::QuorumUnknown => RoomRefused::QuorumUnknown,
                 Refused::TooManyNewRooms => RoomRefused::TooManyNew,

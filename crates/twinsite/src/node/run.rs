@@ -8,7 +8,7 @@ use super::observe::Sources;
 use super::preflight::Preflight;
 use super::providers::{Customers, Runners};
 use super::readiness::{Readiness, Watcher};
-use super::redis::{Beside, RedisHere, guide};
+use super::redis::{Beside, RedisHere, guide, publish_settings};
 use super::renewal;
 use super::restarting::Restarting;
 use super::rooms::{self, PeerSpread, ProxyRooms};
@@ -34,8 +34,8 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
     AllHands, Announcing, Brain, Connections, Errands, Keeper, Luggage, Permits, QuorumWatch, RecoveryNote,
-    Reporter, Routes, ServerBeside, ServerKeeper, Supervisor, hand_leadership_over, listen_to_peers,
-    urgent_runtime,
+    Reporter, Routes, ServerKeeper, Supervisor, hand_leadership_over, listen_to_peers, urgent_runtime,
+    wait_for_redis_handover,
 };
 use twinsite_announce::{Announcer, forget_tokens};
 use twinsite_api::WatchHub;
@@ -180,7 +180,14 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), CliError> 
     options.store_timeout = loaded.spec.sessions.placement_timeout.0;
     let spread = Arc::new(PeerSpread::new(peers.clone()));
     let sessions = Sessions::start(options, store, spread, quorum.view());
-    let proxy = start_proxy(&loaded, incarnation, &sessions)?;
+    let peers_heard = Arc::default();
+    let rooms = ProxyRooms {
+        sessions: sessions.clone(),
+        peers: peers.clone(),
+        heard: Arc::clone(&peers_heard),
+        runtime: tokio::runtime::Handle::current(),
+    };
+    let proxy = start_proxy(&loaded, incarnation, rooms)?;
     let shared = Arc::new(Shared {
         me: loaded.me.id,
         name: loaded.me.name.clone(),
@@ -198,7 +205,7 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), CliError> 
         closing: CancellationToken::new(),
         report_soon: Arc::default(),
         redis: RedisHere::default(),
-        peers_heard: Arc::default(),
+        peers_heard,
         quorum,
         supervisor,
         credentials,
@@ -404,23 +411,23 @@ fn start_redis(
     shared: &Shared,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> (Option<Permits>, ServerBeside) {
-    let (supervisor, beside) = (&shared.supervisor, shared.redis.beside.clone());
+) -> (Option<Permits>, RedisHere) {
+    let supervisor = &shared.supervisor;
+    tasks.spawn(publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()));
     if loaded.me.kind.serves() {
         let keeper = ServerKeeper {
             me: shared.me,
             raft: shared.raft.clone(),
-            control: Beside::new(loaded),
-            beside: beside.clone(),
+            control: Beside::new(loaded.node.clone(), shared.redis.clone()),
+            beside: shared.redis.beside.clone(),
             changed: Arc::clone(&shared.report_soon),
         };
         tasks.spawn(supervisor.lasting("the Redis beside this node", keeper.run(stop.clone())));
     }
     if loaded.node.redis.is_none() {
-        return (None, beside);
+        return (None, shared.redis.clone());
     }
-    let longest = shared.raft.state().lease_bound().lease.max(loaded.spec.timing().lease);
-    let permits = Permits::new::<TokioRuntime>(longest, Arc::clone(&shared.report_soon));
+    let permits = Permits::new(Arc::clone(&shared.report_soon));
     let asking = permits.clone().run(
         (shared.me, shared.incarnation),
         shared.raft.clone(),
@@ -436,7 +443,7 @@ fn start_redis(
             tracing::error!(%error, "the line to the Redis endpoint cannot be offered");
         }
     });
-    (Some(permits), beside)
+    (Some(permits), shared.redis.clone())
 }
 
 /// Lets go of everything in good order: leadership, floating IPs, requests, the log.
@@ -458,6 +465,7 @@ async fn end(shared: &Shared, follow_stop: CancellationToken, following: tokio::
         }
         proxy.shutdown(GRACE).await;
     }
+    wait_for_redis_handover(shared.me, &shared.raft).await;
     shared.raft.shutdown().await;
 }
 
@@ -498,7 +506,7 @@ async fn bootstrap(loaded: &Loaded, raft: &Raft) -> Result<(), CliError> {
 fn start_proxy(
     loaded: &Loaded,
     incarnation: Incarnation,
-    sessions: &Sessions,
+    rooms: ProxyRooms,
 ) -> Result<Option<Proxy>, CliError> {
     if !loaded.me.kind.serves() {
         return Ok(None);
@@ -515,7 +523,7 @@ fn start_proxy(
         access_log: loaded.node.access_log.clone(),
         dial: loaded.node.dial.clone(),
     };
-    Ok(Some(Proxy::start(options, Arc::new(ProxyRooms(sessions.clone())))?))
+    Ok(Some(Proxy::start(options, Arc::new(rooms))?))
 }
 
 /// Told when the process shall end: SIGTERM, SIGINT. Both are caught from here on, not only once somebody waits.

@@ -87,6 +87,7 @@ pub async fn start(
             raft: shared.raft.clone(),
         },
         sessions: shared.sessions.clone(),
+        proxy: shared.proxy.clone(),
         connections: shared.connections.clone(),
         drills: DrillDesk::new(shared.me, shared.brain.clone(), shared.raft.clone()),
     };

@@ -15,13 +15,15 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
-use twinsite_agents::{Heard, Noted, RollCall, TellRolls, urgent_runtime};
+use twinsite_agents::{Heard, Noted, PermitGrant, RollCall, TellRolls, urgent_runtime};
 use twinsite_api::ApiError;
 use twinsite_consensus::LogIndex;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
-use twinsite_model::{Applied, ClusterName, ClusterSpec, NodeId, Proposal, RoomKey, WallTime, encoding};
+use twinsite_model::{
+    Applied, ClusterName, ClusterSpec, NodeId, Proposal, RoomKey, UpstreamName, WallTime, encoding,
+};
 use twinsite_sessions::{Gossip, Pin};
 
 /// How long a connection may take to be made.
@@ -113,7 +115,11 @@ impl Peers {
 
     /// Follows a new specification.
     pub fn update(&self, spec: &ClusterSpec) {
-        let new = addresses(spec);
+        self.set_addresses(addresses(spec));
+    }
+
+    /// Replaces the list of nodes.
+    pub fn set_addresses(&self, new: BTreeMap<NodeId, SocketAddr>) {
         let old = self.0.addresses.load_full();
         if *old == new {
             return;
@@ -166,6 +172,33 @@ impl Peers {
         let answer =
             self.call(to, Lane::Ordinary, within, async |mut client| client.ask_pin(request).await).await?;
         Ok(answer.pin.map(wire::pin).transpose()?.map(|update| update.pin))
+    }
+
+    /// Asks a node for the upstream of a room's tunnels, or of a Socket.IO session.
+    pub async fn find_upstream(
+        &self,
+        to: NodeId,
+        key: RoomKey,
+        timeout: Duration,
+    ) -> Result<Option<UpstreamName>, PeerError> {
+        let request = pb::FindUpstreamRequest { key: key.0.to_vec() };
+        let answer = self
+            .call(to, Lane::Ordinary, timeout, async |mut client| client.find_upstream(request).await)
+            .await?;
+        Ok(answer.upstream.map(wire::upstream_name).transpose()?)
+    }
+
+    /// Asks a node for a permit for this host's Redis endpoint.
+    pub async fn redis_permit(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<Option<PermitGrant>, PeerError> {
+        let request = pb::GetRedisPermitRequest {};
+        let answer = self
+            .call(to, Lane::Urgent, timeout, async |mut client| client.get_redis_permit(request).await)
+            .await?;
+        Ok(wire::permit(&answer)?)
     }
 
     /// Has the leader begin a drill that this node runs, or asks whether it would. Zero: it would.

@@ -39,6 +39,7 @@ fn report() -> Vec<u8> {
         peers_heard: vec![2, 3],
         has_upstreams: true,
         upstreams: vec![pb::ReportedUpstream {
+            age_ms: 250,
             upstream: upstream(),
             healthy: true,
             detail: "answers".to_owned(),

@@ -8,6 +8,7 @@ use twinsite_agents::{Connections, Desk, Machine, RollRefused};
 use twinsite_consensus::grpc::KnownCertificates;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::{ClusterName, Command, NodeId, encoding};
+use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
 /// The largest message, in bytes. A report with ten thousand upstreams takes about one megabyte.
@@ -23,6 +24,8 @@ pub struct Local {
     pub desk: Desk<TokioRuntime, Peers>,
     /// The places of rooms.
     pub sessions: Sessions,
+    /// The data plane; a witness has none.
+    pub proxy: Option<Proxy>,
     /// The connections of floating IPs.
     pub connections: Connections,
     /// Whether drills may begin, and how they ended, while this node leads.
@@ -176,6 +179,24 @@ impl NodeService for Service {
         let room = wire::room(&request.into_inner().room)?;
         let pin = self.local.sessions.answer(room).map(|pin| wire::pin_to_pb(room, &pin));
         Ok(Response::new(pb::AskPinResponse { pin }))
+    }
+
+    async fn find_upstream(
+        &self,
+        request: Request<pb::FindUpstreamRequest>,
+    ) -> Result<Response<pb::FindUpstreamResponse>, Status> {
+        self.caller(&request)?;
+        let key = wire::room(&request.into_inner().key)?;
+        let upstream = self.local.proxy.as_ref().and_then(|proxy| proxy.upstream_in_use(key));
+        Ok(Response::new(pb::FindUpstreamResponse { upstream: upstream.map(|name| name.to_string()) }))
+    }
+
+    async fn get_redis_permit(
+        &self,
+        request: Request<pb::GetRedisPermitRequest>,
+    ) -> Result<Response<pb::GetRedisPermitResponse>, Status> {
+        let grant = self.local.desk.redis_permit(self.caller(&request)?).await;
+        Ok(Response::new(grant.map(wire::permit_to_pb).unwrap_or_default()))
     }
 
     async fn call_roll(

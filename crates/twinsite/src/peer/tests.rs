@@ -125,6 +125,7 @@ impl Served {
                 drills: DrillDesk::new(me, brain.clone(), raft.clone()),
                 desk: Desk { me, peers, brain, raft: raft.clone() },
                 sessions,
+                proxy: None,
                 connections: connections.clone(),
             }),
         );

@@ -3,7 +3,7 @@
 use super::pb;
 use std::net::IpAddr;
 use std::time::Duration;
-use twinsite_agents::{Heard, PIECE_MAX, Piece, RollCall};
+use twinsite_agents::{Heard, PIECE_MAX, PermitGrant, Piece, RollCall};
 use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX, UNABLE_LENGTH_MAX};
 use twinsite_controller::{
     AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
@@ -47,7 +47,7 @@ fn ip_name(name: String) -> Result<FloatingIpName, Malformed> {
     FloatingIpName::new(name).map_err(|_| Malformed("not the name of a floating IP"))
 }
 
-fn upstream_name(name: String) -> Result<UpstreamName, Malformed> {
+pub fn upstream_name(name: String) -> Result<UpstreamName, Malformed> {
     UpstreamName::new(name).map_err(|_| Malformed("not the name of an upstream"))
 }
 
@@ -65,6 +65,7 @@ pub fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         upstream: view.upstream.to_string(),
         healthy: view.healthy,
         detail: view.detail.clone(),
+        age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
     });
     let addresses = report.floating_ips.into_iter().map(|(ip, view)| address_to_pb(&ip, view));
     let announced = report.announced.into_iter().map(|view| pb::ReportedAnnouncement {
@@ -88,6 +89,12 @@ pub fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
         upstreams: upstreams.collect(),
         addresses: addresses.collect(),
         announced: announced.collect(),
+        unannounced: report
+            .unannounced
+            .into_iter()
+            .map(|(upstream, text)| pb::UnannouncedInstance { upstream: upstream.to_string(), text })
+            .collect(),
+        site_reachable: report.site_reachable,
         rooms_in_use: report.rooms_in_use.iter().map(|room| room.0.to_vec()).collect(),
         rooms: report.load.rooms,
         tunnels: report.load.tunnels,
@@ -167,7 +174,13 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
         let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
         pb::ReportedRedisServer { life: life.0, replicas, linked, offset, keys, age_ns, silence_ns }
     });
-    pb::ReportedRedis { endpoint: view.endpoint != EndpointView::None, stopped, server }
+    pb::ReportedRedis {
+        endpoint: view.endpoint != EndpointView::None,
+        stopped,
+        server,
+        server_error: view.server_error,
+        endpoint_waits: view.endpoint_waits,
+    }
 }
 
 fn redis(m: pb::ReportedRedis) -> RedisView {
@@ -187,7 +200,30 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         age: Duration::from_nanos(server.age_ns),
         silence: server.silence_ns.map(Duration::from_nanos),
     });
-    RedisView { endpoint, server }
+    RedisView {
+        endpoint,
+        server,
+        server_error: m.server_error.as_deref().map(bounded),
+        endpoint_waits: m.endpoint_waits,
+    }
+}
+
+fn bounded(line: &str) -> String {
+    line.chars().take(UNABLE_LENGTH_MAX).collect()
+}
+
+pub fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
+    pb::GetRedisPermitResponse {
+        token: Some(token_to_pb(grant.token)),
+        server: grant.server.to_string(),
+        duration_nanos: nanos(grant.duration),
+    }
+}
+
+pub fn permit(m: &pb::GetRedisPermitResponse) -> Result<Option<PermitGrant>, Malformed> {
+    let Some(token) = m.token.map(token) else { return Ok(None) };
+    let server = m.server.parse().map_err(|_| Malformed("not the address of a server"))?;
+    Ok(Some(PermitGrant { server, token, duration: Duration::from_nanos(m.duration_nanos) }))
 }
 
 /// Only a leader waits an errand out.
@@ -225,7 +261,10 @@ pub fn heard(m: pb::ReportResponse) -> Result<Heard, Malformed> {
 }
 
 pub fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
-    if m.upstreams.len() > LIST_MAX || m.rooms_in_use.len() > LIST_MAX || m.announced.len() > LIST_MAX {
+    if [m.upstreams.len(), m.rooms_in_use.len(), m.announced.len(), m.unannounced.len()]
+        .iter()
+        .any(|length| *length > LIST_MAX)
+    {
         return Err(Malformed("a list is too long"));
     }
     let store = match m.store() {
@@ -237,7 +276,12 @@ pub fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
     };
     let upstream = |view: pb::ReportedUpstream| {
         let upstream = upstream_name(view.upstream)?;
-        Ok(UpstreamView { upstream, healthy: view.healthy, detail: view.detail })
+        Ok(UpstreamView {
+            upstream,
+            healthy: view.healthy,
+            detail: view.detail,
+            age: Duration::from_millis(view.age_ms.into()),
+        })
     };
     let upstreams: Vec<_> = m.upstreams.into_iter().map(upstream).collect::<Result<_, Malformed>>()?;
     let announcement = |view: pb::ReportedAnnouncement| {
@@ -262,6 +306,12 @@ pub fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
         floating_ips: m.addresses.into_iter().map(address).collect::<Result<_, _>>()?,
         announced: m.announced.into_iter().map(announcement).collect::<Result<_, Malformed>>()?,
         rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
+        unannounced: m
+            .unannounced
+            .into_iter()
+            .map(|instance| Ok((upstream_name(instance.upstream)?, instance.text.as_deref().map(bounded))))
+            .collect::<Result<_, Malformed>>()?,
+        site_reachable: m.site_reachable,
         load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
         redis: m.redis.map(redis).unwrap_or_default(),
         certificate: m.certificate.map(certificate).transpose()?,
@@ -304,7 +354,7 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
             .map(|why| if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why } }),
         stranger: m.stranger.map(hardware).transpose()?,
         media: m.media.map(media).transpose()?,
-        unable: m.unable.map(|why| why.chars().take(UNABLE_LENGTH_MAX).collect()),
+        unable: m.unable.as_deref().map(bounded),
         last_clients: m
             .last_clients
             .iter()

@@ -13,7 +13,6 @@ use twinsite_controller::UpstreamView;
 use twinsite_health::{Opinions, UpstreamProbes, UpstreamTarget};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
-use twinsite_upstream::Target;
 
 /// The pause after an attempt that was answered.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -59,10 +58,7 @@ impl Doors {
         });
         let addresses = addresses.collect();
         let upstreams = UpstreamProbes::start(DialMap::default(), u64::from(std::process::id()));
-        let targets = spec.upstreams.iter();
-        let targets =
-            targets.map(|one| UpstreamTarget { name: one.name.clone(), target: Target::of(one) }).collect();
-        upstreams.configure(&spec.health, targets);
+        upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
         Self { hosts, addresses, opinions: upstreams.opinions(), _upstreams: upstreams, _tasks: tasks }
     }
 
@@ -76,6 +72,7 @@ impl Doors {
             upstream: upstream.clone(),
             healthy: opinion.healthy,
             detail: opinion.detail.clone(),
+            age: opinion.probed_at.elapsed(),
         });
         Some(Seen {
             hosts: hosts?

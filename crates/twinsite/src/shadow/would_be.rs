@@ -338,6 +338,7 @@ mod tests {
             let mut spec = from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
             change(&mut spec);
             let well = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
+                age: Duration::ZERO,
                 upstream: upstream.name.clone(),
                 healthy: true,
                 detail: String::new(),

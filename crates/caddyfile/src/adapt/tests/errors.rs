@@ -157,13 +157,13 @@ fn proxies() {
     in_proxy("handle_response {\n}", "3:1", "subdirective `handle_response`");
     in_proxy("@x status 200", "3:1", "subdirective `@x`");
     in_proxy("rewrite /a", "3:1", "subdirective `rewrite`");
-    in_proxy("health_port 80", "3:1", "subdirective `health_port`");
+    in_proxy("health_port 0", "3:1", "out of bounds");
     in_proxy("unhealthy_status 500", "3:1", "subdirective `unhealthy_status`");
     in_proxy("health_uri x", "3:12", "begins with `/`");
-    in_proxy("health_uri /a?b", "3:12", "no query");
+    in_proxy("health_uri /a?<b>", "3:12", "percent-encoded");
     in_proxy("health_interval soon", "3:17", "not a duration");
     in_proxy("health_interval 1ms", "3:17", "out of bounds");
-    in_proxy("health_status 204", "3:15", "2xx");
+    in_proxy("health_status 99", "3:15", "not a status");
     in_proxy("health_fails 0", "3:1", "out of bounds");
     in_proxy("max_fails many", "3:11", "not a whole number");
     in_proxy("header_up", "3:1", "too few words");

@@ -95,9 +95,27 @@ fn http_in_clear_to_a_port_of_tls() {
 }
 
 #[test]
-fn health_that_is_none() {
-    trap(&site("reverse_proxy a:1 {\nhealth_uri /health\n}"), "3:1", "`socket_io = true`");
-    no_trap(&site("reverse_proxy a:1 {\nhealth_uri /well\n}"), "socket_io");
+fn a_health_page_behind_the_session_store_is_replaced() {
+    let text = site("reverse_proxy /socket.io/* a:1 {\nhealth_uri /health\n}");
+    trap(&text, "3:1", "session store");
+    assert_eq!(adapted(&text).health.unwrap().probe, twinsite_model::spec::ProbeKind::SocketIo);
+    no_trap(&text.replace("/health", "/well"), "session store");
+    no_trap(&text.replace("/socket.io/*", ""), "session store");
+}
+
+#[test]
+fn each_service_keeps_its_own_probe() {
+    let text = site(
+        "reverse_proxy /a a:1 {\nhealth_uri /x?y=1\nhealth_status 401\n}\n\
+         reverse_proxy b:1 {\nhealth_uri /up\nhealth_port 81\nhealth_headers {\nHost b.org\n}\n}",
+    );
+    no_trap(&text, "otherwise");
+    let probes: Vec<_> =
+        adapted(&text).upstreams.iter().map(|upstream| toml::to_string(&upstream.health).unwrap()).collect();
+    assert_eq!(
+        probes,
+        ["path = \"/x?y=1\"\nstatus = [401]\n", "path = \"/up\"\nhost = \"b.org\"\nport = 81\n"]
+    );
 }
 
 #[test]
@@ -111,7 +129,7 @@ fn https_without_a_certificate() {
 #[test]
 fn health_checks_that_differ() {
     let text = site(
-        "handle /a {\nreverse_proxy a:1 {\nhealth_uri /x\n}\n}\nreverse_proxy b:1 {\nhealth_uri /y\nhealth_timeout 2s\n}",
+        "handle /a {\nreverse_proxy a:1 {\nhealth_uri /x\n}\n}\nreverse_proxy a:1 {\nhealth_uri /y\nhealth_timeout 2s\n}",
     );
     trap(&text, "8:1", "line 4 says it otherwise");
     let health = adapted(&text).health.unwrap();

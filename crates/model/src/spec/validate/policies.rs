@@ -1,9 +1,9 @@
 //! Health checks, sessions, policy and the bounds of the proxy.
 
-use super::routes::path_pattern;
 use super::{DAY, Findings, HOUR, MINUTE, MS, SECOND, upstreams};
 use crate::spec::{
-    ClusterSpec, DrillsSpec, HealthSpec, PolicySpec, ProxySpec, SessionStoreKind, SessionsSpec,
+    ClusterSpec, DrillsSpec, HealthSpec, PolicySpec, ProbeOverrides, ProxySpec, SessionStoreKind,
+    SessionsSpec,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -41,11 +41,14 @@ fn check_drills(drills: &DrillsSpec, findings: &mut Findings) {
 }
 
 fn check_health(health: &HealthSpec, findings: &mut Findings) {
-    if let Err(problem) = path_pattern(&health.path) {
-        findings.add("health.path", problem, "write the path of the probe, as in `/health`");
-    } else if health.path.ends_with('*') {
-        findings.add("health.path", "a probe asks for one path", "remove the `*`");
-    }
+    let written = ProbeOverrides {
+        probe: Some(health.probe),
+        path: Some(health.path.clone()).filter(|path| *path != HealthSpec::default().path),
+        host: health.host.clone(),
+        port: health.port,
+        status: health.status.clone(),
+    };
+    super::probes::check("health", health.probe, &written, findings);
     findings.duration("health.interval", health.interval, 50 * MS..=HOUR);
     findings.duration("health.timeout", health.timeout, 10 * MS..=5 * MINUTE);
     findings.number("health.rise", health.rise.into(), 1..=100);

@@ -4,7 +4,7 @@ use super::upstreams::is_host_name;
 use super::{DAY, Findings, HOUR, MINUTE, MS, ROUTES_MAX, SECOND, key, unique};
 use crate::ids::UpstreamName;
 use crate::spec::template::is_token_byte;
-use crate::spec::{ClusterSpec, MatchSpec, RouteSpec};
+use crate::spec::{ClusterSpec, MatchSpec, RouteSpec, Sticky};
 use std::collections::BTreeSet;
 
 /// What a route looks at, or changes, of one kind.
@@ -96,10 +96,29 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
             );
         }
     }
+    check_room_path(&key("room_path"), route, findings);
     findings.duration(key("connect_timeout"), route.connect_timeout, 10 * MS..=MINUTE);
     findings.duration(key("response_timeout"), route.response_timeout, 10 * MS..=HOUR);
     findings.duration(key("body_idle_timeout"), route.body_idle_timeout, 10 * MS..=HOUR);
     findings.duration(key("tunnel_idle_timeout"), route.tunnel_idle_timeout, SECOND..=7 * DAY);
+}
+
+fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
+    let Some(written) = &route.room_path else { return };
+    let is_valid =
+        |prefix: &&str| prefix.ends_with('/') && !prefix.contains('{') && path_pattern(prefix).is_ok();
+    let Some(prefix) = route.room_path_prefix().filter(is_valid) else {
+        let problem = format!("`{}` is not a path that ends with `/{{room}}`", written.escape_debug());
+        return findings.add(key, problem, "write it as in `/doc/{room}`");
+    };
+    let covers = route.path.strip_suffix('*').is_some_and(|start| prefix.starts_with(start));
+    if !covers && !route.path.starts_with(prefix) {
+        findings.add(
+            key,
+            "no request of this route has such a path",
+            format!("write `path = \"{prefix}*\"`"),
+        );
+    }
 }
 
 /// What a request must look like makes sense.
@@ -172,11 +191,11 @@ fn check_own_answer(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: 
         );
     }
     let is_own = redirect.is_some() || respond.is_some();
-    if is_own && (!route.upstreams.is_empty() || route.room_query.is_some()) {
+    if is_own && (!route.upstreams.is_empty() || route.has_rooms() || route.sticky.is_some()) {
         findings.add(
             key("upstreams"),
             "the route answers by itself and asks no upstream",
-            "remove `upstreams` and `room_query`, or the redirect or answer",
+            "remove `upstreams`, `room_query`, `room_path` and `sticky`, or the redirect or answer",
         );
     }
 }
@@ -213,6 +232,22 @@ pub(super) fn warn(spec: &ClusterSpec, findings: &mut Findings) {
         findings.add("route", "there are none: every request is answered 404", "add a [[route]]");
     }
     for (index, route) in spec.routes.iter().enumerate() {
+        let follows = |other: &&RouteSpec| {
+            other.sticky == Some(Sticky::Websocket) && other.upstreams == route.upstreams
+        };
+        if route.has_rooms()
+            && route.sticky != Some(Sticky::Websocket)
+            && let Some(follower) = spec.routes.iter().find(follows)
+        {
+            findings.add(
+                key("route", index, &route.name, "sticky"),
+                format!(
+                    "this route sets no cookie, so route `{}` cannot follow its WebSockets",
+                    follower.name
+                ),
+                "write `sticky = \"websocket\"` here too",
+            );
+        }
         let Some(earlier) = spec.routes[..index].iter().find(|earlier| covers(earlier, route)) else {
             continue;
         };

@@ -346,6 +346,12 @@ fn routed_addresses() {
 #[test]
 fn health_and_proxy() {
     found("health.path", "begins with", |s| s.health.path = "health".to_owned());
+    found("health.path", "percent-encoded", |s| s.health.path = "/up?a b".to_owned());
+    found("health.host", "not a host name", |s| s.health.host = Some("a\r\nb: c".to_owned()));
+    found("health.status", "600", |s| s.health.status = vec![200, 600]);
+    found("health.probe", "sends no request", |s| {
+        (s.health.probe, s.health.status) = (crate::spec::ProbeKind::Tcp, vec![200]);
+    });
     found("health.path", "one path", |s| s.health.path = "/health*".to_owned());
     found("health.interval", "out of bounds", |s| s.health.interval = ms(1));
     found("health.timeout", "out of bounds", |s| s.health.timeout = ms(1));

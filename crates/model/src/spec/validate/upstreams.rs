@@ -46,6 +46,12 @@ fn check_upstream(spec: &ClusterSpec, index: usize, upstream: &UpstreamSpec, fin
             "write HOST:PORT, as in `10.1.0.11:3443`, `[2001:db8::1]:3443` or `meet-1.example.org:3443`",
         );
     }
+    super::probes::check(
+        &key("health"),
+        spec.health.probe_with(&upstream.health).kind,
+        &upstream.health,
+        findings,
+    );
     findings.number(key("weight"), upstream.weight.into(), 1..=1_000);
     if !upstream.tls.is_default() && upstream.protocol != UpstreamProtocol::Https {
         findings.add(

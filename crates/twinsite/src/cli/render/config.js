@@ -10,6 +10,8 @@ const os = require('os');
 const UPSTREAM = %UPSTREAM%;
 const ANNOUNCED_FILE = %ANNOUNCED_FILE%;
 const ENDPOINT = %ENDPOINT%; // where the node of this host tells the same over HTTP; null for nowhere
+const NODES = %TRUST_PROXY%;
+const REDIS = %REDIS%;
 
 let own = {};
 try {
@@ -78,6 +80,25 @@ probe.on('message', (question, from) => {
 });
 probe.bind(%PROBE_PORT%, %LISTEN_ANY%, () => probe.unref());
 
+// --- trusted proxies ---------------------------------------------------------------------------------------------------
+
+// Warns once if a node's probe comes from an address outside `trustProxy`. The server sets no login cookie through that node.
+let warned = own.trustProxy !== undefined;
+function checkSource({ request, socket }) {
+  if (warned || !/^twinsite\//.test(request.headers['user-agent'])) return;
+  const source = (socket.remoteAddress || '').replace(/^::ffff:/, '');
+  const names = /^(127\.|::1$)/.test(source) ? [ source, 'loopback' ] : [ source ];
+  if (!source || NODES.split(', ').some((node) => names.includes(node))) return;
+  warned = true;
+  console.warn(`config.js: a node connects from ${source}, which is not trusted, so logins through it are lost; ` +
+    `write trustProxy: '${NODES}, ${source}' in config.own.js`);
+}
+try {
+  require('diagnostics_channel').subscribe('http.server.request.start', checkSource);
+} catch (error) {
+  // Node.js before 16.17 has no such channel.
+}
+
 // --- what the server reads ---------------------------------------------------------------------------------------------
 
 const cookieSecret = own.cookieSecret || process.env.COOKIE_SECRET;
@@ -97,13 +118,16 @@ module.exports = {
   listeningPort         : %LISTEN_PORT%,
   listeningRedirectPort : 0, // none; `null` is refused
   // The nodes. Without it every client has a node's address, and no login is kept: the cookie is for HTTPS only.
-  trustProxy            : %TRUST_PROXY%,
+  trustProxy            : own.trustProxy === undefined ? NODES : own.trustProxy,
   cookieSecret,
 
-  // The host and the port belong into `socket`: beside it they are ignored, and the server talks to localhost:6379. It knows
-  // no Sentinels, and ends when this connection is closed: name an address that stays.
+  // node-redis 3 reads the address beside `socket`, and later versions read it inside. The server knows no Sentinels, and
+  // ends when this connection is closed: name an address that stays.
   redisOptions : own.redisOptions || {
-    socket   : %REDIS_SOCKET%,
+    host     : REDIS.host,
+    port     : REDIS.port,
+    ...(REDIS.tls && { tls: {} }),
+    socket   : REDIS,
     password : process.env.REDIS_PASSWORD || undefined
   },
 

@@ -1,6 +1,7 @@
 //! The meeting server's `config.js`: the template beside this file, with what the cluster knows of the instance.
 
 use super::{CliError, Fragment, Known};
+use crate::redis_settings::EndpointSettings;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -40,7 +41,7 @@ pub(super) fn render(known: &Known, upstream: &UpstreamSpec) -> Result<Fragment,
         ),
         ("%LISTEN_PORT%", json!(port)),
         ("%TRUST_PROXY%", json!(proxies(known))),
-        ("%REDIS_SOCKET%", redis(known)),
+        ("%REDIS%", redis(known)),
         ("%RTC_MIN%", json!(ports.media().first())),
         ("%RTC_MAX%", json!(ports.media().last())),
     ];
@@ -65,11 +66,19 @@ fn proxies(known: &Known) -> String {
     let serving = known.spec.nodes.iter().filter(|node| node.kind.serves());
     let addresses: BTreeSet<_> =
         serving.flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip)).collect();
-    addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+    // The kernel picks the source address of a loopback connection.
+    let loopback = addresses.iter().any(std::net::IpAddr::is_loopback).then(|| "loopback".to_owned());
+    addresses.iter().map(ToString::to_string).chain(loopback).collect::<Vec<_>>().join(", ")
 }
 
-/// The cluster's store, which the service may share.
+/// The endpoint of the host. In a cluster without endpoints, the cluster's store, which the service may share.
 fn redis(known: &Known) -> Value {
+    if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
+        return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });
+    }
+    if EndpointSettings::of(&known.spec).is_some() {
+        return json!({ "host": "127.0.0.1", "port": REDIS_PORT });
+    }
     let url: Option<http::Uri> = known.spec.sessions.url.as_ref().and_then(|url| url.parse().ok());
     let host = url.as_ref().and_then(http::Uri::host).unwrap_or("127.0.0.1");
     let port = url.as_ref().and_then(http::Uri::port_u16).unwrap_or(REDIS_PORT);

@@ -31,6 +31,16 @@ fn an_instance_gets_its_own_ports_and_what_its_node_knows() {
 }
 
 #[test]
+fn an_instance_uses_the_endpoint_of_its_host_and_not_the_store() {
+    let mut known = known(true);
+    let endpoint =
+        crate::config::RedisEndpointConfig { listen: "127.1.0.1:6399".parse().unwrap(), socket: None };
+    known.node.as_mut().unwrap().redis = Some(endpoint);
+    let text = config_js::render(&known, &known.spec.upstreams[0]).unwrap().text;
+    assert!(text.contains("const REDIS = {\"host\":\"127.1.0.1\",\"port\":6399};"), "{text}");
+}
+
+#[test]
 fn units_have_the_paths_of_the_host() {
     let mut known = known(true);
     known.node.as_mut().unwrap().data = "/srv/twinsite".into();

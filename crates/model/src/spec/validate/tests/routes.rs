@@ -28,6 +28,11 @@ fn routes() {
             s.routes[0].room_query = Some(bad.to_owned());
         });
     }
+    for (bad, problem) in
+        [("/doc/*", "ends with"), ("/doc{room}", "ends with"), ("/doc/{room}", "no request")]
+    {
+        found(&format!("{first}.room_path"), problem, |s| s.routes[0].room_path = Some(bad.to_owned()));
+    }
     found(&format!("{first}.connect_timeout"), "out of bounds", |s| s.routes[0].connect_timeout = ms(0));
     found(&format!("{first}.response_timeout"), "out of bounds", |s| s.routes[0].response_timeout = ms(0));
     found(&format!("{first}.body_idle_timeout"), "out of bounds", |s| s.routes[0].body_idle_timeout = ms(0));

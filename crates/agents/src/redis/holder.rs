@@ -1,0 +1,148 @@
+//! The permit of one endpoint. The node of its host normally renews it. When that node does not, the endpoint asks the others.
+//!
+//! Clocks of different hosts cannot be compared. So another node sends only a duration, and the endpoint counts it from before its
+//! own request. That node starts its quorum round after the request has arrived.
+
+use super::permits::{Guidance, RENEWALS};
+use crate::machine::Machine;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::future::Future;
+use std::net::SocketAddr;
+use std::pin::pin;
+use std::time::Duration;
+use twinsite_model::{BootTime, Fault, Faults, NodeId, Token};
+
+/// A node's response to the endpoint of any host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PermitGrant {
+    /// Address of the primary.
+    pub server: SocketAddr,
+    /// Token of the primary.
+    pub token: Token,
+    /// Validity, counted from before the request.
+    pub duration: Duration,
+}
+
+/// The right to use a primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeldPermit {
+    /// Address of the primary.
+    pub server: SocketAddr,
+    /// Token of the primary.
+    pub token: Token,
+    /// End of the permit, on this machine's clock.
+    pub until: BootTime,
+}
+
+/// Merges the guidance of all nodes, which arrives in any order.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct PermitHolder {
+    /// Tokens up to this one are rejected.
+    stopped: Option<Token>,
+    permit: Option<HeldPermit>,
+}
+
+impl PermitHolder {
+    /// The newest permit. It may have expired.
+    pub const fn permit(&self) -> Option<HeldPermit> {
+        self.permit
+    }
+
+    /// Applies one message. After a `Stop`, the endpoint may report that it has stopped.
+    pub fn apply(&mut self, guidance: &Guidance) {
+        match *guidance {
+            Guidance::Stop { upto } => {
+                self.stopped = self.stopped.max(upto);
+                self.permit.take_if(|permit| Some(permit.token) <= upto);
+            }
+            Guidance::Use { server, token, until } => {
+                let is_stopped = Some(token) <= self.stopped && !Faults::here().has(Fault::PermitAfterStop);
+                if !is_stopped && self.permit.is_none_or(|held| (held.token, held.until) < (token, until)) {
+                    self.permit = Some(HeldPermit { server, token, until });
+                }
+            }
+        }
+    }
+}
+
+/// An endpoint that can ask other nodes for permits.
+pub trait PermitClient {
+    /// The nodes to ask; none while the cluster manages no Redis.
+    fn nodes(&self) -> Vec<NodeId>;
+
+    /// The usual validity of a permit.
+    fn permit_duration(&self) -> Duration;
+
+    /// The endpoint's newest permit.
+    fn permit(&self) -> Option<HeldPermit>;
+
+    /// Asks one node. `None`: no primary is confirmed, or the call failed or timed out.
+    fn request(&self, node: NodeId, timeout: Duration) -> impl Future<Output = Option<PermitGrant>>;
+
+    /// Passes a message to the endpoint's [`PermitHolder`].
+    fn apply(&self, guidance: &Guidance);
+}
+
+/// Asks one node after the other while the permit is overdue for renewal. Requests overlap, so a dead node delays no other.
+pub async fn renew_from_peers<M: Machine>(client: &impl PermitClient) {
+    let (mut requests, mut turn) = (FuturesUnordered::new(), 0_usize);
+    loop {
+        let (duration, sent) = (client.permit_duration(), M::boot_now());
+        let is_overdue = client.permit().is_none_or(|permit| permit.until < sent + duration / 4 * 3);
+        let nodes = if is_overdue { client.nodes() } else { Vec::new() };
+        if let Some(index) = turn.checked_rem(nodes.len()) {
+            let node = nodes[index];
+            turn = index + 1;
+            requests.push(async move {
+                let Some(PermitGrant { server, token, duration }) = client.request(node, duration).await
+                else {
+                    return;
+                };
+                let start = if Faults::here().has(Fault::PermitFromReceipt) { M::boot_now() } else { sent };
+                client.apply(&Guidance::Use { server, token, until: start + duration });
+            });
+        }
+        let mut pause = pin!(M::sleep(duration / RENEWALS));
+        loop {
+            tokio::select! {
+                biased;
+                Some(()) = requests.next() => {}
+                () = &mut pause => break,
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn grant(epoch: u64, until: u64) -> Guidance {
+        let (server, until) = (([10, 0, 0, 1], 6_380).into(), BootTime(Duration::from_secs(until)));
+        Guidance::Use { server, token: Token::new(1, epoch), until }
+    }
+
+    fn stop(epoch: u64) -> Guidance {
+        Guidance::Stop { upto: Some(Token::new(1, epoch)) }
+    }
+
+    fn after(messages: &[Guidance]) -> Option<(u64, u64)> {
+        let mut holder = PermitHolder::default();
+        for message in messages {
+            holder.apply(message);
+        }
+        holder.permit().map(|permit| (permit.token.epoch.0, permit.until.0.as_secs()))
+    }
+
+    #[test]
+    fn a_stopped_primary_is_never_used_again() {
+        assert_eq!(after(&[grant(2, 5), stop(2), stop(1), grant(2, 6)]), None);
+        assert_eq!(after(&[stop(2), grant(3, 6)]), Some((3, 6)));
+    }
+
+    #[test]
+    fn late_messages_do_not_replace_a_newer_permit() {
+        let late = [grant(2, 5), stop(1), grant(1, 9), grant(2, 4), Guidance::Stop { upto: None }];
+        assert_eq!(after(&late), Some((2, 5)));
+    }
+}

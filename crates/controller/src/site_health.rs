@@ -1,0 +1,38 @@
+//! Reasons to keep an address at a site whose upstreams are all unhealthy. The owner sends new clients to the other site meanwhile.
+
+use crate::report::StoreView;
+use crate::view::View;
+use crate::{Alarm, QuietReason, redis};
+use std::time::Duration;
+use twinsite_model::Owner;
+
+/// Time that meeting servers may need to recover after a Redis outage, before the probes that show it.
+const RECOVERY: Duration = Duration::from_secs(10);
+/// Time that the clients of a hung upstream get to reconnect. A move would disconnect them a second time.
+const RECONNECT: Duration = Duration::from_secs(10);
+
+/// Whether the Redis of the meeting servers is unusable now. A health page behind the session store then fails at every site, one
+/// instance after the other.
+pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
+    let heard = || view.spec.nodes.iter().filter_map(|node| view.heard(node.id));
+    // Without endpoints, the meeting servers usually share the Redis of the cluster's own session store.
+    let is_store_down = heard().any(|report| matches!(report.store, StoreView::Unreachable { .. }))
+        && !heard().any(|report| report.store == StoreView::Reachable);
+    is_store_down
+        || heard().any(|report| report.redis.endpoint_waits)
+        || redis::alarm(view) == Some(Alarm::RedisMissing)
+}
+
+/// The reason to stay. There is none if the owner finds all upstreams of its site gone.
+pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<QuietReason> {
+    if !view.tenure.report(owner.node)?.1.site_reachable {
+        return None;
+    }
+    let health = &view.spec.health;
+    let recovery = RECOVERY + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
+    if is_redis_down(view) || view.tenure.redis_down_at.is_some_and(|at| view.now < at + recovery) {
+        return Some(QuietReason::RedisOutage);
+    }
+    let last_tunnel = *view.tenure.tunnels_at.get(&owner.node)?;
+    (view.now < last_tunnel + RECONNECT).then_some(QuietReason::OpenTunnels)
+}

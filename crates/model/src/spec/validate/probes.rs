@@ -1,0 +1,52 @@
+//! Probe settings, in `[health]` and at an upstream.
+
+use super::Findings;
+use super::routes::path_pattern;
+use super::upstreams::{host_and_port, is_host_name};
+use crate::spec::{ProbeKind, ProbeOverrides};
+
+/// Maximum number of expected status codes.
+const STATUSES_MAX: usize = 400;
+
+/// Checks the path of a probe, which may have a query.
+pub fn probe_path(target: &str) -> Result<(), &'static str> {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    path_pattern(path)?;
+    if path.ends_with('*') {
+        Err("a probe asks for one path")
+    } else if query.len() > 1_024 {
+        Err("the query is longer than 1024 bytes")
+    } else if !query.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"#<>".contains(&byte)) {
+        Err("spaces, quotes, `#`, `<`, `>` and characters beyond ASCII must be percent-encoded")
+    } else {
+        Ok(())
+    }
+}
+
+/// Checks the settings of the table with the key `table`. `kind` is the effective kind of the probe.
+pub(super) fn check(table: &str, kind: ProbeKind, probe: &ProbeOverrides, findings: &mut Findings) {
+    let key = |field: &str| format!("{table}.{field}");
+    if let Some(Err(problem)) = probe.path.as_deref().map(probe_path) {
+        findings.add(
+            key("path"),
+            problem,
+            "write the path of the probe, as in `/health` or `/status?full=1`",
+        );
+    }
+    let is_host = |host: &str| is_host_name(host) || host_and_port(host).is_ok();
+    if let Some(host) = probe.host.as_deref().filter(|host| !is_host(host)) {
+        let problem = format!("`{}` is not a host name", host.escape_debug());
+        findings.add(key("host"), problem, "write HOST or HOST:PORT, as in `meet.example.org`");
+    }
+    if let Some(port) = probe.port {
+        findings.number(key("port"), port.into(), 1..=65_535);
+    }
+    findings.count(&key("status"), probe.status.len(), 0..=STATUSES_MAX);
+    for status in probe.status.iter().take(STATUSES_MAX) {
+        findings.number(key("status"), (*status).into(), 200..=599);
+    }
+    if kind == ProbeKind::Tcp && (probe.path.is_some() || probe.host.is_some() || !probe.status.is_empty()) {
+        let remedy = "remove `path`, `host` and `status`, or write `probe = \"http\"`";
+        findings.add(key("probe"), "a `tcp` probe sends no request", remedy);
+    }
+}

@@ -1,0 +1,60 @@
+//! Finds the upstream of a room. A room leaves an unhealthy upstream only if it has no tunnels there, or the upstream is given up.
+
+use crate::balance::place_of_room;
+use crate::local::Problem;
+use crate::rooms::RoomRefused;
+use crate::table::{Route, RoutingTable, Upstream};
+use crate::worker::Core;
+use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
+
+/// The search for one room's upstream.
+pub(crate) struct RoomLookup<'a, 't> {
+    pub(crate) core: &'a Core,
+    pub(crate) ip: Option<&'a FloatingIpName>,
+    pub(crate) table: &'t RoutingTable,
+    pub(crate) route: &'t Route,
+    pub(crate) room: RoomKey,
+}
+
+impl<'t> RoomLookup<'_, 't> {
+    /// The room's upstream. Places a new room, and moves one that cannot stay.
+    pub(crate) async fn upstream(&self) -> Result<&'t Upstream, Problem> {
+        let current = match self.core.rooms.remembered(self.room) {
+            Some(name) => name,
+            // A store that has lost the room must not place it away from its tunnels.
+            None => self.place(self.core.live.upstream_of(self.room), None).await?,
+        };
+        if let Some(upstream) = self.table.of_route(self.route, &current)
+            && self.stays_at(upstream).await
+        {
+            return Ok(upstream);
+        }
+        let moved = self.place(None, Some(current)).await?;
+        self.table.of_route(self.route, &moved).ok_or(Problem::RoomUnavailable)
+    }
+
+    async fn stays_at(&self, upstream: &Upstream) -> bool {
+        if RoutingTable::keeps_rooms(self.route, upstream) {
+            return true;
+        }
+        if upstream.load.is_lost() {
+            return false;
+        }
+        let is_there = |name: Option<UpstreamName>| name.is_some_and(|name| name == upstream.name);
+        is_there(self.core.live.upstream_of(self.room))
+            || is_there(self.core.rooms.find_at_peers(self.room).await)
+    }
+
+    async fn place(
+        &self,
+        proposal: Option<UpstreamName>,
+        replace: Option<UpstreamName>,
+    ) -> Result<UpstreamName, Problem> {
+        let by_hash = || Some(place_of_room(self.table, self.route, self.ip, self.room)?.name.clone());
+        let proposal = proposal.or_else(by_hash).ok_or(Problem::NoUpstream)?;
+        self.core.rooms.place(self.room, proposal, replace).await.map_err(|refused| match refused {
+            RoomRefused::QuorumUnknown => Problem::RoomRefused,
+            RoomRefused::TooManyNew => Problem::TooManyNewRooms,
+        })
+    }
+}
