@@ -14,6 +14,7 @@ import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { Agent, get } from "node:https";
 import { createInterface } from "node:readline";
+import { createSecureContext } from "node:tls";
 import { parseArgs } from "node:util";
 import io4 from "socket.io-client";
 import io2 from "socket.io-client-2";
@@ -22,6 +23,7 @@ const text = { type: "string" };
 const { values: options } = parseArgs({ options: { url: text, ca: text, versions: text, from: text } });
 const clients = options.versions.split(",").map((version) => ({ 2: io2, 4: io4 })[version]);
 const addresses = options.from.split(",");
+const secureContext = createSecureContext({ ca: readFileSync(options.ca) });
 let serial = 0;
 
 /** The connections of one browser, with its cookies. */
@@ -29,7 +31,7 @@ class Browser extends Agent {
   cookies = new Map();
 
   constructor() {
-    super({ ca: readFileSync(options.ca), servername: "localhost" });
+    super({ secureContext, servername: "localhost" });
     this.changeAddress();
   }
 

@@ -12,6 +12,7 @@ mod browsers;
 use browsers::{Browsers, Participant, SOON, are_together};
 use serde_json::Value;
 use std::time::{Duration, Instant};
+use tokio::sync::Mutex;
 use tokio::time::sleep;
 use twinsite_drill::layout::{Shape, Store};
 use twinsite_drill::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
@@ -21,6 +22,9 @@ use twinsite_tests::{Lab, RedisClient, SocketIo, count, left_out, owner, program
 
 const PARTICIPANTS: usize = 12;
 const ROOMS: usize = 4;
+
+/// Held during busy and timed steps. The clusters share one machine, and would otherwise measure each other's load.
+static PROCESSORS: Mutex<()> = Mutex::const_new(());
 
 /// Socket.IO versions, probe and size of one cluster.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +61,7 @@ struct Service {
 
 impl Service {
     async fn start(programs: &SocketIo, setup: Setup) -> Self {
+        let _turn = PROCESSORS.lock().await;
         let Setup { name, server, clients, probe, instances_per_site } = setup;
         let line = format!(
             "sh -c '{START_INSTANCE}' '{}' {} --socket-io {server}",
@@ -183,6 +188,7 @@ impl Service {
 
     /// Restarts every node as the guide says: the owner last, right after a switchover.
     async fn upgrade(&mut self) {
+        let _turn = PROCESSORS.lock().await;
         let former = owner(&self.status()).unwrap();
         let (site, standby) = if former == "gra-1" { ("sbg", "sbg-1") } else { ("gra", "gra-1") };
         for node in ["wit-1", standby] {
@@ -206,7 +212,8 @@ impl Service {
         assert!(longest <= 2_000, "{after:?}");
     }
 
-    fn log_in_20_times(&mut self) {
+    async fn log_in_20_times(&mut self) {
+        let _turn = PROCESSORS.lock().await;
         for number in 0..20 {
             self.browsers.run(&format!("login {}", number % PARTICIPANTS));
             self.browsers.wait("the login reaches its meeting", SOON, are_together);
@@ -262,7 +269,7 @@ fn with_every_setup(test: impl AsyncFn(&mut Service) + Sync) {
 fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
     with_every_setup(async |service| {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
-            service.log_in_20_times();
+            service.log_in_20_times().await;
             let sessions = service.sessions();
             service.survives("instance frozen for 5 s", async |service| service.freeze_instance()).await;
             assert_eq!(service.sessions(), sessions + 1, "only the newcomer creates a session");
@@ -277,7 +284,10 @@ fn meetings_survive_redis_outages_upgrades_and_short_freezes() {
 fn meetings_of_a_lost_instance_continue_together_elsewhere() {
     with_every_setup(async |service| {
         for _ in 0..count("TWINSITE_ROUNDS", 1) {
+            let turn = PROCESSORS.lock().await;
             service.lose_instance(false, Duration::from_secs(5)).await;
+            service.wait_until_healthy();
+            drop(turn);
             service.lose_instance(true, Duration::from_secs(65)).await;
         }
     });
