@@ -13,6 +13,7 @@
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { Agent, get } from "node:https";
+import { setPriority } from "node:os";
 import { createInterface } from "node:readline";
 import { createSecureContext } from "node:tls";
 import { parseArgs } from "node:util";
@@ -25,6 +26,13 @@ const clients = options.versions.split(",").map((version) => ({ 2: io2, 4: io4 }
 const addresses = options.from.split(",");
 const secureContext = createSecureContext({ ca: readFileSync(options.ca) });
 let serial = 0;
+
+// Real browsers have their own processors. These share them with nodes, which raise their priority where that is permitted.
+try {
+  setPriority(-10);
+} catch {
+  // The nodes cannot raise theirs either.
+}
 
 /** The connections of one browser, with its cookies. */
 class Browser extends Agent {

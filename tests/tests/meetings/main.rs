@@ -202,6 +202,8 @@ impl Service {
         assert_eq!(moved.code, 0, "{moved:?}");
         let token = self.status()["floating_ips"][0]["owner"]["token"].clone();
         self.restart_node(&former).await;
+        // Polling the cluster starts many processes, which would slow the browsers down.
+        self.browsers.roll_call();
         let (after, token_after) = self.snapshot();
         assert_eq!(token_after, token);
         for (before, after) in before.iter().zip(&after) {
