@@ -302,7 +302,9 @@ fn loss(
     // More exactly, if this leader has seen the last one.
     let seen = view.tenure.redis_last_seen(last.node, last.life);
     let seen = seen.filter(|_| has_followed(view, last, (node, server), Duration::ZERO));
-    let compared = seen.map(|(at, last)| (over.since(at), last.offset.saturating_sub(server.offset)));
+    // One node's link may be slower than a quorum's. Its reports time out only after a lease.
+    let delay = view.timing.lease;
+    let compared = seen.map(|(at, last)| (over.since(at) + delay, last.offset.saturating_sub(server.offset)));
     let (window, bytes) = compared.into_iter().fold((followed, 0), Ord::min);
     Some(RedisLoss { last: Some(window), bytes })
 }

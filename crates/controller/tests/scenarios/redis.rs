@@ -312,6 +312,17 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     assert!(loss.last.unwrap() > frozen, "{loss:?}");
 }
 
+/// Found by seed 12001247 of the simulation.
+#[test]
+fn the_loss_covers_the_delay_of_a_slow_link() {
+    let mut cluster = managed();
+    cluster.run(Duration::from_secs(1));
+    cluster.redis.dead.insert(GRA_1);
+    cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
+    let loss = cluster.state.redis.moves.back().unwrap().loss.unwrap();
+    assert!(loss.last.unwrap() > cluster.state.spec.as_ref().unwrap().timing().lease, "{loss:?}");
+}
+
 #[test]
 fn a_node_that_knows_of_no_endpoint_does_not_shorten_the_fence() {
     let mut cluster = managed();
