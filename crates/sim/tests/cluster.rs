@@ -29,3 +29,15 @@ fn a_life_that_breaks_a_rule_is_made_shorter() {
 fn a_lost_call_ends_with_its_partition() {
     assert_eq!(Run::of(10_006_537).live().violation.map(|violation| violation.to_string()), None);
 }
+
+/// In this life, the primary's last report takes longer than a heartbeat interval.
+#[test]
+fn the_reported_loss_holds_in_a_slow_network() {
+    assert_eq!(Run::of(12_001_247).live().violation.map(|violation| violation.to_string()), None);
+}
+
+/// In this life, the first node is drawn to lose its disk before the first election has ended.
+#[test]
+fn the_founder_keeps_its_disk_until_there_is_a_cluster() {
+    assert_eq!(Run::of(12_007_919).live().violation.map(|violation| violation.to_string()), None);
+}

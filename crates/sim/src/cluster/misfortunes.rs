@@ -178,14 +178,18 @@ impl Life {
         }
     }
 
-    fn can_lose_a_disk(&self) -> bool {
+    fn can_lose_a_disk(&self, node: usize) -> bool {
+        // The first node founds the cluster. Before that, there is no cluster that its replacement could join.
+        if node == 0 && !self.oracle.is_founded {
+            return false;
+        }
         let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
         self.replacement.is_none() && self.requests > 0 && self.disaster.lost.is_empty() && !damaged
     }
 
     /// Not before the last one is replaced: two of three would be a loss of the quorum for good.
     fn lose_disk(&mut self, node: usize) {
-        if self.can_lose_a_disk() {
+        if self.can_lose_a_disk(node) {
             self.replace_disk(node);
         }
     }
@@ -221,7 +225,7 @@ impl Life {
 
     /// The machine loses its power, and what its disk kept is not what it was.
     fn flip_a_bit(&mut self, node: usize) {
-        if !self.can_lose_a_disk() {
+        if !self.can_lose_a_disk(node) {
             return;
         }
         self.power_loss(node);

@@ -41,6 +41,8 @@ pub(super) struct Oracle {
     fingerprints: Fingerprints,
     /// Who owned what, move by move.
     pub(super) agreed: Agreed,
+    /// Whether the first specification has been committed.
+    pub(super) is_founded: bool,
     /// Terms that had a leader.
     pub(super) elections: u64,
     /// Owners that changed while a call under their predecessor's token was under way.
@@ -150,6 +152,7 @@ impl Oracle {
         }
         self.reached.entry((generation, revision)).or_insert(now);
         self.agreed.note(state);
+        self.is_founded |= state.spec.is_some();
         let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
         let newest = state.requests.back().filter(|(_, at)| *at == revision).map(|(request, _)| request);
