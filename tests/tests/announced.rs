@@ -49,7 +49,8 @@ impl Site {
             "\n[announce]\nlisten = \"{endpoint}\"\n\n[[instance]]\nupstream = \"{instance}\"\nannounced_file = \"announced\"\n"
         );
         let more = restart.map_or(more.clone(), |command| format!("{more}restart = \"{command}\"\n"));
-        files.write("node.toml", &(files.read("node.toml") + &more));
+        let metrics = format!("\n[metrics]\nlisten = \"{}:{METRICS_PORT}\"\n", place.ip);
+        files.write("node.toml", &(files.read("node.toml") + &metrics + &more));
         let config = files.path("node.toml").display().to_string();
         let rendered = run(&["render", "config-js", &instance, "--config", &config]);
         assert_eq!(rendered.code, 0, "{rendered:?}");
