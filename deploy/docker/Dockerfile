@@ -9,9 +9,9 @@ RUN dpkg-deb --extract /package/twinsite_*.deb /package/files
 
 FROM ${BASE}
 # For those whose certificates public authorities have signed: Redis by TLS, providers.
-RUN apt-get update \
+RUN test -x /usr/sbin/update-ca-certificates || { apt-get update \
  && apt-get install --yes --no-install-recommends ca-certificates \
- && rm --recursive /var/lib/apt/lists/*
+ && rm --recursive /var/lib/apt/lists/*; }
 COPY --from=package /package/files/usr/bin/twinsite /usr/bin/twinsite
 ENTRYPOINT ["/usr/bin/twinsite"]
 CMD ["--help"]

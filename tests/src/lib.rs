@@ -25,9 +25,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_api::{Client, ClientOptions, ClientTls};
-use twinsite_drill::layout::{Layout, NodePlace, Shape, Store};
-use twinsite_drill::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 use twinsite_model::{NodeName, Profile};
+use twinsite_testbed::layout::{Layout, NodePlace, Shape, Store};
+use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
 /// The program, built in the same profile as this test.
 ///

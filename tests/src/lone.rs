@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 use twinsite_certificates::Authority;
-use twinsite_drill::layout::{Layout, Shape, Store};
 use twinsite_model::{PersonName, Profile, Role};
+use twinsite_testbed::layout::{Layout, Shape, Store};
 
 /// The files of one node that is not running: to be spoilt and then tried.
 pub struct LoneNode {

@@ -5,9 +5,9 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Shape, Store};
-use twinsite_drill::process::Launcher;
 use twinsite_model::{NodeName, Profile};
+use twinsite_testbed::layout::{Shape, Store};
+use twinsite_testbed::process::Launcher;
 
 /// How long a command waits for its answer while there is no primary.
 pub const PATIENCE: Duration = Duration::from_secs(5);

@@ -1,5 +1,4 @@
 //! `announcedIp` as real Node reads it from the config.js that `twinsite render` makes: it changes in a running process.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -8,8 +7,8 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Layout, METRICS_PORT, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
 use twinsite_tests::{LoneNode, Said, left_out, run};
 
 const SOON: Duration = Duration::from_secs(30);

@@ -1,5 +1,4 @@
 //! The public API while the cluster loses nodes: watching, asking, and what it says about itself.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -9,8 +8,8 @@ use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 use twinsite_api::v1::{self, operation_service_client::OperationServiceClient};
 use twinsite_api::{Client, WatchMessage};
-use twinsite_drill::layout::{NodePlace, Store};
 use twinsite_model::{Event, Revision};
+use twinsite_testbed::layout::{NodePlace, Store};
 use twinsite_tests::{Lab, count};
 
 /// How long anything may take to be seen.
@@ -184,7 +183,7 @@ async fn reflection_lists_every_service() {
 async fn evidence_follows_the_probes_while_the_verdict_stays() {
     let mut lab = Lab::start(Store::Embedded).await;
     let instance =
-        twinsite_drill::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
+        twinsite_testbed::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
     lab.cluster.freeze(&instance).unwrap();
     lab.wait("the verdict", SOON, |status| status["upstreams"][0]["verdict"] == "unhealthy");
     lab.cluster.kill(&instance).await.unwrap();

@@ -1,5 +1,4 @@
 //! Data directories that must not be used, and disks without room: one line that says what to do, nothing damaged.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::fs;
@@ -7,8 +6,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 use twinsite_certificates::Authority;
-use twinsite_drill::layout::{METRICS_PORT, Store};
 use twinsite_model::ClusterName;
+use twinsite_testbed::layout::{METRICS_PORT, Store};
 use twinsite_tests::{Lab, LoneNode, http_get, left_out, wait_until};
 
 /// How long anything may take to be seen.

@@ -1,11 +1,10 @@
 //! Leases on a host whose processors are all busy.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_drill::layout::Store;
 use twinsite_model::Profile;
+use twinsite_testbed::layout::Store;
 use twinsite_tests::{Lab, count, http_ok, left_out};
 
 /// Number of busy processes for each processor.

@@ -1,13 +1,12 @@
 //! Certificates of a cluster over the years: the clocks of all its processes are put forward, and its folder renews them in time.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Layout, METRICS_PORT, Shape, Store};
 use twinsite_model::{Profile, Timing};
+use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
 use twinsite_tests::{Said, count, http_get, http_ok, left_out, owner, program, run_command, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);

@@ -1,5 +1,4 @@
 //! Every command against a running demo, for people and as JSON; and Ctrl-C, after which nothing is left.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

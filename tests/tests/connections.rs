@@ -1,6 +1,5 @@
 //! What the clients of a floating IP hear when it moves between hosts: a cluster in a lab, with the timings of a wide-area
 //! network, and clients that wait for messages and say nothing themselves.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
@@ -10,8 +9,8 @@ use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use twinsite_drill::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
 use twinsite_tests::{Said, connections_noted, in_namespace, lab_is_possible, owner, program, run_command};
 
 const SOON: Duration = Duration::from_secs(60);

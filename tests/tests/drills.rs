@@ -1,5 +1,4 @@
 //! `twinsite drill`, from outside: run, kept, shown, ended, killed.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -10,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
-use twinsite_drill::lab::life::Life;
+use twinsite_testbed::lab::life::Life;
 use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command};
 
 /// How long anything may take to be seen.

@@ -1,6 +1,5 @@
 //! A cluster out of nothing but what the guide, `HA_SETUP.md`, says to type: five hosts in a network of their own, the commands copied from the
 //! document as they stand there. Only `scp` and `systemctl` are ours, which do to a folder what they would do to a host.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;

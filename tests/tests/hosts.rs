@@ -1,11 +1,10 @@
 //! Hosts that lack something a floating IP on an interface needs: what the node says, and that it has changed nothing.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Family, Ground, Layout, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Family, Ground, Layout, Shape, Store};
 use twinsite_tests::{LoneNode, Said, lab_is_possible, program, run_command};
 
 const SOON: Duration = Duration::from_secs(20);

@@ -1,5 +1,4 @@
 //! HTTPS from outside: certificates, and a session that is resumed with the node that took the address over.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -10,9 +9,9 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{HTTPS_PORT, METRICS_PORT, Shape, Store};
-use twinsite_drill::process::ProcessName;
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{HTTPS_PORT, METRICS_PORT, Shape, Store};
+use twinsite_testbed::process::ProcessName;
 use twinsite_tests::{Lab, metric, owner};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -21,7 +20,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 fn trusting(ca: &Path) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(twinsite_connector::crypto_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
@@ -94,7 +93,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     }
     ask_until_answered(at, &trusting(&root.join("ca.pem")));
     // An expired certificate serves no client. Every node reports that before clients are moved to it.
-    let other = rcgen::KeyPair::generate().unwrap();
+    let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
     params.not_after = rcgen::date_time_ymd(2025, 4, 1);
     fs::write(&key, other.serialize_pem()).unwrap();

@@ -1,6 +1,5 @@
 //! kill -9 of any process, or of all at once, again and again, with commands under way: it always comes back with the
 //! same state, and no acknowledged command is lost.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,9 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use twinsite_api::{Client, v1};
-use twinsite_drill::layout::Store;
-use twinsite_drill::process::{Launcher, ProcessName};
 use twinsite_model::UpstreamName;
+use twinsite_testbed::layout::Store;
+use twinsite_testbed::process::{Launcher, ProcessName};
 use twinsite_tests::{Lab, count, left_out, owner};
 
 /// How long a cluster may take to come back from anything.

@@ -1,11 +1,10 @@
 //! The lab, from outside: a cluster on a network of its own, with a floating IP on real interfaces.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::lab::life::Life;
+use twinsite_testbed::lab::life::Life;
 use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command};
 
 const SOON: Duration = Duration::from_secs(60);

@@ -1,15 +1,14 @@
 //! Drills on a cluster that serves: there and back, refused, ended from another terminal, ended by itself, and left
 //! behind by a runner that died.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::Store;
 use twinsite_model::spec::{BlockedWindow, ClusterSpec, from_json, to_json};
 use twinsite_model::{NodeName, Profile};
+use twinsite_testbed::layout::Store;
 use twinsite_tests::{Lab, Said, owner, program};
 
 /// How long anything may take to be seen.

@@ -1,6 +1,5 @@
 //! People who are logged in at a real server of the service's kind (express-session, connect-redis, node-redis without a listener
 //! for errors), whose Redis is killed, frozen, restarted, exchanged and cut off.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
-use twinsite_drill::process::ProcessName;
-use twinsite_drill::wan;
+use twinsite_testbed::process::ProcessName;
+use twinsite_testbed::wan;
 use twinsite_tests::{Lab, PATIENCE, SocketIo, admitted, count};
 
 /// People at once; each request is two commands or three.

@@ -1,16 +1,15 @@
 //! The managed Redis, as meeting servers see it through the endpoints of their hosts: while servers are killed, frozen, exchanged
 //! and cut off, nobody hangs, nothing that was acknowledged is lost without being said, and no two servers are ever used at once.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
-use twinsite_drill::process::ProcessName;
-use twinsite_drill::wan;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_testbed::process::ProcessName;
+use twinsite_testbed::wan;
 use twinsite_tests::{Lab, PATIENCE, RedisClient, admitted, count, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(20);

@@ -1,6 +1,5 @@
 //! Media through a floating IP: from a client on a network of its own to the instance whose ports they are, wherever that runs
 //! and whoever holds the address.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

@@ -1,13 +1,12 @@
 //! Members that go: never the quorum with them, and from then on without any right.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
-use twinsite_drill::layout::{METRICS_PORT, Store};
-use twinsite_drill::wan::Shape;
 use twinsite_model::{NodeName, Profile};
+use twinsite_testbed::layout::{METRICS_PORT, Store};
+use twinsite_testbed::wan::Shape;
 use twinsite_tests::{Lab, Said, http_ok, owner, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);

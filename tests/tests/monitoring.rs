@@ -1,5 +1,4 @@
 //! Alerts and dashboard ask only for what a running node exports, and each alert says where its remedy is written.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use regex_lite::Regex;
 use serde_json::Value;
@@ -8,8 +7,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{METRICS_PORT, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{METRICS_PORT, Shape, Store};
 use twinsite_tests::{Lab, left_out, run_command};
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");

@@ -18,8 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use twinsite_drill::layout::{API_PORT, HTTP_PORT, Layout, METRICS_PORT, PEER_PORT, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{API_PORT, HTTP_PORT, Layout, METRICS_PORT, PEER_PORT, Shape, Store};
 use twinsite_tests::{LoneNode, Said, count, metric, program, run};
 
 const SOON: Duration = Duration::from_secs(20);

@@ -1,6 +1,5 @@
 //! The Debian package: packed, checked by lintian, installed on a small Debian under a systemd of its own, run there as an
 //! operator would, upgraded, and taken away without a trace.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -62,6 +61,11 @@ cert = "credentials/node.pem"
 key = "credentials/node.key"
 "#;
 
+/// Starts the demo, waits until it serves, moves its address, and ends it.
+const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & \
+                    until grep --silent 'All healthy' /tmp/demo.log; do kill -0 $! || exit 1; sleep 0.1; done; \
+                    twinsite switchover --to sbg; moved=$?; kill $!; wait; exit $moved";
+
 const SERVICES: [&str; 2] = ["twinsite-guardian", "twinsite-node"];
 /// For who has the cluster manage a Redis.
 const REDIS_ENDPOINT: &str = "twinsite-redis-endpoint";
@@ -72,9 +76,10 @@ const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o
                      -o -path /var/log/journal \\) -prune -o -print | sort";
 
 /// Packs the program that the other tests run.
-fn pack(to: &Path) -> PathBuf {
+pub(crate) fn pack(to: &Path) -> PathBuf {
     let mut command = Command::new(program().with_file_name("xtask"));
     command.args(["package", "--program"]).arg(program()).arg("--to").arg(to);
+    command.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
     let said = run_command(command);
     assert_eq!(said.code, 0, "{said:?}");
     let package = said.out.lines().last().map(PathBuf::from).unwrap();
@@ -122,12 +127,56 @@ fn the_package_installs_runs_upgrades_and_leaves_nothing() {
     let machine = Machine::boot("gra-1", &root, shared.path());
     let before = machine.must(FILES);
     installed_without_a_start(&machine, &package);
+    runs_the_demo_without_the_tools(&machine);
     configured_and_started(&machine);
     is_the_redis_of_the_host(&machine);
     stays_through_the_end_of_its_guardian(&machine);
     ended_by_its_guardian_when_it_hangs(&machine);
     stays_through_an_upgrade(&machine, &package);
     removed_and_purged(&machine, &before);
+}
+
+#[test]
+fn the_image_runs_the_demo() {
+    let Some(root) = Machine::root().filter(|_| Command::new("buildah").arg("--version").output().is_ok())
+    else {
+        return left_out(
+            "the container image",
+            "it needs buildah and a Debian root; `cargo xtask test` provides both, as root",
+        );
+    };
+    let (context, storage) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    pack(context.path());
+    let buildah = |arguments: &[&str]| {
+        let mut command = Command::new("buildah");
+        command
+            .arg("--root")
+            .arg(storage.path().join("root"))
+            .arg("--runroot")
+            .arg(storage.path().join("run"));
+        command
+            .arg("--storage-driver=vfs")
+            .args(arguments)
+            .env("BUILDAH_ISOLATION", "chroot")
+            .current_dir(context.path());
+        let said = run_command(command);
+        assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
+    };
+    buildah(&["from", "--name=base", "scratch"]);
+    // A small base saves time, because this storage driver copies it for every layer.
+    fs::write(context.path().join("ignored"), "var/cache\nvar/lib\nusr/share\nusr/lib/python3*\n").unwrap();
+    let root = root.to_str().unwrap();
+    buildah(&["add", "--ignorefile=ignored", "--contextdir", root, "base", root, "/"]);
+    buildah(&["commit", "base", "localhost/base"]);
+    let recipe = concat!("--file=", env!("CARGO_MANIFEST_DIR"), "/../deploy/docker/Dockerfile");
+    buildah(&["build", "--pull-never", "--build-arg=BASE=localhost/base", "--tag=twinsite", recipe, "."]);
+    buildah(&["from", "--pull-never", "--name=demo", "localhost/twinsite"]);
+    buildah(&["run", "demo", "sh", "-c", DEMO]);
+}
+
+fn runs_the_demo_without_the_tools(machine: &Machine) {
+    machine.must(DEMO);
+    machine.run("twinsite sim --seeds 1").assert_one_line(&["install the package twinsite-tools"]);
 }
 
 fn installed_without_a_start(machine: &Machine, package: &str) {

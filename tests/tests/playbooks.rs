@@ -1,6 +1,5 @@
 //! The playbooks, with the inventory and the cluster that are shipped as examples: five bare machines become a cluster, which is
 //! then upgraded node by node while somebody uses it.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -13,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use twinsite_certificates::Authority;
 use twinsite_model::{ClusterName, NodeId};
-use twinsite_tests::{Machine, Said, in_namespace, left_out, program, run_command};
+use twinsite_tests::{Machine, Said, in_namespace, left_out, run_command};
 
 const PLAYBOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/ansible");
 const CLUSTER: &str = include_str!("../../deploy/example/cluster.toml");
@@ -110,11 +109,7 @@ fn ip(arguments: &[&str]) {
 
 /// What operators put beside the playbooks.
 fn write_files(shared: &Path) {
-    let mut pack = Command::new(program().with_file_name("xtask"));
-    pack.args(["package", "--program"]).arg(program()).arg("--to").arg(shared);
-    let said = run_command(pack);
-    assert_eq!(said.code, 0, "{said:?}");
-    let package = said.out.lines().last().unwrap();
+    let package = crate::package::pack(shared);
     fs::rename(package, shared.join("twinsite.deb")).unwrap();
 
     let (before, _redis) = CLUSTER.split_once("[sessions]").unwrap();
@@ -150,7 +145,11 @@ fn play(playbook: &str, shared: &Path) -> Said {
         "ansible_user": "root", // a bare machine has no sudo
     });
     let mut command = ansible(&["--extra-vars", &variables.to_string(), playbook]);
-    command.env("HOME", shared).env("ANSIBLE_SSH_ARGS", "").stdin(Stdio::null());
+    command
+        .env("HOME", shared)
+        .env("ANSIBLE_SSH_ARGS", "")
+        .env("ANSIBLE_PIPELINING", "1")
+        .stdin(Stdio::null());
     let output = command.output().unwrap();
     let said = Said {
         out: String::from_utf8_lossy(&output.stdout).into_owned(),

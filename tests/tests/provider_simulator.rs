@@ -1,5 +1,4 @@
 //! `twinsite simulate-provider`, from outside: started as a person does, looked at, troubled, and ended.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;

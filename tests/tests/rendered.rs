@@ -1,5 +1,4 @@
 //! What `twinsite render` prints is taken by the programs that it is for.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::io::Write as _;
 use std::path::Path;

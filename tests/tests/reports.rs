@@ -1,12 +1,11 @@
 //! What nobody planned is reported by itself, by every node that is left, and is in the ledger.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::Store;
 use twinsite_model::{NodeName, Profile};
+use twinsite_testbed::layout::Store;
 use twinsite_tests::{Lab, owner};
 
 /// How long anything may take to be seen.

@@ -1,11 +1,10 @@
 //! A hundred participants in twenty rooms, from a hundred addresses, through every node: each room on one instance.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use twinsite_tests::{count, left_out, run};
 
 #[test]
 fn rooms_stay_whole_through_every_loss() {
-    if !twinsite_drill::process::Launcher::new("").has_redis() {
+    if !twinsite_testbed::process::Launcher::new("").has_redis() {
         left_out("rooms through the loss of Redis", "redis-server is not installed");
         return;
     }

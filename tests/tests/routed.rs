@@ -1,6 +1,5 @@
 //! An address that a provider routes, from outside: in a lab whose clients have a routing table that says where the address
 //! is, and a program of the operators' that changes it, slowly, as providers do.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;

@@ -1,12 +1,11 @@
 //! An endpoint of meeting servers in front of somebody else's Redis, whose primary Sentinels name.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::process::Launcher;
+use twinsite_testbed::process::Launcher;
 use twinsite_tests::{LoneNode, RedisClient, left_out};
 
 const SOON: Duration = Duration::from_secs(20);

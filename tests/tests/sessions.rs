@@ -1,12 +1,11 @@
 //! Rooms that are taken to another site before the first one is worked on.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
-use twinsite_drill::layout::{Shape, Store};
-use twinsite_drill::load::{Entry, Load, LoadPlan};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Shape, Store};
+use twinsite_testbed::load::{Entry, Load, LoadPlan};
 use twinsite_tests::Lab;
 
 const ROOMS: usize = 8;

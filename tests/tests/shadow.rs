@@ -1,5 +1,4 @@
 //! `twinsite shadow`: beside a service that stands there, it says what a cluster would have done, and touches nothing.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};

@@ -16,8 +16,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
-use twinsite_drill::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
 use twinsite_tests::{
     Said, SocketIo, connections_noted, in_namespace, lab_is_possible, owner, program, run, run_command,
 };

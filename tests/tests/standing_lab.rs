@@ -1,5 +1,4 @@
 //! `twinsite lab`, from outside: labs that stand by themselves, are looked at, entered, broken and taken down.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -12,8 +11,8 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_drill::lab::life::{Life, ProcessState};
 use twinsite_model::spec::{self, ClusterSpec};
+use twinsite_testbed::lab::life::{Life, ProcessState};
 use twinsite_tests::{Said, lab_is_possible, lab_namespaces, program, run, run_command};
 
 /// How long anything may take to be seen.

@@ -1,6 +1,5 @@
 //! Strangers on the network of the nodes: without a certificate, with another cluster's, with a person's where only nodes belong, with
 //! words that somebody else said, and with connections without end. They get nothing, and the cluster holds.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -13,8 +12,8 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
 use twinsite_certificates::Authority;
-use twinsite_drill::layout::{PEER_PORT, Store};
 use twinsite_model::{NodeId, PersonName, Role};
+use twinsite_testbed::layout::{PEER_PORT, Store};
 use twinsite_tests::{Lab, owner};
 
 const SOON: Duration = Duration::from_secs(20);

@@ -1,5 +1,4 @@
 //! What a running cluster meets: a port that somebody else has, a stranger that wants to be a node, a disk that fills.
-#![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
 use std::fs;
@@ -9,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 use twinsite_certificates::Authority;
-use twinsite_drill::layout::{NodePlace, Store};
-use twinsite_drill::process::ProcessName;
+use twinsite_testbed::layout::{NodePlace, Store};
+use twinsite_testbed::process::ProcessName;
 use twinsite_tests::{Lab, left_out, owner};
 
 /// How long anything may take to be seen.

@@ -200,8 +200,9 @@ fn seen(
 mod tests {
     use super::*;
     use twinsite_announce::{There, compare};
+    use twinsite_model::Owner;
     use twinsite_model::spec::{AnnounceMode, ProviderKind};
-    use twinsite_model::state::{FloatingIpState, Owner};
+    use twinsite_model::state::FloatingIpState;
     use twinsite_model::{Epoch, Incarnation, WallTime};
 
     /// Two addresses, `public` and `second`, which sites announce where they are.

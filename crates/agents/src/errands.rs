@@ -8,7 +8,7 @@
 use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::quorum::{confirmed, differs};
-use crate::report::timing;
+use crate::timing::timing;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -190,7 +190,8 @@ fn concerns_rooms_only(event: &Event) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinsite_model::state::{FloatingIpState, Owner};
+    use twinsite_model::Owner;
+    use twinsite_model::state::FloatingIpState;
     use twinsite_model::{Epoch, Operation, OperationId, OperationKind, Reason, StepRecord, WallTime};
 
     fn moving(kind: OperationKind, steps: &[Step]) -> Operation {

@@ -2,7 +2,7 @@
 
 use crate::machine::Machine;
 use crate::quorum::differs;
-use crate::report::timing;
+use crate::timing::timing;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_consensus::Consensus;

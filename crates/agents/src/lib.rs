@@ -25,6 +25,7 @@ mod leases;
 mod machine;
 mod notices;
 mod peers;
+mod ping;
 mod quorum;
 mod recovery;
 mod redis;
@@ -32,6 +33,7 @@ mod report;
 mod routes;
 mod supervise;
 mod telling;
+mod timing;
 
 pub use announcing::{Announcing, Instances, Outside};
 pub use appoint::{AllHands, Employer};
@@ -49,13 +51,15 @@ pub use keeper::{Keeper, Luggage};
 pub use leases::{Agent, Charge, Hands, Identity};
 pub use machine::{Machine, set_urgent_runtime, urgent_runtime};
 pub use peers::{Heard, Noted, Peers};
+pub use ping::listen_to_peers;
 pub use quorum::QuorumWatch;
 pub use recovery::{LostNode, RecoveryNote, Unfinished, unfinished};
 pub use redis::{
     Guidance, HeldPermit, Order, PermitClient, PermitGrant, PermitHolder, Permits, RedisControl, Seen,
     ServerBeside, ServerKeeper, renew_from_peers,
 };
-pub use report::{Changed, Observations, Reporter, listen_to_peers, timing};
+pub use report::{Changed, Observations, Reporter};
 pub use routes::Routes;
 pub use supervise::{Supervisor, TaskEnded};
 pub use telling::tell;
+pub use timing::timing;

@@ -1,5 +1,6 @@
 //! The machine that agents run on: its runtime, and its clocks.
 
+use futures_util::FutureExt;
 use std::future::Future;
 use std::sync::OnceLock;
 use tokio::runtime::Handle;
@@ -47,7 +48,7 @@ impl Machine for TokioRuntime {
         T: Future + Send + 'static,
         T::Output: Send + 'static,
     {
-        urgent_runtime().spawn(future)
+        urgent_runtime().spawn(future.boxed())
     }
 
     #[allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "this is where it comes in")]

@@ -6,7 +6,7 @@ use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
-use std::collections::BTreeSet;
+use crate::timing::timing;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::NodeReport;
 use twinsite_controller::report::report_interval;
-use twinsite_model::{BootTime, Fault, Faults, NodeId, Profile, State, Timing};
+use twinsite_model::{BootTime, Fault, Faults, NodeId, State, Timing};
 
 /// A full list of opinions goes with every so many reports.
 const FULL_EVERY: u64 = 10;
@@ -205,43 +205,6 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
 async fn leader_changes(status: &mut watch::Receiver<RaftStatus>, from: Option<NodeId>) {
     if status.wait_for(|status| status.leader != from).await.is_err() {
         std::future::pending::<()>().await;
-    }
-}
-
-/// The timing in force, or the default one before there is a specification.
-pub fn timing<M: Machine>(raft: &Consensus<M>) -> Timing {
-    let state = raft.state();
-    state.spec.as_ref().map_or_else(|| Timing::of(Profile::default()), |spec| spec.timing())
-}
-
-/// Pings every other node, so that everybody knows whom it could lead.
-pub async fn listen_to_peers<M: Machine, P: Peers>(
-    raft: Consensus<M>,
-    peers: P,
-    heard: Arc<Mutex<BTreeSet<NodeId>>>,
-    stop: CancellationToken,
-) {
-    loop {
-        let every = (timing(&raft).lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
-        let others = peers.others();
-        for node in &others {
-            let (peers, heard, node) = (peers.clone(), Arc::clone(&heard), *node);
-            drop(M::spawn(async move {
-                let answered = peers.ping(node, every).await.is_ok();
-                let mut heard = heard.lock().unwrap_or_else(PoisonError::into_inner);
-                if answered {
-                    heard.insert(node);
-                } else {
-                    heard.remove(&node);
-                }
-            }));
-        }
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = M::sleep(every) => {}
-        }
-        heard.lock().unwrap_or_else(PoisonError::into_inner).retain(|node| others.contains(node));
     }
 }
 

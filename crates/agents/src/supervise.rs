@@ -2,6 +2,7 @@
 //! without its peers' server would hold the cluster with heartbeats and hear nobody.
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use std::any::Any;
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -31,30 +32,34 @@ impl Supervisor {
     }
 
     /// A task that lives as long as the node.
-    pub fn lasting<F>(&self, what: &'static str, task: F) -> impl Future<Output = ()> + Send + use<F>
-    where
-        F: Future<Output = ()> + Send,
-    {
-        let this = self.clone();
+    pub fn lasting<'a>(
+        &self,
+        what: &'static str,
+        task: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, ()> {
+        let (this, task) = (self.clone(), task.boxed());
         async move {
             let end = AssertUnwindSafe(task).catch_unwind().await;
             if !this.stop.is_cancelled() {
                 this.tell(what, end.err().map_or_else(|| "ended".to_owned(), |panic| panicked(&*panic)));
             }
         }
+        .boxed()
     }
 
     /// A task that ends when it is done, but not by a panic.
-    pub fn passing<F>(&self, what: &'static str, task: F) -> impl Future<Output = ()> + Send + use<F>
-    where
-        F: Future<Output = ()> + Send,
-    {
-        let this = self.clone();
+    pub fn passing<'a>(
+        &self,
+        what: &'static str,
+        task: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, ()> {
+        let (this, task) = (self.clone(), task.boxed());
         async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
                 this.tell(what, panicked(&*panic));
             }
         }
+        .boxed()
     }
 
     /// Resolves when a task has ended that must not have.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, FloatingIpName, NodeId, NodeName, OperationId, RequestId, Revision,
-    RoomKey, SafetyRule, SiteName, State, Token, UpstreamName,
+    CertificateSerial, ClusterSpec, FloatingIpName, MoveRequest, NodeId, NodeName, OperationId, RequestId,
+    Revision, RoomKey, State, Token, UpstreamName,
 };
 
 /// What surrounds every change.
@@ -17,43 +17,6 @@ pub struct Mutation {
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
-}
-
-/// In which way an address is moved by hand.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum MoveKind {
-    /// Planned: drained first.
-    Switchover,
-    /// At once.
-    Failover,
-}
-
-/// Where an address shall go.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Destination {
-    /// To the best node.
-    Best,
-    /// To the best node of this site.
-    Site(SiteName),
-    /// To this node.
-    Node(NodeName),
-}
-
-/// A move that a person wants.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MoveCall {
-    /// What surrounds it.
-    pub mutation: Mutation,
-    /// The address.
-    pub ip: FloatingIpName,
-    /// In which way.
-    pub kind: MoveKind,
-    /// Where to.
-    pub to: Destination,
-    /// Rules to override.
-    pub overrides: Vec<SafetyRule>,
-    /// Say what would happen, and do nothing.
-    pub plan_only: bool,
 }
 
 /// What came of it.
@@ -120,7 +83,13 @@ pub trait Backend: Send + Sync + 'static {
         consistency: v1::Consistency,
     ) -> Result<v1::Explanation, ApiError>;
     /// Moves a floating IP, or plans it.
-    async fn move_ip(&self, caller: &str, call: MoveCall) -> Result<MoveAnswer, ApiError>;
+    async fn move_ip(
+        &self,
+        caller: &str,
+        mutation: Mutation,
+        request: MoveRequest,
+        plan_only: bool,
+    ) -> Result<MoveAnswer, ApiError>;
     /// Calls a move off.
     async fn abort(
         &self,

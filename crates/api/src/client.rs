@@ -6,7 +6,7 @@ mod certificates;
 mod drills;
 mod watch;
 
-pub use calls::{Begun, Wanted};
+pub use calls::Begun;
 pub use drills::WantedDrill;
 pub use watch::WatchMessage;
 

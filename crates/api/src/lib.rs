@@ -5,6 +5,7 @@
 mod backend;
 pub mod client;
 pub mod convert;
+pub mod describe;
 mod error;
 mod hub;
 mod services;
@@ -12,15 +13,13 @@ mod services;
 /// The generated types of `proto/twinsite/v1`.
 pub mod v1 {
     #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
-    tonic::include_proto!("twinsite.v1");
+    include!("../generated/twinsite.v1.rs");
 }
 
 /// The description of the API, for reflection.
-pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/twinsite.v1.bin"));
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.binpb");
 
-pub use backend::{
-    Backend, Destination, DrillCall, DrillMessages, MoveAnswer, MoveCall, MoveKind, Mutation, RoomPlace,
-};
+pub use backend::{Backend, DrillCall, DrillMessages, MoveAnswer, Mutation, RoomPlace};
 pub use client::{Client, ClientOptions, ClientTls, WatchMessage};
 pub use error::{ApiError, DOMAIN, LeaderHint, Reason};
 pub use hub::{Subscription, WatchHub, WatchItem};

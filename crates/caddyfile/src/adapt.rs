@@ -40,25 +40,10 @@ mod walk;
 pub use notes::{AdaptError, Trap};
 
 use crate::document::Document;
+use crate::wishes::Wishes;
 use notes::Notes;
 use site::Sites;
-use std::collections::BTreeMap;
-use twinsite_model::SiteName;
 use twinsite_model::spec::{CertificateSpec, Cidr, HealthSpec, RouteSpec, UpstreamSpec};
-
-/// What the Caddyfile does not know and whoever adapts it does.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wishes {
-    /// The site of each upstream that is named here by its `host:port`.
-    pub upstream_sites: BTreeMap<String, SiteName>,
-    /// The sites that there are; an upstream whose host begins with the name of one is at that one.
-    pub known_sites: Vec<SiteName>,
-    /// The site of all other upstreams.
-    pub site: Option<SiteName>,
-    /// Leaves Socket.IO to the client's address where the Caddyfile does, although people in one room may then be on
-    /// different instances.
-    pub keep_ip_hash: bool,
-}
 
 /// What a Caddyfile says of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

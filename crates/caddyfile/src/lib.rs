@@ -11,11 +11,13 @@ mod lexer;
 mod parse;
 mod place;
 mod text;
+mod wishes;
 
-pub use adapt::{AdaptError, Adapted, Trap, Wishes, adapt};
+pub use adapt::{AdaptError, Adapted, Trap, adapt};
 pub use document::{Directive, Document, Site, Word};
 pub use error::{CaddyfileError, Problem};
 pub use place::Place;
+pub use wishes::Wishes;
 
 use std::sync::Arc;
 

@@ -51,7 +51,7 @@ pub struct KeyRequest {
 impl KeyRequest {
     /// A new key.
     pub fn new() -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let request = CertificateParams::default().serialize_request(&key)?.pem()?;
         Ok(Self { key: key.serialize_pem(), request })
     }
@@ -60,7 +60,7 @@ impl KeyRequest {
 impl Authority {
     /// A new authority.
     pub fn new(cluster: &ClusterName) -> Result<Self, CertificateError> {
-        Self::certified(cluster, KeyPair::generate()?)
+        Self::certified(cluster, new_key()?)
     }
 
     fn certified(cluster: &ClusterName, key: KeyPair) -> Result<Self, CertificateError> {
@@ -106,7 +106,7 @@ impl Authority {
     }
 
     fn identity(&self, holder: &Holder, addresses: &[IpAddr]) -> Result<Identity, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         Ok(Identity { certificate: self.certify(&key, holder, addresses)?, key: key.serialize_pem() })
     }
 
@@ -147,7 +147,7 @@ impl Authority {
 
     /// What clients of a host are shown, in drills.
     pub fn server(&self, host: &str) -> Result<Identity, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = new_key()?;
         let mut params = CertificateParams::new([host.to_owned()])?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -173,6 +173,11 @@ fn lasting(days: u32) -> CertificateParams {
     params
 }
 
+/// Generates a P-256 key. With rcgen's default, P-384, a burst of handshakes takes long enough to cost a lease.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -187,12 +192,19 @@ mod tests {
     fn is_verified(authority: &Authority, certificate: &str, name: &str) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(twinsite_connector::crypto_provider());
         let verifier =
             WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build().unwrap();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
         let name = ServerName::try_from(name.to_owned()).unwrap();
         verifier.verify_server_cert(&certificate, &[], &name, &[], UnixTime::now()).is_ok()
+    }
+
+    #[test]
+    fn node_keys_are_p256() {
+        let authority = Authority::new(&"meet".parse().unwrap()).unwrap();
+        let key = KeyPair::from_pem(&authority.node(NodeId(1), &[]).unwrap().key).unwrap();
+        assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]

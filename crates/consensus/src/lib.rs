@@ -22,6 +22,7 @@ mod raft_types;
 mod recovery;
 mod state_machine;
 mod status;
+mod tokio_runtime;
 mod transfer;
 mod transport;
 mod turns;
@@ -30,7 +31,7 @@ mod wire;
 /// The wire types, generated from `proto/twinsite/internal/v1/raft.proto`.
 pub mod pb {
     #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
-    tonic::include_proto!("twinsite.internal.v1");
+    include!("../generated/twinsite.internal.v1.rs");
 }
 
 /// What another runtime is made of: the traits, and tokio's parts as examples and building blocks.
@@ -46,10 +47,10 @@ pub use error::{MembershipError, ProposeError, ReadError, StartError, StopReason
 pub use inbound::Inbound;
 pub use local::Refused;
 pub use openraft_rt::AsyncRuntime;
-pub use openraft_rt_tokio::TokioRuntime;
 pub use options::{ElectionBias, Options};
 pub use recovery::{Recovered, RecoveryError, recover, recover_disk};
 pub use status::{LogIndex, MemberRole, MemberStatus, RaftStatus};
+pub use tokio_runtime::TokioRuntime;
 pub use transport::{Destination, Lane, SnapshotTransfer, Transport, TransportError};
 
 #[cfg(test)]

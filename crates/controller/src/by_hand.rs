@@ -1,12 +1,12 @@
 //! A move that a person wants: who the target would be, and what forbids it.
 
-use crate::operator::{MoveKind, MoveRequest, MoveTarget, OperatorRefusal};
+use crate::operator::OperatorRefusal;
 use crate::placement::{self, Candidate, Preference};
 use crate::rules::{self, Urgency};
 use crate::tenure::Subject;
 use crate::view::View;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{Command, OperationKind, Owner, Reason, SafetyRule};
+use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule};
 
 /// What came of looking for a target.
 #[derive(Debug, Clone, PartialEq, Eq)]

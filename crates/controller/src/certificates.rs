@@ -1,25 +1,15 @@
 //! Certificates of the nodes, as they report them, and the alarm before the first of them ends.
 
 use crate::notice::Alarm;
+use crate::report::CertificateView;
 use crate::view::View;
 use std::time::Duration;
-use twinsite_model::{CertificateSerial, WallTime};
+use twinsite_model::WallTime;
 
 /// Time before the end of a certificate from which on its renewal is due: two months leave room for holidays and for a
 /// second try.
 pub const RENEWAL_DUE: Duration = Duration::from_secs(60 * DAY_MS / 1_000);
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
-
-/// The certificate that a node uses.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CertificateView {
-    /// Its serial number.
-    pub serial: CertificateSerial,
-    /// End of its validity.
-    pub ends: WallTime,
-    /// End of the validity of the authority's own certificate, as this node has it.
-    pub authority_ends: WallTime,
-}
 
 impl CertificateView {
     /// The earlier end of the two.

@@ -1,29 +1,27 @@
 //! The controller: one entry point for everything that happens.
 //!
 //! Each input is taken in; then everything that it may have changed is looked at anew: the journals and owners of the
-//! addresses ([`crate::decide`]), the verdicts, the upkeep, the alarms, the place of leadership. Nothing is an edge:
+//! addresses ([`crate::decide`]), the verdicts, the records, the alarms, the place of leadership. Nothing is an edge:
 //! an input that was lost costs time, never a decision.
 
-use crate::drills;
-use crate::errands;
-use crate::explain::{self, Explanation};
-use crate::grantor::{
-    Granting, Grantor, Nearly, Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal,
-};
+use crate::explanation::Explanation;
+use crate::grantor::{Granting, Grantor, Nearly};
 use crate::index::Index;
 use crate::input::{CallId, Effect, Input, RoundFailed, RoundId, Ticket};
+use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::notice::Notice;
-use crate::operator::{MoveRequest, OperatorRefusal};
+use crate::operator::OperatorRefusal;
 use crate::plan::{self, Plan};
-use crate::reachability;
 use crate::report::NodeReport;
 use crate::tenure::{News, Tenure};
 use crate::verdicts::ProbeEvidence;
 use crate::view::View;
+use crate::{drills, errands, explain, reachability};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_model::Faults;
-use twinsite_model::{BootTime, FloatingIpName, NodeId, Profile, State, Timing, UpstreamName, WallTime};
+use twinsite_model::{
+    BootTime, Faults, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName, WallTime,
+};
 
 /// Decides, while its node leads. It lives on every node and keeps nothing that must survive.
 #[derive(Debug, Clone)]
@@ -67,12 +65,6 @@ impl Controller {
             rounds: 0,
             transfer_tried: None,
         }
-    }
-
-    /// Makes deliberate mistakes from here on.
-    #[cfg(feature = "seeded-faults")]
-    pub fn seed_faults(&mut self, faults: Faults) {
-        self.faults = faults;
     }
 
     /// Something happened. `now` never goes back; `state` is the newest applied here.

@@ -1,22 +1,16 @@
 //! What follows from what is known now. Looked at anew after every input; what is not due yet says when it will be.
 
-use crate::alarms;
-use crate::certificates;
 use crate::controller::{Affected, Controller};
-use crate::drills;
-use crate::errands;
 use crate::input::Effect;
-use crate::journal;
-use crate::leadership;
 use crate::notice::Notice;
 use crate::placement::{self, Outlook};
-use crate::redis;
 use crate::report::report_freshness;
-use crate::site_health;
 use crate::tenure::Subject;
-use crate::upkeep;
 use crate::view::View;
-use crate::withdrawal;
+use crate::{
+    alarms, certificates, drills, errands, format, journal, leadership, pause, redis, rooms, site_health,
+    withdrawal,
+};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
@@ -256,10 +250,10 @@ impl Round<'_> {
     /// Pauses, drills, the encoding, rooms, and the fate of revocations that is unknown.
     fn upkeep(&mut self) {
         let Some(view) = self.view() else { return };
-        let wakes = [upkeep::pause_wake(&view), drills::wake(&view)];
-        let ends = upkeep::pause(&view).into_iter().chain(drills::over(&view));
-        let due: Vec<_> = ends.chain(upkeep::format(&view)).collect();
-        let barrier = view.tenure.needs_barrier().then(upkeep::barrier);
+        let wakes = [pause::wake(&view), drills::wake(&view)];
+        let ends = pause::expiry(&view).into_iter().chain(drills::over(&view));
+        let due: Vec<_> = ends.chain(format::upgrade(&view)).collect();
+        let barrier = view.tenure.needs_barrier().then(barrier);
         for wake in wakes {
             self.wake_at(wake);
         }
@@ -271,13 +265,13 @@ impl Round<'_> {
 
     fn rooms(&mut self) {
         let Some(view) = self.view() else { return };
-        let Some(interval) = upkeep::rooms_interval(&view) else { return };
+        let Some(interval) = rooms::interval(&view) else { return };
         let next = view.tenure.rooms_tended + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
         }
-        let commands: Vec<_> = upkeep::rooms(&view).into_iter().map(|(_, command)| command).collect();
+        let commands: Vec<_> = rooms::commands(&view).into_iter().map(|(_, command)| command).collect();
         if let Some(tenure) = &mut self.controller.tenure {
             tenure.rooms_tended = self.now;
             tenure.rooms_in_use.clear(); // whatever is in use is reported again
@@ -342,6 +336,11 @@ impl Round<'_> {
 /// How soon a move that is forbidden now is thought about again without any news.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-fn failing(rules: &[crate::rules::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
+fn failing(rules: &[crate::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
     rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.rule).collect()
+}
+
+/// A command that changes nothing, whose fate tells the fate of those before it.
+fn barrier() -> (Subject, Command) {
+    (Subject::Barrier, Command::ExpireRooms { before: WallTime(0) })
 }

@@ -5,7 +5,7 @@
 //! At most one call is under way. The next errand is sent when the last one has ended and somebody has looked at the
 //! provider since: it may be busy with that call, or with one that somebody made at its console.
 
-use crate::journal::Next;
+use crate::next::Next;
 use crate::report::{ProviderView, RoutingView};
 use crate::view::View;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! What goes into the controller and what comes out of it.
 
-use crate::grantor::{Release, Renewal, RenewalAnswer};
+use crate::lease_messages::{Release, Renewal, RenewalAnswer};
 use crate::notice::Notice;
 use crate::operator::{OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::report::NodeReport;

@@ -2,6 +2,7 @@
 //! resumes at the recorded step as if it had been there from the start.
 
 use crate::errands::{self, Route};
+use crate::next::Next;
 use crate::placement::{self, Preference};
 use crate::reachability;
 use crate::rules::{self, Urgency};
@@ -26,27 +27,6 @@ pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
 /// How long announcements may take to settle before the journal goes on without.
 pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
-}
-
-/// What a running operation needs now.
-#[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Next {
-    /// Commands to propose, in this order. Each is refused by the model if it comes before its turn.
-    pub(crate) commands: Vec<Command>,
-    /// When time alone makes the next one due.
-    pub(crate) wake: Option<BootTime>,
-    /// What is being waited for.
-    pub(crate) waiting_for: String,
-}
-
-impl Next {
-    pub(crate) fn propose(commands: impl Into<Vec<Command>>) -> Self {
-        Self { commands: commands.into(), wake: None, waiting_for: "the log".to_owned() }
-    }
-
-    pub(crate) fn wait(wake: Option<BootTime>, waiting_for: impl Into<String>) -> Self {
-        Self { commands: Vec::new(), wake, waiting_for: waiting_for.into() }
-    }
 }
 
 /// What a running operation needs now.

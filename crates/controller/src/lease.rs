@@ -1,11 +1,10 @@
 //! The owner's side of the lease: a pure machine that says when a node may act for a floating IP, and when it must
 //! stop (design section 5).
 
-use crate::grantor::{Release, ReleasedBy, Renewal, RenewalRefusal};
+use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token};
-use twinsite_model::{Fault, Faults};
+use twinsite_model::{BootTime, Fault, Faults, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token};
 
 /// Renewals whose answers are awaited at most; older ones are forgotten, and their answers mean nothing.
 const OUTSTANDING_MAX: usize = 64;
@@ -147,12 +146,6 @@ impl Holder {
             shutting_down: false,
             faults: Faults::here(),
         }
-    }
-
-    /// Makes deliberate mistakes from here on.
-    #[cfg(feature = "seeded-faults")]
-    pub fn seed_faults(&mut self, faults: Faults) {
-        self.faults = faults;
     }
 
     /// Uses other timings from here on. What was granted stays as it was granted.

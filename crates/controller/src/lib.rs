@@ -13,47 +13,54 @@ mod decide;
 mod drills;
 mod errands;
 mod explain;
+mod explanation;
+mod format;
 mod grantor;
+pub mod in_memory;
 mod index;
 mod input;
 mod journal;
 mod leadership;
 pub mod lease;
+mod lease_messages;
+mod next;
 mod notice;
 mod operator;
+mod pause;
 mod placement;
 mod plan;
 mod prediction;
 mod proposals;
 mod reachability;
+mod records;
 mod redis;
 pub mod report;
+mod rooms;
+mod rule_result;
 mod rules;
 mod site_health;
 mod tenure;
-mod upkeep;
 mod verdicts;
 mod view;
 mod withdrawal;
 
-pub use certificates::{CertificateView, RENEWAL_DUE};
+pub use certificates::RENEWAL_DUE;
 pub use controller::Controller;
-pub use explain::{
+pub use explanation::{
     CandidateExplanation, Explanation, Forecast, MovingExplanation, OwnerExplanation, QuietReason,
 };
-pub use grantor::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
 pub use input::{CallId, Effect, Input, ProposeFailed, RoundFailed, RoundId, Ticket};
 pub use leadership::election_order;
 pub use lease::{Holder, HolderInput, HolderOutput, StopReason};
+pub use lease_messages::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
 pub use notice::{Alarm, Decision, Drift, Notice, Obstacle};
-pub use operator::{
-    MoveKind, MoveRequest, MoveTarget, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest,
-};
+pub use operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 pub use plan::{Plan, PlannedStep};
 pub use prediction::Prediction;
+pub use report::CertificateView;
 pub use report::{
     AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView, ProviderView,
     RedisPart, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
 };
-pub use rules::RuleResult;
+pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

@@ -1,6 +1,6 @@
 //! What people should know: decisions, and alarms with their end.
 
-use crate::rules::RuleResult;
+use crate::rule_result::RuleResult;
 use std::time::Duration;
 use twinsite_model::{
     FloatingIpName, HardwareAddress, NodeId, OperationId, OperationKind, Reason, Revision, SiteName, Token,

@@ -1,12 +1,12 @@
 //! What people may ask of the controller, and what it answers.
 
-use crate::rules::RuleResult;
+use crate::rule_result::RuleResult;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, NodeId, OperationId,
-    Refusal, RequestId, Revision, SafetyRule, SiteName, UpstreamName,
+    CertificateSerial, ClusterSpec, DrillId, DrillOutcome, FloatingIpName, Incarnation, MoveRequest, NodeId,
+    OperationId, Refusal, RequestId, Revision, SiteName, UpstreamName,
 };
 
 /// A person's request, with what surrounds it.
@@ -101,44 +101,6 @@ pub enum OperatorAction {
         /// Its report as JSON.
         summary: String,
     },
-}
-
-/// A move wanted by a person.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MoveRequest {
-    /// The address.
-    pub ip: FloatingIpName,
-    /// In which way.
-    pub kind: MoveKind,
-    /// Where to.
-    pub to: MoveTarget,
-    /// Safety rules to override, by name.
-    pub overrides: Vec<SafetyRule>,
-}
-
-/// In which way an address is moved by hand.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum MoveKind {
-    /// Planned: the owner drains, then lets go.
-    Switchover,
-    /// The owner loses the right to renew at once.
-    Failover,
-    /// After a forced recovery: the owner of the lost generation is replaced.
-    Forced {
-        /// The person attested that the lost machines are off, so `W` is not waited for.
-        attested: bool,
-    },
-}
-
-/// Where an address shall go.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub enum MoveTarget {
-    /// To the best candidate that is not the owner.
-    Best,
-    /// To this node.
-    Node(NodeId),
-    /// To the best candidate at this site.
-    Site(SiteName),
 }
 
 /// What came of a request that was carried out.

@@ -1,12 +1,12 @@
 //! Who should own an address, and why a move should begin.
 
-use crate::crash_loop;
-use crate::grantor::ReleasedBy;
+use crate::lease_messages::ReleasedBy;
 use crate::notice::Decision;
 use crate::reachability::{self, silence_limit};
-use crate::rules::{self, RuleResult, Urgency};
-use crate::site_health;
+use crate::rule_result::RuleResult;
+use crate::rules::{self, Urgency};
 use crate::view::View;
+use crate::{crash_loop, site_health};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};

@@ -1,15 +1,13 @@
 //! `--plan`: what a move would do, without doing it.
 
-use crate::by_hand;
-use crate::journal;
-use crate::operator::{MoveKind, MoveRequest, OperatorRefusal};
-use crate::placement;
+use crate::operator::OperatorRefusal;
 use crate::prediction::{self, Prediction};
-use crate::rules::RuleResult;
+use crate::rule_result::RuleResult;
 use crate::view::View;
+use crate::{by_hand, journal, placement};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, Ledger, NodeId, OperationKind, Step};
+use twinsite_model::{FloatingIpName, Ledger, MoveKind, MoveRequest, NodeId, OperationKind, Step};
 
 /// What a move would do.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,19 +1,15 @@
 //! Commands on their way to the log: handed out with a ticket, taken back with their fate; and people's requests,
 //! which are commands with somebody who waits.
 
-use crate::by_hand;
 use crate::controller::Controller;
-use crate::drills;
 use crate::input::{CallId, Effect, ProposeFailed, Ticket};
-use crate::journal;
-use crate::operator::{MoveKind, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use crate::redis;
+use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::tenure::{Pending, Subject};
-use crate::upkeep;
 use crate::view::View;
+use crate::{by_hand, drills, journal, records, redis};
 use twinsite_model::{
-    Applied, BootTime, Command, NodeId, OperationKind, Proposal, Reason, RedisCommand, Refusal, State,
-    WallTime, apply,
+    Applied, BootTime, Command, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand, Refusal,
+    State, WallTime, apply,
 };
 
 impl Controller {
@@ -108,7 +104,7 @@ impl Controller {
         let (timing, index) = (&self.timing, &self.index);
         let view = View { tenure, index, state, spec, timing, now, wall };
         let Some((_, report)) = tenure.report(node) else { return };
-        for (subject, command) in upkeep::from_report(&view, report) {
+        for (subject, command) in records::from_report(&view, report) {
             self.propose_own(now, wall, &subject, vec![command], effects);
         }
     }

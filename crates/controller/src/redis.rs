@@ -3,7 +3,7 @@
 //! Giving one up costs little: commands wait at the endpoints. So it is done as soon as it is not seen, and if it turns out to
 //! be well, it is named again. Naming another one waits until nobody can use the last one (see `twinsite_model::redis`).
 
-use crate::journal::Next;
+use crate::next::Next;
 use crate::notice::Alarm;
 use crate::operator::OperatorRefusal;
 use crate::report::{EndpointView, RedisPart, RedisServerView};

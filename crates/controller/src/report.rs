@@ -1,12 +1,11 @@
 //! What a node tells the leader: its observations, never its conclusions.
 
-use crate::certificates::CertificateView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
-    ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, RedisLife, Revision,
-    RoomKey, Timing, Token, UpstreamName,
+    CertificateSerial, ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
+    RedisLife, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
 };
 
 /// The longest line of detail that is kept from a report, in characters.
@@ -292,4 +291,15 @@ impl NodeReport {
             certificate: None,
         }
     }
+}
+
+/// The certificate that a node uses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CertificateView {
+    /// Its serial number.
+    pub serial: CertificateSerial,
+    /// End of its validity.
+    pub ends: WallTime,
+    /// End of the validity of the authority's own certificate, as this node has it.
+    pub authority_ends: WallTime,
 }

@@ -1,30 +1,11 @@
 //! The safety rules that guard every move (design section 6).
 
 use crate::report::StoreView;
+use crate::rule_result::RuleResult;
 use crate::view::View;
 use crate::{breaker, errands};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{Fault, Faults, Format, OperationKind, Reason, SafetyRule};
-
-/// What came of asking one rule about one move.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RuleResult {
-    /// The rule.
-    pub rule: SafetyRule,
-    /// Whether it is satisfied.
-    pub satisfied: bool,
-    /// Whether the person overrode it by name.
-    pub overridden: bool,
-    /// One line: what was found.
-    pub detail: String,
-}
-
-impl RuleResult {
-    /// Whether the move may go on as far as this rule is concerned.
-    pub fn holds(&self) -> bool {
-        self.satisfied || self.overridden
-    }
-}
 
 /// Whether a move that is asked about presses, and who wants it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,10 +2,10 @@
 //! a move fences the last token. Then the specification comes into force for the address: a changed one goes to its target, and
 //! the move of one that is gone is called off.
 
-use crate::journal::{self, Next};
+use crate::next::Next;
 use crate::placement::{self, Preference};
-use crate::rules;
 use crate::view::View;
+use crate::{journal, rules};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{

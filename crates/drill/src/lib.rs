@@ -2,20 +2,14 @@
 
 pub mod archive;
 pub mod audit;
+mod check;
+pub mod client;
 pub mod engine;
-pub mod lab;
-pub mod layout;
 pub mod live;
-pub mod load;
-pub mod measure;
-pub mod meeting;
-pub mod process;
-pub mod provider;
 pub mod random;
 pub mod scenario;
-pub mod side_by_side;
 pub mod standing;
-pub mod wan;
+mod time;
 
 /// Says what cannot be checked here, where `cargo xtask test` finds it for its summary.
 #[cfg(test)]

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_connector::{Connector, Target};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
-use twinsite_upstream::{Connector, Target};
 
 /// After something was delivered, by whichever node, it is asked so many times as often, so many times.
 const HURRY_FACTOR: u32 = 5;

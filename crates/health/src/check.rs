@@ -7,8 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use twinsite_connector::{Connector, Purpose, Target};
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
-use twinsite_upstream::{Connector, Purpose, Target};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";

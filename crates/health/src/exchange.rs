@@ -9,7 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use twinsite_upstream::{ConnectError, Connector, Purpose, Spoken, Stream, Target};
+use twinsite_connector::{ConnectError, Connector, Purpose, Spoken, Stream, Target};
 
 /// Number of body bytes that are kept. The rest is read and discarded.
 const BODY_BYTES_KEPT: usize = 64 * 1024;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_connector::{Connector, Purpose, Target};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, FloatingIpName, Incarnation, NodeId, Token};
-use twinsite_upstream::{Connector, Purpose, Target};
 
 /// While an address is silent, probes come so many times as often.
 const SILENCE_FACTOR: u32 = 4;

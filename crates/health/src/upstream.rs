@@ -8,10 +8,10 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_connector::{Connector, Target};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
-use twinsite_upstream::{Connector, Target};
 
 /// While an opinion is formed or doubted, probes come so many times as often.
 const DOUBT_FACTOR: u32 = 4;

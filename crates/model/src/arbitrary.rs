@@ -7,6 +7,7 @@ use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::errand::{Errand, ErrandEnd};
 use crate::failures::{FailedOwners, LostLife};
+use crate::format::Format;
 use crate::ids::{
     DrillId, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
     Revision, RoomKey, Token, UpstreamName,
@@ -14,12 +15,13 @@ use crate::ids::{
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
+use crate::owner::Owner;
 use crate::redis::RedisState;
 use crate::samples;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, Format, NodeLife, Owner, Pause,
-    Pin, State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
+    Verdict, VerdictRecord,
 };
 use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;

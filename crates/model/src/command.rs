@@ -3,6 +3,7 @@
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::errand::ErrandEnd;
+use crate::format::Format;
 use crate::ids::{
     DrillId, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId, Revision,
     RoomKey, Token, UpstreamName,
@@ -10,7 +11,7 @@ use crate::ids::{
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
 use crate::redis::RedisCommand;
 use crate::spec::{ClusterSpec, NodeSpec};
-use crate::state::{Format, Verdict};
+use crate::state::Verdict;
 use crate::ticket_keys::TicketSecret;
 use crate::time::WallTime;
 use std::net::IpAddr;

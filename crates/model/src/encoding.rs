@@ -22,8 +22,9 @@ mod state;
 pub use error::DecodeError;
 
 use crate::command::{Command, Proposal};
+use crate::format::Format;
 use crate::ids::{RequestId, Revision};
-use crate::state::{Format, State};
+use crate::state::State;
 use crate::time::WallTime;
 use prost::Message;
 
@@ -35,7 +36,7 @@ pub const STATE_BYTES_MAX: usize = 256 << 20;
 /// The generated messages.
 mod wire {
     #![allow(clippy::pedantic, unreachable_pub)] // generated
-    include!(concat!(env!("OUT_DIR"), "/twinsite.internal.v1.rs"));
+    include!("../generated/twinsite.internal.v1.rs");
 }
 
 /// What an encoding holds, by the first two bytes of its header.

@@ -3,13 +3,15 @@
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
 use crate::errand::{Errand, ErrandEnd};
+use crate::format::Format;
 use crate::ids::{
     DrillId, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RoomKey, Token,
     UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
+use crate::owner::Owner;
 use crate::redis::{RedisLoss, RedisMode};
-use crate::state::{Format, Owner, Verdict};
+use crate::state::Verdict;
 use crate::time::WallTime;
 use std::net::IpAddr;
 
@@ -259,4 +261,24 @@ pub enum Event {
         /// Which.
         mode: RedisMode,
     },
+}
+
+/// An event about it, in words; none if the event is about something else. `name` names a node.
+pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
+    Some(match event {
+        Event::RedisGivenUp { to: Some(to), why } => {
+            format!("the primary Redis is to be the one beside {}: {why}", name(*to))
+        }
+        Event::RedisGivenUp { to: None, why } => format!("the primary Redis is given up: {why}"),
+        Event::RedisFenced { token } => format!("nobody uses the primary Redis of {token} any more"),
+        Event::RedisAppointed { node, token, mode, loss } => {
+            let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
+            format!("the Redis beside {} is primary ({token}, {}){loss}", name(*node), mode.as_str())
+        }
+        Event::RedisModeSet { mode: RedisMode::Paired } => {
+            "Redis takes writes with a replica only".to_owned()
+        }
+        Event::RedisModeSet { mode: RedisMode::Solo } => "Redis takes writes without a replica".to_owned(),
+        _ => return None,
+    })
 }

@@ -2,7 +2,7 @@
 //! a lost node once for each address that it held.
 
 use crate::ids::{Incarnation, NodeId};
-use crate::state::Owner;
+use crate::owner::Owner;
 use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;

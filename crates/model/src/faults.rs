@@ -1,8 +1,7 @@
 //! Deliberate mistakes, each the removal of one rule, so that tests and the simulation can show that they would
-//! notice. Without the feature `seeded-faults` there are none, and asking costs nothing.
+//! notice. Without `--cfg seeded_faults` there are none, and asking costs nothing.
 
-#[cfg(feature = "seeded-faults")]
-use std::{cell::RefCell, collections::BTreeSet};
+use std::cell::Cell;
 
 /// One rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -125,57 +124,34 @@ impl Fault {
         Self::PermitAfterStop,
     ];
 
-    /// Those of the controller and the holder, which the simulation without consensus can notice.
+    /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.
     pub const OF_CONTROLLER: usize = 13;
 }
 
-#[cfg(feature = "seeded-faults")]
 thread_local! {
-    static HERE: RefCell<Faults> = const { RefCell::new(Faults { seeded: BTreeSet::new() }) };
+    static HERE: Cell<Option<Fault>> = const { Cell::new(None) };
 }
 
-/// The mistakes to make.
+/// The mistake to make, if any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Faults {
-    #[cfg(feature = "seeded-faults")]
-    seeded: BTreeSet<Fault>,
-}
+pub struct Faults(Option<Fault>);
 
 impl Faults {
-    /// No mistakes but this one.
-    #[cfg(feature = "seeded-faults")]
-    pub fn only(fault: Fault) -> Self {
-        Self { seeded: BTreeSet::from([fault]) }
+    /// Whether this build can make mistakes: true in a checkout, false in releases and after `cargo install --git`.
+    pub const AVAILABLE: bool = cfg!(seeded_faults);
+
+    /// Sets the mistake of this thread. Only tests and the simulation call this.
+    pub fn set_here(fault: Option<Fault>) {
+        HERE.set(fault);
     }
 
-    /// Everything on this thread makes these mistakes from now on.
-    #[cfg(feature = "seeded-faults")]
-    pub fn make_here(self) {
-        HERE.set(self);
-    }
-
-    /// The mistakes to make on this thread.
-    #[cfg(feature = "seeded-faults")]
+    /// Returns the mistake of this thread.
     pub fn here() -> Self {
-        HERE.with_borrow(Self::clone)
+        Self(HERE.get())
     }
 
-    /// The mistakes to make on this thread: none, in this build.
-    #[cfg(not(feature = "seeded-faults"))]
-    pub const fn here() -> Self {
-        Self {}
-    }
-
-    /// Whether this mistake is to be made.
-    #[cfg(feature = "seeded-faults")]
+    /// Whether this mistake is set.
     pub fn has(&self, fault: Fault) -> bool {
-        self.seeded.contains(&fault)
-    }
-
-    /// Whether this mistake is to be made: never, in this build.
-    #[cfg(not(feature = "seeded-faults"))]
-    #[allow(clippy::unused_self)] // the same signature with and without the feature
-    pub const fn has(&self, _: Fault) -> bool {
-        false
+        Self::AVAILABLE && self.0 == Some(fault)
     }
 }

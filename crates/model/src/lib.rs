@@ -14,10 +14,13 @@ pub mod errand;
 pub mod event;
 pub mod failures;
 mod faults;
+mod format;
 pub mod holder;
 pub mod ids;
 pub mod ledger;
+mod move_request;
 pub mod operation;
+mod owner;
 pub mod redis;
 pub mod rendezvous;
 mod schema;
@@ -27,7 +30,8 @@ pub mod ticket_keys;
 pub mod time;
 pub mod timing;
 
-pub use apply::{Applied, DrillBlock, Effect, Refusal};
+pub use apply::Refusal;
+pub use apply::{Applied, DrillBlock, Effect};
 pub use certificates::{CertificateSerial, Withdrawal};
 pub use command::{Command, NewVerdict, Proposal};
 pub use drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
@@ -35,6 +39,7 @@ pub use errand::{Errand, ErrandEnd};
 pub use event::Event;
 pub use failures::{FailedOwners, LostLife};
 pub use faults::{Fault, Faults};
+pub use format::Format;
 pub use holder::{Holder, Role};
 pub use ids::{
     CertificateName, ClusterName, DrillId, Epoch, ErrandId, FloatingIpName, Generation, HardwareAddress,
@@ -42,14 +47,16 @@ pub use ids::{
     RoomKey, RouteName, SiteName, Token, UpstreamName,
 };
 pub use ledger::Ledger;
+pub use move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
+pub use owner::Owner;
 pub use redis::{
     RedisCommand, RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 pub use spec::ClusterSpec;
-pub use state::{EarlierSpec, Format, Owner, Pin, State, Verdict};
+pub use state::{EarlierSpec, Pin, State, Verdict};
 pub use ticket_keys::{TicketKey, TicketSecret};
 pub use time::{BootTime, WallTime};
 pub use timing::{LeaseBound, Profile, Timing};

@@ -2,7 +2,7 @@
 //! state, so that a new leader resumes where the old one stopped.
 
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
-use crate::state::Owner;
+use crate::owner::Owner;
 use crate::time::WallTime;
 use std::fmt;
 
@@ -93,7 +93,7 @@ impl Reason {
         matches!(self, Self::SiteUnhealthy | Self::Preference)
     }
 
-    /// Whether [`Format::AVAILABILITY`](crate::state::Format::AVAILABILITY) brought it.
+    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) brought it.
     pub(crate) const fn is_of_format_9(self) -> bool {
         matches!(self, Self::Reconfigured | Self::Unreachable)
     }

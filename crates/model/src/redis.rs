@@ -4,7 +4,6 @@
 //! a moment ago. So when the state names none any more, all permits have ended after a known time, and the next primary can be
 //! named. Nobody has to be asked, and nobody who is cut off can be in the way.
 
-use crate::event::Event;
 use crate::ids::{Epoch, NodeId, Token};
 use crate::time::WallTime;
 use std::collections::VecDeque;
@@ -173,24 +172,4 @@ pub enum RedisCommand {
         /// The mode.
         mode: RedisMode,
     },
-}
-
-/// An event about it, in words; none if the event is about something else. `name` names a node.
-pub fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
-    Some(match event {
-        Event::RedisGivenUp { to: Some(to), why } => {
-            format!("the primary Redis is to be the one beside {}: {why}", name(*to))
-        }
-        Event::RedisGivenUp { to: None, why } => format!("the primary Redis is given up: {why}"),
-        Event::RedisFenced { token } => format!("nobody uses the primary Redis of {token} any more"),
-        Event::RedisAppointed { node, token, mode, loss } => {
-            let loss = loss.map_or_else(String::new, |loss| format!("; it may lack {loss}"));
-            format!("the Redis beside {} is primary ({token}, {}){loss}", name(*node), mode.as_str())
-        }
-        Event::RedisModeSet { mode: RedisMode::Paired } => {
-            "Redis takes writes with a replica only".to_owned()
-        }
-        Event::RedisModeSet { mode: RedisMode::Solo } => "Redis takes writes without a replica".to_owned(),
-        _ => return None,
-    })
 }

@@ -9,6 +9,7 @@ pub(crate) use states::*;
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;
 use crate::errand::ErrandEnd;
+use crate::format::Format;
 use crate::ids::{
     DrillId, ErrandId, Generation, Incarnation, InterfaceName, NodeId, OperationId, RequestId, Revision,
     RoomKey, Token, UpstreamName,
@@ -18,7 +19,7 @@ use crate::redis::{RedisCommand, RedisLife, RedisLoss, RedisMode};
 use crate::spec::{
     ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName, from_toml,
 };
-use crate::state::{Format, Verdict};
+use crate::state::Verdict;
 use crate::ticket_keys::TicketSecret;
 use crate::time::WallTime;
 use std::net::SocketAddr;

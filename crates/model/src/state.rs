@@ -4,11 +4,13 @@ use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
 use crate::errand::Errand;
 use crate::failures::{FailedOwners, LostLife, SUCCESS_AFTER};
+use crate::format::Format;
 use crate::ids::{
     ClusterName, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
     Revision, RoomKey, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
+use crate::owner::Owner;
 use crate::redis::RedisState;
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
@@ -33,36 +35,6 @@ pub const EARLIER_SPECS_MAX: usize = 20;
 pub const EARLIER_SPECS_BYTES_MAX: usize = 1_000_000;
 /// Pieces of evidence kept with a verdict or a decision.
 pub const EVIDENCE_MAX: usize = 16;
-
-/// The version of the encoding and meaning of commands that a cluster has agreed to use. A leader raises it only
-/// when every member can read it, so that a cluster of mixed versions can be upgraded one node at a time.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Format(pub u32);
-
-impl Format {
-    /// What a new cluster begins with.
-    pub const FIRST: Self = Self(1);
-    /// Knows errands: journaled calls at a provider that routes an address.
-    pub const ERRANDS: Self = Self(2);
-    /// Knows drills on the live cluster, and `[drills]` in the specification.
-    pub const DRILLS: Self = Self(3);
-    /// Remembers with each room at which revision it got its place.
-    pub const PLACES: Self = Self(4);
-    /// Knows routes that look closer, answer by themselves or change headers, and `proxy.trusted_proxies`.
-    pub const ROUTES: Self = Self(5);
-    /// Knows TLS towards clients and upstreams, what balances them more finely, and remembers earlier specifications.
-    pub const EDGE: Self = Self(6);
-    /// Knows providers that route addresses, ports for media, and names of the addresses that sites announce.
-    pub const TWO_SITES: Self = Self(7);
-    /// Knows the Redis that meeting servers share, and decides which of its servers is primary.
-    pub const REDIS: Self = Self(8);
-    /// Moves an address regardless of the breaker when its owner is gone, and changes addresses that are held.
-    pub const AVAILABILITY: Self = Self(9);
-    /// Knows probe settings for each upstream, sticky routes and rooms by path. Any node may grant a Redis permit.
-    pub const MEETINGS: Self = Self(10);
-    /// The newest format that this program reads and writes.
-    pub const NEWEST: Self = Self::MEETINGS;
-}
 
 /// The replicated state.
 #[derive(Debug, Clone, PartialEq)]
@@ -244,21 +216,6 @@ impl FloatingIpState {
         let is_fenced = |operation: &Operation| operation.fence.is_some() && operation.token.is_none();
         self.owner.is_some() && !self.operation.as_ref().is_some_and(is_fenced)
     }
-}
-
-/// The holder of a floating IP's newest token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Owner {
-    /// The node.
-    pub node: NodeId,
-    /// The life of that node. A later life never renews this token.
-    pub incarnation: Incarnation,
-    /// The token.
-    pub token: Token,
-    /// Since when.
-    pub since: WallTime,
-    /// Set when an operation took the right to renew away: no grant is given any more.
-    pub revoked: bool,
 }
 
 /// What an upstream was last seen to announce to its clients.

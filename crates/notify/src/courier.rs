@@ -1,12 +1,13 @@
 //! Brings every message on every way that there is, each at its own pace, and tries again.
 
 use crate::config::HeartbeatConfig;
+use crate::error::DeliveryError;
 use crate::message::Message;
-use crate::target::{DeliveryError, Target, secret};
+use crate::target::{Target, secret};
 use crate::web;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::task::{JoinSet, spawn_blocking};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Messages that wait on one way. What comes when they are so many is lost, and counted.
@@ -61,16 +62,9 @@ async fn carry(target: Target, mut inbox: mpsc::Receiver<Message>) {
     while let Some(message) = inbox.recv().await {
         let mut pauses = AGAIN_AFTER.iter();
         loop {
-            let (way, what) = (target.clone(), message.clone());
-            // Nobody ends these threads, and they do not panic.
-            let told = spawn_blocking(move || way.deliver(&what)).await;
-            let error = match told {
-                Ok(Ok(())) => {
-                    count(target.kind(), "delivered");
-                    break;
-                }
-                Ok(Err(error)) => error,
-                Err(error) => DeliveryError::Later(error.to_string()),
+            let Err(error) = target.deliver(&message).await else {
+                count(target.kind(), "delivered");
+                break;
             };
             let again = pauses.next().filter(|_| error.retryable());
             tracing::warn!(to = %target.name(), about = message.about, %error, again = again.is_some(), "somebody could not be told");
@@ -89,7 +83,5 @@ fn count(to: &'static str, outcome: &'static str) {
 
 /// Tells a watcher that all is well, once.
 pub async fn beat(config: &HeartbeatConfig) -> Result<(), DeliveryError> {
-    let file = config.url_file.clone();
-    let asked = spawn_blocking(move || web::ask_for(&secret(&file)?)).await;
-    asked.unwrap_or_else(|error| Err(DeliveryError::Later(error.to_string())))
+    web::ask_for(&secret(&config.url_file)?).await
 }

@@ -10,8 +10,10 @@
 //!
 //! What is worth telling, and how often, the caller decides.
 
+mod client;
 mod config;
 mod courier;
+mod error;
 mod mail;
 mod message;
 mod target;
@@ -19,5 +21,6 @@ mod web;
 
 pub use config::{HeartbeatConfig, MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
 pub use courier::{Courier, beat};
+pub use error::DeliveryError;
 pub use message::{Message, Urgency};
-pub use target::{DeliveryError, Target};
+pub use target::Target;

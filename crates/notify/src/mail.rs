@@ -1,8 +1,8 @@
 //! Mail, by SMTP.
 
 use crate::config::MailConfig;
+use crate::error::DeliveryError;
 use crate::message::{Message, Urgency};
-use crate::target::DeliveryError;
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;

@@ -1,6 +1,8 @@
 //! One way to tell somebody.
 
+use crate::client::parse_url;
 use crate::config::{MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
+use crate::error::DeliveryError;
 use crate::message::Message;
 use crate::{mail, web};
 use std::fs::File;
@@ -9,35 +11,6 @@ use std::path::Path;
 
 /// The longest secret, in bytes. Addresses of webhooks have a few hundred.
 const SECRET_BYTES_MAX: u64 = 4_096;
-
-/// Why somebody was not told.
-#[derive(Debug, thiserror::Error)]
-pub enum DeliveryError {
-    /// A secret cannot be read.
-    #[error("{file}: {problem}")]
-    Secret {
-        /// The file.
-        file: String,
-        /// Why.
-        problem: String,
-    },
-    /// What the configuration says makes no sense.
-    #[error("{0}")]
-    Config(String),
-    /// Whoever was to pass it on said no, and will say so again.
-    #[error("refused: {0}")]
-    Refused(String),
-    /// It may be taken later.
-    #[error("not taken: {0}")]
-    Later(String),
-}
-
-impl DeliveryError {
-    /// Whether trying again may help without anything else being changed. Files may be changed meanwhile.
-    pub const fn retryable(&self) -> bool {
-        matches!(self, Self::Later(_))
-    }
-}
 
 /// One way to tell somebody.
 #[derive(Debug, Clone)]
@@ -79,10 +52,10 @@ impl Target {
     /// Checks whether the target's configuration and files allow delivery of this message. Does not send it.
     pub fn examine(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
-            Self::Webhook(webhook) => web::examine(&secret(&webhook.url_file)?),
+            Self::Webhook(webhook) => parse_url(&secret(&webhook.url_file)?).map(drop),
             Self::Ntfy(topic) => {
                 topic.token_file.as_deref().map(secret).transpose()?;
-                web::examine(&secret(&topic.url_file)?)
+                parse_url(&secret(&topic.url_file)?).map(drop)
             }
             Self::Mail(mail) => {
                 let password = mail.password_file.as_deref().map(secret).transpose()?;
@@ -92,16 +65,18 @@ impl Target {
     }
 
     /// Tells it, and waits for the answer: up to half a minute.
-    pub fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
+    pub async fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
-            Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, message),
+            Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, message).await,
             Self::Ntfy(topic) => {
                 let token = topic.token_file.as_deref().map(secret).transpose()?;
-                web::publish(&secret(&topic.url_file)?, token.as_deref(), message)
+                web::publish(&secret(&topic.url_file)?, token.as_deref(), message).await
             }
             Self::Mail(mail) => {
                 let password = mail.password_file.as_deref().map(secret).transpose()?;
-                mail::send(mail, password, message)
+                let (mail, message) = (mail.clone(), message.clone());
+                let sent = tokio::task::spawn_blocking(move || mail::send(&mail, password, &message)).await;
+                sent.unwrap_or_else(|error| Err(DeliveryError::Later(error.to_string())))
             }
         }
     }

@@ -96,32 +96,32 @@ fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> Target {
     Target::all(&config).remove(0)
 }
 
-#[test]
-fn a_webhook_gets_json_and_a_topic_gets_text() {
+#[tokio::test]
+async fn a_webhook_gets_json_and_a_topic_gets_text() {
     let folder = tempfile::tempdir().unwrap();
     let (address, told) = http(&[200]);
-    target(&folder, "webhook", &format!("http://{address}/hook?key=1")).deliver(&message()).unwrap();
+    target(&folder, "webhook", &format!("http://{address}/hook?key=1")).deliver(&message()).await.unwrap();
     let said = told.recv_timeout(SOON).unwrap();
     assert!(said.starts_with("POST /hook?key=1 HTTP/1.1\r\n"), "{said}");
     let body: Value = serde_json::from_str(said.split("\r\n\r\n").nth(1).unwrap()).unwrap();
     assert_eq!((&body["urgency"], &body["title"]), (&"alarm".into(), &message().title.into()));
 
-    target(&folder, "ntfy", &format!("http://{address}/topic")).deliver(&message()).unwrap();
+    target(&folder, "ntfy", &format!("http://{address}/topic")).deliver(&message()).await.unwrap();
     let said = told.recv_timeout(SOON).unwrap();
     let (head, body) = said.split_once("\r\n\r\n").unwrap();
     assert!(head.to_ascii_lowercase().contains("priority: urgent"), "{head}");
     assert_eq!(body, format!("{}\n{}", message().title, message().text));
 }
 
-#[test]
-fn people_get_mail() {
+#[tokio::test]
+async fn people_get_mail() {
     let (address, told) = smtp();
     let text = format!(
         "[[mail]]\nserver = \"smtp://{address}\"\nfrom = \"twinsite@example.org\"\n\
          to = [\"ada@example.org\", \"bob@example.org\"]\n"
     );
     let config: NotifyConfig = toml::from_str(&text).unwrap();
-    Target::all(&config)[0].deliver(&message()).unwrap();
+    Target::all(&config)[0].deliver(&message()).await.unwrap();
     let said = told.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
     for line in readers.into_iter().chain(["From: twinsite@example.org", "Subject: "]) {
@@ -129,21 +129,21 @@ fn people_get_mail() {
     }
 }
 
-#[test]
-fn what_will_never_work_is_told_from_what_may() {
+#[tokio::test]
+async fn what_will_never_work_is_told_from_what_may() {
     let folder = tempfile::tempdir().unwrap();
     let statuses: [(&'static [u16], bool); 3] = [(&[500], true), (&[429], true), (&[404], false)];
     for (status, again) in statuses {
         let (address, _told) = http(status);
         let webhook = target(&folder, "webhook", &format!("http://{address}/"));
-        let error = webhook.deliver(&message()).unwrap_err();
+        let error = webhook.deliver(&message()).await.unwrap_err();
         assert_eq!(error.retryable(), again, "{status:?}: {error}");
     }
     let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let gone = target(&folder, "webhook", &format!("http://{closed}/secret")).deliver(&message());
+    let gone = target(&folder, "webhook", &format!("http://{closed}/secret")).deliver(&message()).await;
     let gone = gone.unwrap_err();
     assert!(gone.retryable() && !gone.to_string().contains("secret"), "{gone}");
-    let none = target(&folder, "webhook", "two words").deliver(&message()).unwrap_err();
+    let none = target(&folder, "webhook", "two words").deliver(&message()).await.unwrap_err();
     assert!(!none.retryable() && none.to_string().contains("webhook: "), "{none}");
 }
 

@@ -5,9 +5,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
+use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ServerConfig, crypto};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -44,14 +44,14 @@ pub(crate) struct Identity {
 impl Identity {
     /// Makes one with an authority of its own, whose key is forgotten at once.
     pub(crate) fn make(names: Vec<String>) -> Result<Self, CertificateError> {
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "twinsite provider simulator");
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let authority = params.self_signed(&key)?.pem();
         let issuer = Issuer::new(params, key);
-        let key = KeyPair::generate()?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::new(names)?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
@@ -69,7 +69,7 @@ impl Identity {
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.chain.as_bytes()).collect();
         let chain = chain.map_err(|error| unusable(&error))?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| unusable(&error))?;
-        let builder = ServerConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()));
+        let builder = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()));
         let builder = builder.with_safe_default_protocol_versions().map_err(|error| unusable(&error))?;
         let mut config =
             builder.with_no_client_auth().with_single_cert(chain, key).map_err(|error| unusable(&error))?;

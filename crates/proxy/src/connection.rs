@@ -1,56 +1,31 @@
 //! One client connection, from its first byte to its end.
 
-use crate::admission::{Admission, Seat};
+use crate::admission::Admission;
 use crate::client_io::{ClientIo, Waiting};
+use crate::context::{Context, Core, Place};
 use crate::forward::answer;
 use crate::goodbye::say_goodbye;
 use crate::greeting::{Greeted, greet};
-use crate::group::{Closing, Counted, Group, Phase};
+use crate::group::{Closing, Group, LAST_BYTES, Phase, cut_off, is_closed};
 use crate::headers;
 use crate::http2::{self, Guarded, PatientlyOnThisCore, answer_seated};
-use crate::open::OpenConnection;
 use crate::seldom::seldom;
-use crate::worker::Core;
 use http::HeaderValue;
 use hyper::server::conn::{http1, http2 as hyper_http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::future::Future;
-use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep_until, timeout};
 use twinsite_model::spec::Scheme;
 
-/// How long an answer that is on its way may take when its connection is closed.
-const LAST_BYTES: Duration = Duration::from_millis(100);
 /// How long a connection may ask for nothing while there is hardly a place left.
 const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
-
-/// What is known of a connection.
-pub(crate) struct Context {
-    pub(crate) client: SocketAddr,
-    /// Its address as headers have it.
-    pub(crate) address: HeaderValue,
-    pub(crate) port: u16,
-    pub(crate) scheme: Scheme,
-    pub(crate) group: Arc<Group>,
-    pub(crate) token_header: Option<HeaderValue>,
-    pub(crate) waiting: Arc<Waiting>,
-    pub(crate) place: Rc<Place>,
-}
-
-/// What a client's socket takes up as long as it is open, as a tunnel too: dropped only after it.
-pub(crate) struct Place {
-    /// None at a node's own addresses. The first to go: whoever sees that nothing is left finds it noted.
-    pub(crate) _open: Option<OpenConnection>,
-    pub(crate) _counted: Counted,
-    pub(crate) seat: Seat,
-}
 
 /// Serves a connection until it ends or becomes a tunnel.
 pub(crate) async fn serve(
@@ -231,29 +206,5 @@ async fn say_last_bytes<C: Future>(connection: Pin<&mut C>, phases: &mut watch::
         biased;
         _ = timeout(LAST_BYTES, connection) => {}
         () = cut_off(phases) => {}
-    }
-}
-
-/// Ends when a connection that is only about to begin has had its time: in good order a little later, for its request may
-/// be on the way.
-pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
-    let closed = phases.wait_for(|phase| matches!(phase, Phase::Closed(_))).await.map(|phase| *phase);
-    match closed {
-        Ok(Phase::Closed(Closing::Planned)) => {
-            tokio::select! {
-                biased;
-                () = cut_off(phases) => {}
-                () = sleep(LAST_BYTES) => {}
-            }
-        }
-        Ok(_) => {}
-        Err(_) => std::future::pending().await, // the group outlives its connections
-    }
-}
-
-/// Ends when nothing more may be said, not even goodbye.
-pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
-    if phases.wait_for(|phase| *phase == Phase::Closed(Closing::Involuntary)).await.is_err() {
-        std::future::pending::<()>().await; // the group outlives its connections
     }
 }

@@ -1,9 +1,13 @@
 //! Which core a new connection goes to.
 
-use crate::worker::Given;
+use crate::admission::Seat;
+use crate::group::{Counted, Group};
+use crate::open::OpenConnection;
+use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::mpsc;
+use twinsite_model::spec::Scheme;
 
 /// So many more connections than the least busy core has, beside an eighth of those, are no reason to move one: it costs the
 /// kernel a little.
@@ -60,6 +64,16 @@ impl Cores {
         let enough = least.load() + least.load() / 8 + UNEVEN;
         Some(if here.load() > enough { least } else { here })
     }
+}
+
+/// A connection given to a core.
+pub(crate) struct Given {
+    pub(crate) stream: TcpStream,
+    pub(crate) scheme: Scheme,
+    pub(crate) group: Arc<Group>,
+    pub(crate) counted: Counted,
+    pub(crate) seat: Seat,
+    pub(crate) open: Option<OpenConnection>,
 }
 
 #[cfg(test)]

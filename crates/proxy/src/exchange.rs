@@ -2,7 +2,7 @@
 
 use crate::balance::choose;
 use crate::body::{AnswerBody, Attached, From};
-use crate::forward::{Finish, refused};
+use crate::finish::{Finish, refused};
 use crate::headers;
 use crate::http1::{self, Http1, Unanswered};
 use crate::local::Problem;
@@ -22,8 +22,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
+use twinsite_connector::Purpose;
 use twinsite_model::{RoomKey, UpstreamName};
-use twinsite_upstream::Purpose;
 
 /// Upstreams that one request tries at most.
 const ATTEMPTS_MAX: usize = 3;

@@ -4,10 +4,10 @@ use crate::access_log::Record;
 use crate::body::{AnswerBody, Attached, Counting};
 use crate::client_address::Origin;
 use crate::compress::Wish;
-use crate::connection::Context;
-use crate::edits::Values;
+use crate::context::{Context, Core};
 use crate::exchange::{Asked, Exchange};
 use crate::facts::Facts;
+use crate::finish::{Finish, refused};
 use crate::group::What;
 use crate::headers;
 use crate::host::Host;
@@ -17,10 +17,9 @@ use crate::passed::{Passed, Told};
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable};
 use crate::upload::RequestBody;
-use crate::worker::Core;
 use bytes::Bytes;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version, header};
+use http::{HeaderValue, Method, Request, Response};
 use hyper::body::{Body, Incoming};
 use std::cell::OnceCell;
 use std::future::Future;
@@ -82,11 +81,6 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
         Err(problem) => refused(&problem, attached),
     };
     Begun::Answered(Box::new(finish.finish(&table, response)))
-}
-
-/// An answer in words.
-pub(crate) fn refused(problem: &Problem, attached: Attached) -> Response<AnswerBody> {
-    problem.answer().map(|bytes| AnswerBody::own(bytes, attached))
 }
 
 /// What a route makes of a request.
@@ -197,78 +191,4 @@ impl Routing<'_> {
         let is_connection = origin.client == self.context.client.ip().to_canonical();
         Ok(if is_connection { self.context.address.clone() } else { headers::address(origin.client) })
     }
-}
-
-/// What is done with every answer before it goes out.
-pub(crate) struct Finish {
-    pub(crate) core: Rc<Core>,
-    pub(crate) context: Rc<Context>,
-    is_http2: bool,
-    /// The client wants to know who answered.
-    is_traced: bool,
-    /// What the route at this place changes of its headers.
-    edits: Option<(usize, Values)>,
-    wish: Option<Wish>,
-}
-
-impl Finish {
-    fn new(
-        core: &Rc<Core>,
-        context: &Rc<Context>,
-        table: &RoutingTable,
-        request: &Request<Incoming>,
-    ) -> Self {
-        let is_traced = table.limits.trace_headers
-            && request.headers().get(headers::TRACE).is_some_and(|wish| wish == "1");
-        let is_http2 = request.version() == Version::HTTP_2;
-        let (core, context) = (Rc::clone(core), Rc::clone(context));
-        Self { core, context, is_http2, is_traced, edits: None, wish: None }
-    }
-
-    pub(crate) fn finish(
-        self,
-        table: &RoutingTable,
-        mut response: Response<AnswerBody>,
-    ) -> Response<AnswerBody> {
-        let status = response.status();
-        response.body_mut().answered(status);
-        let switches = status == StatusCode::SWITCHING_PROTOCOLS;
-        if !switches {
-            if let Some((place, values)) = self.edits
-                && let Some(edits) = &table.routes[place].response_edits
-            {
-                edits.apply(values, response.headers_mut());
-            }
-            if let Some(wish) = self.wish {
-                response = compressed(response, wish);
-            }
-        }
-        self.core.count(status);
-        if self.is_http2 {
-            // There a connection says so by itself.
-            response.headers_mut().remove(header::CONNECTION);
-        } else if (self.context.group.is_leaving() || self.core.admission.is_crowded()) && !switches {
-            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-        }
-        if self.is_traced {
-            response.headers_mut().insert(headers::NODE, self.core.name_header.clone());
-            if let Some(token) = &self.context.token_header {
-                response.headers_mut().insert(headers::TOKEN, token.clone());
-            }
-        }
-        response
-    }
-}
-
-fn compressed(response: Response<AnswerBody>, wish: Wish) -> Response<AnswerBody> {
-    let (mut head, body) = response.into_parts();
-    let body = match wish.grant(&mut head, body.size_hint().exact()) {
-        Ok(Some(encoder)) => body.through(encoder),
-        Ok(None) => body,
-        Err(error) => {
-            tracing::warn!(%error, "an answer cannot be compressed");
-            body
-        }
-    };
-    Response::from_parts(head, body)
 }

@@ -1,8 +1,7 @@
 //! What a client hears for whom there is no room: to come again in a moment, at next to no cost.
 
 use crate::client_io::ClientIo;
-use crate::connection::is_closed;
-use crate::group::Group;
+use crate::group::{Group, is_closed};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
 /// How connections are closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -151,3 +152,30 @@ impl Drop for Counted {
         }
     }
 }
+
+/// Ends when a connection that is only about to begin has had its time: in good order a little later, for its request may
+/// be on the way.
+pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
+    let closed = phases.wait_for(|phase| matches!(phase, Phase::Closed(_))).await.map(|phase| *phase);
+    match closed {
+        Ok(Phase::Closed(Closing::Planned)) => {
+            tokio::select! {
+                biased;
+                () = cut_off(phases) => {}
+                () = sleep(LAST_BYTES) => {}
+            }
+        }
+        Ok(_) => {}
+        Err(_) => std::future::pending().await, // the group outlives its connections
+    }
+}
+
+/// Ends when nothing more may be said, not even goodbye.
+pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
+    if phases.wait_for(|phase| *phase == Phase::Closed(Closing::Involuntary)).await.is_err() {
+        std::future::pending::<()>().await; // the group outlives its connections
+    }
+}
+
+/// How long an answer that is on its way may take when its connection is closed.
+pub(crate) const LAST_BYTES: Duration = Duration::from_millis(100);

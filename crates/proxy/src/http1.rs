@@ -34,7 +34,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
-use twinsite_upstream::Stream;
+use twinsite_connector::Stream;
 
 /// Answers that only say that the answer is to come (RFC 9110 section 15.2). Nobody needs many.
 const INTERIM_MAX: u32 = 16;

@@ -1,7 +1,7 @@
 //! Answers of the node itself.
 
 use crate::facts::Facts;
-use crate::proxy::ProxyOptions;
+use crate::options::ProxyOptions;
 use crate::table::OwnAnswer;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};

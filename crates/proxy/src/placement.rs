@@ -1,10 +1,10 @@
 //! Finds the upstream of a room. A room leaves an unhealthy upstream only if it has no tunnels there, or the upstream is given up.
 
 use crate::balance::place_of_room;
+use crate::context::Core;
 use crate::local::Problem;
 use crate::rooms::RoomRefused;
 use crate::table::{Route, RoutingTable, Upstream};
-use crate::worker::Core;
 use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
 
 /// The search for one room's upstream.

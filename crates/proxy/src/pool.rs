@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
+use twinsite_connector::{ConnectError as NotConnected, Connector, Purpose, Spoken, Target};
 use twinsite_model::dial::DialMap;
-use twinsite_upstream::{ConnectError as NotConnected, Connector, Purpose, Spoken, Target};
 
 /// Idle connections older than this are not used: most servers close after five seconds (Node's default) or more, and a
 /// request that meets a close is lost.

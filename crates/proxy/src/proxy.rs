@@ -1,117 +1,41 @@
 //! The proxy of a node: its cores, its table, its connections.
 
+mod floating;
+mod shutdown;
+mod statistics;
+
 use crate::access_log::AccessLog;
 use crate::admission::Admission;
-use crate::authority::Authority;
 use crate::cores::Cores;
 use crate::descriptors::Descriptors;
-use crate::group::{Closing, Group, Load, Phase, What};
+use crate::error::ProxyError;
+use crate::group::Group;
 use crate::last_clients::LastClients;
+use crate::listeners::listeners;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
 use crate::loss::Reachability;
 use crate::open::{Changed, OpenConnections};
+use crate::options::ProxyOptions;
 use crate::rooms::Rooms;
 use crate::sticky::SidTable;
-use crate::table::{RoutingTable, UpstreamLoad};
+use crate::table::{Published, RoutingTable};
 use crate::tally::Tallies;
 use crate::tls::{CertificatesState, Tls};
-use crate::worker::{self, Given, Start};
+use crate::worker::{self, Start};
 use arc_swap::ArcSwap;
-use socket2::{Domain, Protocol, SockRef, Socket, Type};
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream};
-use std::num::NonZeroU32;
+use std::net::{IpAddr, SocketAddr, TcpListener};
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::broadcast;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use twinsite_model::dial::DialMap;
 use twinsite_model::spec::Scheme;
-use twinsite_model::{
-    ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, Token, UpstreamName,
-};
+use twinsite_model::{FloatingIpName, RoomKey, Token, UpstreamName};
 
-/// Connections that the kernel completes ahead of a core.
-pub(crate) const BACKLOG: i32 = 1_024;
 /// Failures that wait for a slow listener.
 const FAILURES_KEPT: usize = 256;
-/// An index that no interface has: the kernel counts them up from one.
-const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
-/// How long handshakes that had begun may take to end; a client that is farther away finds nobody and tries again.
-const HANDSHAKES_END: Duration = Duration::from_millis(2);
-/// How long connections may take to end in good order.
-const CLOSE_WITHIN: Duration = Duration::from_millis(500);
-
-/// How a proxy is set up.
-#[derive(Debug, Clone)]
-pub struct ProxyOptions {
-    /// The node.
-    pub node: NodeId,
-    /// Its name.
-    pub name: NodeName,
-    /// Its cluster.
-    pub cluster: ClusterName,
-    /// This life.
-    pub incarnation: Incarnation,
-    /// Threads.
-    pub cores: usize,
-    /// The node's own addresses, served beside the floating ones.
-    pub own: Vec<SocketAddr>,
-    /// The same by TLS.
-    pub own_tls: Vec<SocketAddr>,
-    /// Where a line is written for each request, if it is.
-    pub access_log: Option<PathBuf>,
-    /// Translations of addresses.
-    pub dial: DialMap,
-}
-
-/// Why a proxy cannot start.
-#[derive(Debug, thiserror::Error)]
-pub enum ProxyError {
-    /// An address of its own cannot be listened on.
-    #[error("cannot listen on {address}: {source}; {}", remedy(*.address, .source))]
-    Bind {
-        /// The address.
-        address: SocketAddr,
-        /// What the kernel said.
-        source: io::Error,
-    },
-    /// The access log cannot be written.
-    #[error("access_log {}: {source}; name a file in a folder that this user may write to", path.display())]
-    AccessLog {
-        /// The file.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// A thread cannot be started.
-    #[error("cannot start a thread: {0}")]
-    Thread(#[from] io::Error),
-}
-
-/// What to do about an address that cannot be listened on.
-fn remedy(address: SocketAddr, source: &io::Error) -> String {
-    match source.kind() {
-        io::ErrorKind::AddrInUse => {
-            format!(
-                "`ss -ltnp 'sport = :{}'` shows who does: stop it, or choose another port",
-                address.port()
-            )
-        }
-        io::ErrorKind::AddrNotAvailable => {
-            format!("this host has no address {}: choose one that `ip address` shows", address.ip())
-        }
-        io::ErrorKind::PermissionDenied => {
-            "ports below 1024 take root or CAP_NET_BIND_SERVICE: grant it, or choose another port".to_owned()
-        }
-        _ => "choose another address or port in the node's `http`".to_owned(),
-    }
-}
 
 /// The proxy. Clones share it.
 #[derive(Clone)]
@@ -148,12 +72,6 @@ struct Floating {
     groups: BTreeMap<FloatingIpName, Arc<Group>>,
     /// The addresses that are to run empty, and how soon their tunnels end, whether anything has come in there or not.
     drains: BTreeMap<FloatingIpName, Duration>,
-}
-
-/// The routing table in force, and what outlives it.
-pub(crate) struct Published {
-    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
-    loads: Mutex<BTreeMap<UpstreamName, Arc<UpstreamLoad>>>,
 }
 
 impl Proxy {
@@ -285,103 +203,8 @@ impl Proxy {
         self.inner.live.upstream_of(key).or_else(|| self.inner.sids.get(key))
     }
 
-    /// Serves a connection that came in at a floating IP, as long as the authority holds.
-    pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn Authority>) {
-        let table = self.inner.table.table.load();
-        let max = table.limits.connections_max;
-        let Some(core) = self.inner.cores.least_busy() else { return };
-        let port = stream.local_addr().ok().map(|at| at.port());
-        let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
-        drop(table);
-        if let (Some(port), Ok(client)) = (port, stream.peer_addr()) {
-            self.inner.clients.note(authority.ip(), port, client.ip());
-        }
-        let is_clear = scheme == Scheme::Http;
-        let Some(seat) = self.inner.admission.seat(&core.taken, &stream, max, is_clear) else { return };
-        let group = self.group_of(authority);
-        let counted = group.count(What::Connection);
-        let open = self.inner.connections.note(&stream, &group);
-        core.give(Given { stream, scheme, group, counted, seat, open });
-    }
-
-    fn group_of(&self, authority: Arc<dyn Authority>) -> Arc<Group> {
-        let mut floating = self.floating();
-        if let Some(group) = floating.groups.get(authority.ip()) {
-            let same = group.authority.as_ref().is_some_and(|known| known.token() == authority.token());
-            if same && !matches!(group.phase(), Phase::Closed(_)) {
-                return Arc::clone(group);
-            }
-            group.set_phase(Phase::Closed(Closing::Involuntary));
-        }
-        let group = Group::new(Some(Arc::clone(&authority)));
-        if let Some(tunnels_within) = floating.drains.get(authority.ip()) {
-            group.set_phase(Phase::Draining(*tunnels_within));
-        }
-        floating.groups.insert(authority.ip().clone(), Arc::clone(&group));
-        group
-    }
-
     fn floating(&self) -> MutexGuard<'_, Floating> {
         self.inner.floating.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn group(&self, ip: &FloatingIpName) -> Option<Arc<Group>> {
-        self.floating().groups.get(ip).cloned()
-    }
-
-    /// Lets a floating IP run empty, until that is taken back: answers tell clients to connect anew, the tunnels that there
-    /// are end one after the other within this time.
-    pub fn drain_floating(&self, ip: &FloatingIpName, tunnels_within: Duration) {
-        let mut floating = self.floating();
-        floating.drains.insert(ip.clone(), tunnels_within);
-        if let Some(group) = floating.groups.get(ip).filter(|group| group.phase() == Phase::Open) {
-            group.set_phase(Phase::Draining(tunnels_within));
-        }
-    }
-
-    /// Takes that back.
-    pub fn undrain_floating(&self, ip: &FloatingIpName) {
-        let mut floating = self.floating();
-        floating.drains.remove(ip);
-        if let Some(group) =
-            floating.groups.get(ip).filter(|group| matches!(group.phase(), Phase::Draining(_)))
-        {
-            group.set_phase(Phase::Open);
-        }
-    }
-
-    /// What is open at a floating IP.
-    pub fn in_flight(&self, ip: &FloatingIpName) -> Load {
-        self.group(ip).map(|group| group.load()).unwrap_or_default()
-    }
-
-    /// Closes everything that came in at a floating IP. What has not ended in good order within `within`, half a second at
-    /// most, is broken off. Done when no socket is left, however long that takes: to report one as closed that is open
-    /// would let two nodes answer.
-    pub async fn close_floating(&self, ip: &FloatingIpName, closing: Closing, within: Duration) {
-        let Some(group) = self.group(ip) else { return };
-        group.set_phase(Phase::Closed(closing));
-        if timeout(within.min(CLOSE_WITHIN), group.empty()).await.is_err() {
-            tracing::warn!(%ip, left = group.load().connections, "connections are slow to close: broken off");
-            group.set_phase(Phase::Closed(Closing::Involuntary));
-            group.empty().await;
-        }
-        let mut floating = self.floating();
-        if floating.groups.get(ip).is_some_and(|known| Arc::ptr_eq(known, &group)) {
-            floating.groups.remove(ip);
-        }
-    }
-
-    /// What is open on this node, at its own addresses and the floating ones.
-    pub fn load(&self) -> Load {
-        let floating = self.floating();
-        let groups = floating.groups.values().chain([&self.inner.own]);
-        groups.map(|group| group.load()).fold(Load::default(), |sum, load| Load {
-            connections: sum.connections + load.connections,
-            requests: sum.requests + load.requests,
-            tunnels: sum.tunnels + load.tunnels,
-            late_tunnels: sum.late_tunnels + load.late_tunnels,
-        })
     }
 
     /// The rooms that have tunnels here, and where they lead; once for each tunnel.
@@ -425,38 +248,6 @@ impl Proxy {
         held.collect()
     }
 
-    /// Tunnels to each upstream.
-    pub fn connections(&self) -> BTreeMap<UpstreamName, u32> {
-        let table = self.inner.table.table.load();
-        let counts = table
-            .upstreams
-            .iter()
-            .map(|upstream| (upstream.name.clone(), upstream.load.tunnels.load(Ordering::Acquire)));
-        counts.filter(|(_, count)| *count > 0).collect()
-    }
-
-    /// What was counted by route and upstream, and what is open, as Prometheus reads it.
-    pub fn metrics(&self) -> String {
-        let mut text = String::new();
-        self.inner.routes.render("route", &mut text);
-        self.inner.upstreams.render("upstream", &mut text);
-        let load = self.load();
-        for (name, value) in
-            [("connections", load.connections), ("requests", load.requests), ("tunnels", load.tunnels)]
-        {
-            text += &format!("# TYPE twinsite_proxy_open_{name} gauge\ntwinsite_proxy_open_{name} {value}\n");
-        }
-        text += "# TYPE twinsite_upstream_open gauge\n";
-        for upstream in &self.inner.table.table.load().upstreams {
-            let (name, tunnels) = (&upstream.name, upstream.load.tunnels.load(Ordering::Relaxed));
-            let requests = upstream.load.open.load(Ordering::Relaxed).saturating_sub(tunnels);
-            for (kind, count) in [("requests", requests), ("tunnels", tunnels)] {
-                text += &format!("twinsite_upstream_open{{upstream=\"{name}\",kind=\"{kind}\"}} {count}\n");
-            }
-        }
-        text
-    }
-
     /// What this node has of the certificates that the specification names.
     pub fn certificates(&self) -> Arc<CertificatesState> {
         self.inner.tls.certificates()
@@ -466,72 +257,4 @@ impl Proxy {
     pub fn upstream_failures(&self) -> broadcast::Receiver<UpstreamName> {
         self.inner.failures.subscribe()
     }
-
-    /// Whether answers at this node's own addresses tell clients to connect anew.
-    pub fn set_draining(&self, draining: bool) {
-        let phase = if draining { Phase::Draining(Duration::from_secs(1)) } else { Phase::Open };
-        self.inner.own.set_phase(phase);
-    }
-
-    /// Has the kernel refuse new connections at the node's own addresses, while those that it has completed are still
-    /// accepted; closing the listeners at once would reset them. A SYN finds no listener on the interface that it came in
-    /// at (`compute_score` in `net/ipv4/inet_hashtables.c`). All cores' at once: the kernel chooses among those of one
-    /// address before it looks.
-    async fn refuse(&self) {
-        let doors = std::mem::take(&mut *self.inner.doors.lock().unwrap_or_else(PoisonError::into_inner));
-        for door in &doors {
-            if let Err(error) = SockRef::from(door).bind_device_by_index_v4(NO_INTERFACE) {
-                // Before Linux 5.7 it takes CAP_NET_RAW. Only who comes in the next microseconds is reset.
-                tracing::debug!(%error, "a listener cannot refuse before it closes");
-            }
-        }
-        drop(doors);
-        tokio::time::sleep(HANDSHAKES_END).await;
-    }
-
-    /// Ends everything: no new connections, then those that there are, within `grace`.
-    pub async fn shutdown(&self, grace: Duration) {
-        self.refuse().await;
-        self.inner.no_more.cancel();
-        self.inner.open.close();
-        // Whom the listeners still let in counts among those that are waited for.
-        let _slow = timeout(CLOSE_WITHIN, self.inner.open.wait()).await;
-        let own = &self.inner.own;
-        own.set_phase(Phase::Draining(grace.min(Duration::from_secs(1))));
-        let quiet = async {
-            while own.load().requests > 0 || own.load().tunnels > 0 {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let _late = timeout(grace, quiet).await;
-        own.set_phase(Phase::Closed(Closing::Planned));
-        let _slow = timeout(CLOSE_WITHIN, own.empty()).await;
-        self.inner.stop.cancel();
-    }
-}
-
-/// Listeners on the node's own addresses, a set for each core: the kernel spreads connections over them.
-fn listeners(
-    own: &[(Scheme, SocketAddr)],
-    cores: usize,
-) -> Result<Vec<Vec<(Scheme, TcpListener)>>, ProxyError> {
-    // Alone first: with `SO_REUSEPORT` from the start, an address that another process of ours holds would be shared.
-    for (_, address) in own {
-        drop(listener(*address, false)?);
-    }
-    let of_core = |_| own.iter().map(|(scheme, address)| Ok((*scheme, listener(*address, true)?))).collect();
-    (0..cores).map(of_core).collect()
-}
-
-fn listener(address: SocketAddr, shared: bool) -> Result<TcpListener, ProxyError> {
-    let open = || {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
-        socket.set_reuse_address(true)?;
-        socket.set_reuse_port(shared)?;
-        socket.set_nonblocking(true)?;
-        socket.bind(&address.into())?;
-        socket.listen(BACKLOG)?;
-        Ok(socket.into())
-    };
-    open().map_err(|source| ProxyError::Bind { address, source })
 }

@@ -8,9 +8,9 @@ mod sid;
 
 pub(crate) use sid::{SidRecorder, SidTable};
 
+use crate::context::Core;
 use crate::room_name::parameter;
 use crate::table::{Route, RoutingTable, Upstream};
-use crate::worker::Core;
 use cookie::{AffinityCookie, Entry};
 use http::{HeaderMap, Response, StatusCode, Uri, header};
 use std::sync::Arc;

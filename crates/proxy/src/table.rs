@@ -6,11 +6,13 @@ use crate::loss::LossDetector;
 use crate::room_name::RoomSelector;
 use crate::standing::{Strikes, Warmth};
 use crate::tally::Tally;
+use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
+use twinsite_connector::Target;
 use twinsite_model::spec::{
     Balance, CertificateSpec, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
     RespondSpec, RouteSpec, Scheme, Sticky,
@@ -18,7 +20,6 @@ use twinsite_model::spec::{
 use twinsite_model::{
     FloatingIpName, RouteName, SiteName, State, TicketSecret, UpstreamName, Verdict, rendezvous,
 };
-use twinsite_upstream::Target;
 
 /// Immutable once published.
 #[derive(Debug)]
@@ -419,6 +420,12 @@ impl PathPattern {
             Self::Prefix(prefix) => path.starts_with(prefix.as_str()),
         }
     }
+}
+
+/// The routing table in force, and what outlives it.
+pub(crate) struct Published {
+    pub(crate) table: Arc<ArcSwap<RoutingTable>>,
+    pub(crate) loads: Mutex<BTreeMap<UpstreamName, Arc<UpstreamLoad>>>,
 }
 
 #[cfg(test)]

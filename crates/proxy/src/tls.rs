@@ -33,7 +33,7 @@ pub(crate) struct Tls {
 impl Tls {
     /// TLS 1.3 and 1.2, with what rustls takes for safe. Without certificates, until a table names some.
     pub(crate) fn start() -> io::Result<Self> {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(twinsite_connector::crypto_provider());
         let (resolver, tickets) = (Arc::new(Resolver::default()), Tickets::default());
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
         let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;

@@ -1,15 +1,14 @@
 //! What became a WebSocket: bytes in both directions, until one side ends, both fall silent, or this node must let go.
 
-use crate::connection::{Context, Place, cut_off};
+use crate::context::{Context, Core, Place};
 use crate::edge::Edge;
 use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
-use crate::group::{Closing, Counted, Phase, What};
+use crate::group::{Closing, Counted, Phase, What, cut_off};
 use crate::live_rooms::{Farewell, Leave, LiveRoom};
 use crate::patience::coarse_now;
 use crate::read_ahead::read_and;
 use crate::seldom::seldom;
 use crate::table::{Opened, Upstream, UpstreamLoad};
-use crate::worker::Core;
 use bytes::Bytes;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
@@ -24,8 +23,8 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
+use twinsite_connector::Stream;
 use twinsite_model::RoomKey;
-use twinsite_upstream::Stream;
 
 /// Reads and writes in one direction before it is the other's turn. Both together stay well below what tokio lets a task
 /// do at a time, so that a stream without a pause hides neither timers nor what this node must do.

@@ -1,29 +1,28 @@
 //! One core: a thread with a runtime of its own, its own listeners, its own upstream connections.
 
 use crate::access_log::AccessLog;
-use crate::admission::{Admission, Seat};
+use crate::admission::Admission;
 use crate::balance::Turns;
-use crate::connection::{Place, serve};
-use crate::cores::Cores;
-use crate::group::{Counted, Group, What};
+use crate::connection::serve;
+use crate::context::{Core, Place};
+use crate::cores::{Cores, Given};
+use crate::group::{Group, What};
+use crate::listeners::BACKLOG;
 use crate::live_rooms::LiveRooms;
-use crate::open::OpenConnection;
+use crate::options::ProxyOptions;
 use crate::pool::Pool;
-use crate::proxy::{BACKLOG, ProxyOptions, Published};
 use crate::retries::RetryBudget;
 use crate::rooms::Rooms;
 use crate::sticky::SidTable;
-use crate::table::{RoutingTable, Upstream};
+use crate::table::Published;
 use crate::tls::Tls;
-use arc_swap::ArcSwap;
 use arc_swap::cache::Cache;
-use http::{HeaderValue, StatusCode};
+use http::HeaderValue;
 use rustix::process::{getpriority_process, setpriority_process};
 use rustix::thread::gettid;
 use socket2::SockRef;
 use std::cell::RefCell;
 use std::io;
-use std::net::TcpStream;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,22 +32,12 @@ use tokio::sync::{broadcast, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use twinsite_model::UpstreamName;
-use twinsite_model::spec::{HealthSpec, Scheme};
+use twinsite_model::spec::Scheme;
 
 /// How often idle upstream connections are looked through.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
 /// How long a listener rests when the process is out of descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
-
-/// A connection given to a core.
-pub(crate) struct Given {
-    pub(crate) stream: TcpStream,
-    pub(crate) scheme: Scheme,
-    pub(crate) group: Arc<Group>,
-    pub(crate) counted: Counted,
-    pub(crate) seat: Seat,
-    pub(crate) open: Option<OpenConnection>,
-}
 
 /// What a core is started with.
 pub(crate) struct Start {
@@ -73,53 +62,6 @@ pub(crate) struct Start {
     pub(crate) open: TaskTrackerToken,
     /// The end.
     pub(crate) stop: CancellationToken,
-}
-
-/// What requests on one core share.
-pub(crate) struct Core {
-    pub(crate) options: Arc<ProxyOptions>,
-    pub(crate) number: usize,
-    pub(crate) access_log: Option<AccessLog>,
-    pub(crate) name_header: HeaderValue,
-    pub(crate) rooms: Arc<dyn Rooms>,
-    pub(crate) pool: Rc<Pool>,
-    pub(crate) turns: Turns,
-    pub(crate) retries: RetryBudget,
-    pub(crate) live: Arc<LiveRooms>,
-    pub(crate) sids: Arc<SidTable>,
-    pub(crate) tls: Arc<Tls>,
-    pub(crate) admission: Arc<Admission>,
-    table: RefCell<Cache<Arc<ArcSwap<RoutingTable>>, Arc<RoutingTable>>>,
-    failures: broadcast::Sender<UpstreamName>,
-    answers: [metrics::Counter; 5],
-}
-
-impl Core {
-    /// The table in force.
-    pub(crate) fn table(&self) -> Arc<RoutingTable> {
-        Arc::clone(self.table.borrow_mut().load())
-    }
-
-    /// Counts an answer.
-    pub(crate) fn count(&self, status: StatusCode) {
-        let class = usize::from(status.as_u16() / 100).clamp(1, 5) - 1;
-        self.answers[class].increment(1);
-    }
-
-    /// A request could not be answered by this upstream.
-    pub(crate) fn failed(&self, upstream: &Upstream, health: &HealthSpec) {
-        if upstream.load.strikes.strike(health) {
-            tracing::warn!(upstream = %upstream.name, "left out for a while: its requests fail here");
-            metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
-                .increment(1);
-        }
-        self.suspect(upstream);
-    }
-
-    /// Brings the next probe of an upstream forward.
-    pub(crate) fn suspect(&self, upstream: &Upstream) {
-        let _nobody_listens = self.failures.send(upstream.name.clone());
-    }
 }
 
 /// How much nicer a core is than the rest of its node; each step is worth about a quarter more time to the others

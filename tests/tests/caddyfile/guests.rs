@@ -1,6 +1,6 @@
 //! People of one room, with the real Socket.IO client.
 
-use crate::service::Service;
+use super::service::Service;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};

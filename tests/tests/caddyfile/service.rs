@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_drill::layout::{HTTP_PORT, HTTPS_PORT, InstancePlace, Shape, Store};
-use twinsite_drill::load::http::connect;
-use twinsite_drill::meeting::Answers;
-use twinsite_drill::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_model::Profile;
 use twinsite_model::spec::CertificateSpec;
+use twinsite_testbed::layout::{HTTP_PORT, HTTPS_PORT, InstancePlace, Shape, Store};
+use twinsite_testbed::load::http::connect;
+use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_tests::{Lab, Said, SocketIo, left_out, program, run_command};
 
 /// Longer than any answer takes.
@@ -291,7 +291,7 @@ fn certificate(folder: &Path, domain: &str) -> Arc<ClientConfig> {
     fs::write(folder.join("key.pem"), made.signing_key.serialize_pem()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(&chain).unwrap()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(twinsite_connector::crypto_provider());
     let builder =
         ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
     Arc::new(builder.with_root_certificates(roots).with_no_client_auth())

@@ -5,7 +5,7 @@ use super::holder::PermitGrant;
 use crate::machine::Machine;
 use crate::peers::Peers;
 use crate::quorum::{confirmed, differs};
-use crate::report::timing;
+use crate::timing::timing;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};

@@ -2,7 +2,7 @@
 
 use crate::machine::Machine;
 use crate::quorum::differs;
-use crate::report::timing;
+use crate::timing::timing;
 use std::future::Future;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -1,7 +1,6 @@
 //! The calls, one for each of the API.
 
 use super::{Client, MESSAGE_BYTES_MAX, service};
-use crate::backend::{Destination, MoveKind};
 use crate::error::{ApiError, Reason};
 use crate::v1::{
     self, cluster_service_client::ClusterServiceClient, drill_service_client::DrillServiceClient,
@@ -13,7 +12,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
-use twinsite_model::{DrillId, NodeId, OperationId, Revision, UpstreamName};
+use twinsite_model::{DrillId, MoveKind, NodeId, OperationId, Revision, UpstreamName};
 
 /// Asks until a node gives an answer that counts; the request is cloned for each.
 macro_rules! call {
@@ -26,21 +25,6 @@ macro_rules! call {
             }
         })
     };
-}
-
-/// A move, as a person asks for it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Wanted {
-    /// The floating IP; none for the only one.
-    pub ip: Option<String>,
-    /// In which way.
-    pub kind: MoveKind,
-    /// Where to.
-    pub to: Destination,
-    /// Names of rules to override.
-    pub overrides: Vec<String>,
-    /// Say what would happen, and do nothing.
-    pub plan_only: bool,
 }
 
 /// What came of a move.
@@ -87,20 +71,12 @@ impl Client {
     }
 
     /// Moves a floating IP, or plans it.
-    pub async fn move_ip(&self, wanted: &Wanted) -> Result<Begun, ApiError> {
-        let to = match &wanted.to {
-            Destination::Best => None,
-            Destination::Site(site) => Some(v1::r#move::To::Site(site.to_string())),
-            Destination::Node(node) => Some(v1::r#move::To::Node(node.to_string())),
-        };
-        let asked = v1::Move {
-            floating_ip: wanted.ip.clone().unwrap_or_default(),
-            to,
-            overrides: wanted.overrides.clone(),
-            plan_only: wanted.plan_only,
-        };
+    pub async fn move_ip(&self, kind: MoveKind, asked: v1::Move) -> Result<Begun, ApiError> {
         let mutation = new_mutation();
-        let (revision, operation, plan) = match wanted.kind {
+        let (revision, operation, plan) = match kind {
+            MoveKind::Forced { .. } => {
+                return Err(ApiError::new(Reason::InvalidArgument, "only `twinsite recover` forces a move"));
+            }
             MoveKind::Switchover => {
                 let request = v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(asked) };
                 let answer = call!(self, OperationServiceClient, switchover, request).await?;

@@ -1,12 +1,14 @@
 //! Moves by hand.
 
 use super::{Context, floating_ip, invalid, mutation, parsed, state};
-use crate::backend::{Destination, MoveAnswer, MoveCall, MoveKind};
+use crate::backend::MoveAnswer;
 use crate::convert::{ledger_to_pb, operation_to_pb};
 use crate::error::{ApiError, Reason};
 use crate::v1::{self, r#move::To, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
-use twinsite_model::{Ledger, OperationId, Role, SafetyRule};
+use twinsite_model::{
+    Ledger, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, OperationId, Role, SafetyRule, State,
+};
 
 pub(super) struct Service(pub(super) Context);
 
@@ -19,19 +21,28 @@ impl Service {
         wanted: Option<v1::Move>,
     ) -> Result<MoveAnswer, Status> {
         let wanted = wanted.unwrap_or_default();
-        let call = MoveCall {
-            mutation: mutation(given)?,
+        let mutation = mutation(given)?;
+        let request = MoveRequest {
             ip: floating_ip(&self.0.backend.local_state(), &wanted.floating_ip)?,
             kind,
             to: match wanted.to {
-                None => Destination::Best,
-                Some(To::Site(site)) => Destination::Site(parsed("move.site", &site)?),
-                Some(To::Node(node)) => Destination::Node(parsed("move.node", &node)?),
+                None => MoveTarget::Best,
+                Some(To::Site(site)) => MoveTarget::Site(parsed("move.site", &site)?),
+                Some(To::Node(node)) => MoveTarget::Node(self.node_id(&parsed("move.node", &node)?).await?),
             },
             overrides: wanted.overrides.iter().map(|name| rule(name)).collect::<Result<_, _>>()?,
-            plan_only: wanted.plan_only,
         };
-        Ok(self.0.backend.move_ip(caller, call).await?)
+        Ok(self.0.backend.move_ip(caller, mutation, request, wanted.plan_only).await?)
+    }
+
+    /// Looks a node up by name. Only the leader rejects a name, because a follower may lag behind.
+    async fn node_id(&self, name: &NodeName) -> Result<NodeId, ApiError> {
+        let find = |state: &State| Some(state.spec.as_ref()?.node_named(name)?.id);
+        match find(&self.0.backend.local_state()) {
+            Some(id) => Ok(id),
+            None => find(&*self.0.backend.linearizable().await?)
+                .ok_or_else(|| ApiError::new(Reason::UnknownNode, format!("there is no node `{name}`"))),
+        }
     }
 }
 

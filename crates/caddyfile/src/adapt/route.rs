@@ -1,6 +1,5 @@
 //! One route: what a request looks like, what is changed of it, and who answers.
 
-use super::Wishes;
 use super::directive::Answer;
 use super::headers;
 use super::names::Names;
@@ -9,6 +8,7 @@ use super::proxy::Rule;
 use super::upstream::Upstream;
 use super::walk::Way;
 use crate::place::Place;
+use crate::wishes::Wishes;
 use std::collections::BTreeSet;
 use twinsite_model::spec::{
     Balance, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky, Template,

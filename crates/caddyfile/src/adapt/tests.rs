@@ -8,7 +8,8 @@ mod order;
 mod requests;
 mod traps;
 
-use super::{AdaptError, Adapted, Wishes, adapt};
+use super::{AdaptError, Adapted, adapt};
+use crate::wishes::Wishes;
 use crate::{Document, Surroundings};
 use twinsite_model::spec::{HeaderEdits, RouteSpec, Scheme};
 

@@ -1,11 +1,11 @@
 //! Backends: their addresses, and what all routes together say of each.
 
-use super::Wishes;
 use super::names::Names;
 use super::notes::{Notes, shown};
 use super::probe::Probe;
 use crate::document::Word;
 use crate::place::Place;
+use crate::wishes::Wishes;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use twinsite_model::spec::validate::host_and_port;

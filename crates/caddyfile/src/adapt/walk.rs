@@ -4,7 +4,6 @@
 //! for those, with all that comes after it, before the routes for the others; and each way ends with an answer, so that
 //! none of those requests reaches the routes of the others.
 
-use super::Wishes;
 use super::condition::{Both, Condition};
 use super::directive::{Answer, Change, Item, What};
 use super::headers::Changes;
@@ -15,6 +14,7 @@ use super::route::{self, Route};
 use super::site::{Site, Sites, Target};
 use super::upstream::Upstream;
 use crate::place::Place;
+use crate::wishes::Wishes;
 use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{Compression, Scheme};
 

@@ -87,7 +87,7 @@ impl RedbDisk {
             if let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE)) {
                 tracing::warn!(path = %path.display(), %error, "it holds secrets, and cannot be made this user's alone");
             }
-            redb::backends::FileBackend::new(file).map_err(as_redb)
+            Ok(redb::backends::FileBackend::new(file))
         })
     }
 

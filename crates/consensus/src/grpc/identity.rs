@@ -136,7 +136,7 @@ mod tests {
         let named = |uri: &str| {
             let mut parameters = rcgen::CertificateParams::default();
             parameters.subject_alt_names = vec![rcgen::SanType::URI(uri.try_into().unwrap())];
-            let key = rcgen::KeyPair::generate().unwrap();
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             parameters.self_signed(&key).unwrap().der().clone()
         };
         let known = KnownCertificates::new();

@@ -1,12 +1,11 @@
 //! Mutual TLS between peers.
 
 use super::identity::PeerIdentity;
-use rustls::RootCertStore;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
 use rustls::server::ParsedCertificate;
-use rustls::{CertificateError, DigitallySignedStruct, SignatureScheme};
+use rustls::{CertificateError, DigitallySignedStruct, RootCertStore, SignatureScheme};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
@@ -59,7 +58,7 @@ impl PeerTls {
     pub fn secure(&self, endpoint: Endpoint, expected: PeerIdentity) -> Result<Endpoint, TlsError> {
         let verifier = PeerVerifier {
             roots: Arc::clone(&self.roots),
-            algorithms: ring::default_provider().signature_verification_algorithms,
+            algorithms: twinsite_connector::crypto_provider().signature_verification_algorithms,
             expected,
         };
         let config = ClientTlsConfig::new().identity(self.own.clone()).domain_name("peer.twinsite.invalid");

@@ -46,6 +46,8 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
 
     // From here on every *new* heartbeat is lost: only the held answers can still arrive.
     cluster.net.block(Kind::Heartbeat, true);
+    // Entries for a lagging follower would rightly confirm the leader, too.
+    cluster.net.block(Kind::Append, true);
     let mut late = std::pin::pin!(leader.read_index());
     assert!(futures_util::poll!(late.as_mut()).is_pending());
     // The core takes requests in order: when it has answered this one, it has taken the late read.
@@ -56,6 +58,7 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     let late = tokio::time::timeout(DEADLINE, late).await.unwrap();
     assert_eq!(late, Err(ReadError::NoQuorum), "no heartbeat that followed the read was answered");
     cluster.net.block(Kind::Heartbeat, false);
+    cluster.net.block(Kind::Append, false);
     early.is_ok()
 }
 

@@ -268,19 +268,19 @@ impl Limited {
 }
 
 impl StorageBackend for Limited {
-    fn len(&self) -> std::io::Result<u64> {
+    fn len(&self) -> Result<u64, redb::BackendError> {
         self.file.len()
     }
-    fn read(&self, offset: u64, out: &mut [u8]) -> std::io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), redb::BackendError> {
         self.file.read(offset, out)
     }
-    fn set_len(&self, len: u64) -> std::io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), redb::BackendError> {
         self.file.set_len(len)
     }
-    fn sync_data(&self) -> std::io::Result<()> {
+    fn sync_data(&self) -> Result<(), redb::BackendError> {
         self.file.sync_data()
     }
-    fn write(&self, offset: u64, data: &[u8]) -> std::io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), redb::BackendError> {
         self.room(i64::try_from(data.len()).unwrap())?;
         self.file.write(offset, data)
     }
@@ -290,7 +290,7 @@ fn open_limited(directory: &Path, left: &Arc<AtomicI64>) -> RedbDisk {
     RedbDisk::open_by(directory, &identity(1), |path| {
         let mut file = std::fs::File::options();
         let file = file.read(true).write(true).create(true).truncate(false).open(path).unwrap();
-        let file = redb::backends::FileBackend::new(file)?;
+        let file = redb::backends::FileBackend::new(file);
         Ok(Limited { file, left: Arc::clone(left) })
     })
     .unwrap()

@@ -11,7 +11,7 @@ const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
 
 /// The nodes that got the address since `from`, in their order.
 fn owners_since(cluster: &Cluster, from: usize) -> Vec<NodeId> {
-    cluster.state.history.iter().skip(from).map(|operation| operation.target).collect()
+    cluster.core.state.history.iter().skip(from).map(|operation| operation.target).collect()
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_cluster_that_starts_waits_until_its_nodes_are_ready_and_not_for_ever() {
 #[test]
 fn an_address_that_no_node_can_hold_is_tried_at_each_once_and_then_with_growing_pauses() {
     let mut cluster = Cluster::new(|_| {});
-    let before = cluster.state.history.len();
+    let before = cluster.core.state.history.len();
     cluster.unable.extend(CANDIDATES);
     cluster.run(4 * SECOND);
     let tried = owners_since(&cluster, before);
@@ -71,7 +71,7 @@ fn a_changed_specification_makes_every_node_a_candidate_at_once() {
     cluster.unable.extend(CANDIDATES);
     cluster.run(30 * SECOND);
     cluster.unable.clear();
-    let mut spec = twinsite_model::ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
+    let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips[0].failback = Failback::Never;
     cluster.ask(OperatorAction::ApplySpec(spec.into())).unwrap();
     let took = cluster.run_until("an owner that holds it", Cluster::is_settled);
@@ -85,10 +85,10 @@ fn an_address_that_no_stranger_reaches_moves_to_a_node_where_one_does() {
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     assert!((3 * SECOND..5 * SECOND).contains(&took), "{took:?}");
     cluster.run_until("the end of the move", Cluster::is_settled);
-    let last = cluster.state.history.back().unwrap();
+    let last = cluster.core.state.history.back().unwrap();
     assert_eq!(last.reason, Reason::Unreachable);
     cluster.run(30 * SECOND);
-    assert_eq!(cluster.state.history.back().unwrap().reason, Reason::Unreachable, "it stays there");
+    assert_eq!(cluster.core.state.history.back().unwrap().reason, Reason::Unreachable, "it stays there");
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn hosts_that_are_lost_in_a_row_say_nothing_of_the_program() {
 #[test]
 fn an_address_that_is_reached_nowhere_moves_once_to_each_node_and_stays() {
     let mut cluster = Cluster::new(|_| {});
-    let before = cluster.state.history.len();
+    let before = cluster.core.state.history.len();
     cluster.unreachable.extend(CANDIDATES);
     cluster.run(60 * SECOND);
     assert_eq!(owners_since(&cluster, before).len(), 3);
@@ -207,7 +207,7 @@ fn a_node_that_is_heard_and_hears_nothing_gets_no_address() {
     assert_eq!(cluster.owner_node(), Some(SBG_1), "gra-2 is nearer, and does not hear what is agreed");
     let alarm = |notice: &Notice| matches!(notice, Notice::AlarmRaised(Alarm::NoStandby { .. }));
     assert!(!cluster.notices.iter().any(alarm));
-    assert!(Incarnation(501) <= cluster.state.nodes[&WITNESS].incarnation);
+    assert!(Incarnation(501) <= cluster.core.state.nodes[&WITNESS].incarnation);
 }
 
 #[test]

@@ -2,10 +2,8 @@
 
 use crate::cluster::{Cluster, GRA_1, SBG_1, ip, wanted};
 use std::time::Duration;
-use twinsite_controller::{
-    Forecast, MoveKind, MoveTarget, OperatorAction, OperatorAnswer, OperatorRefusal, QuietReason,
-};
-use twinsite_model::{OperationKind, Outcome, Refusal, SafetyRule, Step};
+use twinsite_controller::{Forecast, OperatorAction, OperatorAnswer, OperatorRefusal, QuietReason};
+use twinsite_model::{MoveKind, MoveTarget, OperationKind, Outcome, Refusal, SafetyRule, Step};
 
 fn abort() -> OperatorAction {
     OperatorAction::Abort { ip: ip(), detail: "changed my mind".to_owned() }
@@ -15,9 +13,9 @@ fn abort() -> OperatorAction {
 fn a_plan_says_what_a_switchover_then_does() {
     let mut cluster = Cluster::new(|_| {});
     let request = wanted(MoveKind::Switchover, MoveTarget::Best, &[]);
-    let before = cluster.state.clone();
+    let before = cluster.core.state.clone();
     let plan = cluster.plan(&request);
-    assert_eq!(cluster.state, before, "a plan changes nothing");
+    assert_eq!(cluster.core.state, before, "a plan changes nothing");
     assert_eq!((plan.kind, plan.from, plan.target), (OperationKind::Switchover, Some(GRA_1), Some(SBG_1)));
     assert_eq!(plan.refusal, None);
     let rules: Vec<_> = plan.rules.iter().map(|rule| (rule.rule, rule.holds())).collect();
@@ -32,7 +30,7 @@ fn a_plan_says_what_a_switchover_then_does() {
     };
     cluster.run_until("the end", Cluster::is_settled);
     assert_eq!(cluster.owner_node(), Some(SBG_1));
-    let done = cluster.state.operation(operation).unwrap();
+    let done = cluster.core.state.operation(operation).unwrap();
     assert_eq!(done.steps.iter().map(|record| record.step).collect::<Vec<_>>(), planned);
     assert_eq!(done.ended.unwrap().1, Outcome::Verified);
     assert_eq!(done.by, "anna");

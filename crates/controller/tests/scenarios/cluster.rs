@@ -1,20 +1,20 @@
-//! A small cluster around one controller: the log applies at once, every quorum round succeeds, nodes report what the
-//! state asks of them, and time passes in steps. Tests take away what they like.
+//! The in-memory cluster with a clock and faults: nodes report and renew as time passes in steps.
 
 use crate::redis::Servers;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
+use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release, start_command};
 use twinsite_controller::{
-    CallId, Controller, Effect, Explanation, FloatingIpView, Input, MoveKind, MoveRequest, MoveTarget,
-    NodeReport, Notice, OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan,
-    ProviderView, Release, ReleasedBy, Renewal, RenewalAnswer, RoutingView, UpstreamView,
+    CallId, Effect, Explanation, FloatingIpView, Input, NodeReport, Notice, OperatorAction, OperatorAnswer,
+    OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView, ReleasedBy, RenewalAnswer,
+    UpstreamView,
 };
 use twinsite_model::spec::{SessionsSpec, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress,
-    Incarnation, NodeId, Operation, Owner, Profile, Proposal, Revision, SafetyRule, State, Step, WallTime,
+    BootTime, ClusterSpec, Command, ErrandEnd, FloatingIpName, HardwareAddress, Incarnation, MoveKind,
+    MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal, Revision, SafetyRule, State, Step,
+    WallTime,
 };
 
 /// How far one step of time goes.
@@ -59,12 +59,11 @@ pub(crate) struct Provider {
     pub(crate) slow: bool,
     /// Whether it says no.
     pub(crate) refuses: bool,
-    /// What nodes say of their errands.
-    ended: BTreeMap<NodeId, (ErrandId, ErrandEnd)>,
+    calls: ProviderCalls,
 }
 
 pub(crate) struct Cluster {
-    pub(crate) state: State,
+    pub(crate) core: InMemoryCluster,
     /// Milliseconds that the leader's wall clock is ahead of true time.
     pub(crate) wall_ahead: u64,
     /// Upstreams that every node finds bad.
@@ -114,38 +113,26 @@ pub(crate) struct Cluster {
     behind: Option<State>,
     /// What it wanted meanwhile.
     held: Vec<Effect>,
-    leader: Controller,
-    term: u64,
-    index: u64,
-    numbers: u64,
     answers: BTreeMap<CallId, Result<OperatorAnswer, OperatorRefusal>>,
 }
 
 impl Provider {
     /// A node goes on its errand, if it is sent on one, and looks.
-    fn as_seen(
-        &mut self,
-        node: NodeId,
-        entry: &FloatingIpState,
-    ) -> (Option<RoutingView>, Option<(ErrandId, ErrandEnd)>) {
-        let sent = entry.errand.as_ref().filter(|errand| errand.by == node && self.serves);
-        if let Some(errand) =
-            sent.filter(|errand| self.ended.get(&node).is_none_or(|last| last.0 < errand.id))
-        {
-            let end = match (errand.recalled, self.refuses) {
-                (true, _) => ErrandEnd::NotMade,
-                (false, true) => ErrandEnd::Refused,
-                (false, false) => ErrandEnd::Accepted,
-            };
-            if end == ErrandEnd::Accepted && self.slow {
-                self.busy = true;
-            } else if end == ErrandEnd::Accepted {
-                self.to = Some(errand.to);
-            }
-            self.ended.insert(node, (errand.id, end));
+    fn observe(&mut self, node: NodeId, entry: &FloatingIpState, view: &mut FloatingIpView) {
+        let unable = |why: &str| Some(ProviderView::Unable { why: why.to_owned() });
+        if self.unseen_by.contains(&node) {
+            view.provider = unable("no answer");
+            return;
         }
-        let after = ErrandId(entry.errands.0 - u64::from(entry.errand.is_some()));
-        (Some(RoutingView { to: self.to, busy: self.busy, after }), self.ended.get(&node).copied())
+        let outcome = if self.refuses { ErrandEnd::Refused } else { ErrandEnd::Accepted };
+        match self.serves.then(|| self.calls.make(node, entry, outcome)).flatten() {
+            Some(_) if self.slow => self.busy = true,
+            to => self.to = to.or(self.to),
+        }
+        self.calls.report(node, entry, self.to, self.busy, view);
+        if self.bars.contains(&node) {
+            view.provider = unable("the key may not move it");
+        }
     }
 }
 
@@ -159,8 +146,10 @@ impl Cluster {
 
     /// The same before anything was decided.
     pub(crate) fn unplaced(change: impl FnOnce(&mut ClusterSpec)) -> Self {
+        let (mut spec, now) = (spec(), Duration::from_secs(1_000));
+        change(&mut spec);
         let mut cluster = Self {
-            state: State::default(),
+            core: InMemoryCluster::new(spec, WallTime(WALL).plus(now)),
             wall_ahead: 0,
             sick: BTreeSet::new(),
             site_reachable: false,
@@ -183,50 +172,31 @@ impl Cluster {
             notices: Vec::new(),
             proposed: Vec::new(),
             granted_at: Duration::ZERO,
-            now: Duration::from_secs(1_000),
+            now,
             behind: None,
             held: Vec::new(),
-            leader: Controller::new(WITNESS),
-            term: 0,
-            index: 0,
-            numbers: 0,
             answers: BTreeMap::new(),
         };
-        let mut spec = spec();
-        change(&mut spec);
-        cluster.agree(Command::ApplySpec { spec: Arc::new(spec) });
-        for node in 1..=5 {
-            cluster.lives(NodeId(node), node * 100);
-        }
         cluster.elect();
         cluster
     }
 
     /// A new leader, which knows what is agreed and nothing else.
     pub(crate) fn elect(&mut self) {
-        self.leader = Controller::new(WITNESS);
-        self.term += 1;
-        self.tell(Input::BecameLeader { term: self.term });
+        let input = self.core.begin_term(WITNESS);
+        self.tell(input);
     }
 
     /// A node begins a new life.
     pub(crate) fn lives(&mut self, node: NodeId, incarnation: u64) {
-        self.agree(Command::RecordLife {
-            node,
-            incarnation: Incarnation(incarnation),
-            format_max: Format::NEWEST,
-            version: "test".to_owned(),
-        });
+        self.agree(start_command(node, Incarnation(incarnation)));
     }
 
     /// Something is agreed without the leader's doing.
     pub(crate) fn agree(&mut self, command: Command) {
-        self.index += 1;
-        let applied = self.state.apply(self.index, &Proposal::by_controller(self.wall(), command));
+        let applied = self.core.commit(&Proposal::by_controller(self.wall(), command));
         assert!(applied.result.is_ok(), "{:?}", applied.result);
-        if self.term > 0 {
-            self.tell(Input::Applied);
-        }
+        self.tell(Input::Applied);
     }
 
     pub(crate) fn wall(&self) -> WallTime {
@@ -235,37 +205,38 @@ impl Cluster {
 
     /// The leader is told something, and everything that follows from it at once happens.
     pub(crate) fn tell(&mut self, input: Input) {
-        let mut inputs = vec![input];
-        while let Some(input) = inputs.pop() {
-            let (now, wall) = (BootTime(self.now), self.wall());
-            let shown = self.behind.as_ref().unwrap_or(&self.state);
-            let effects = self.leader.step(now, wall, shown, input);
-            if self.behind.is_some() {
-                self.held.extend(effects);
-            } else {
-                self.carry_out(effects, &mut inputs);
-            }
+        let effects = self.decide(input);
+        if self.behind.is_some() {
+            self.held.extend(effects);
+        } else {
+            self.carry_out(effects);
         }
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>, inputs: &mut Vec<Input>) {
-        for effect in effects {
-            match effect {
-                Effect::Propose { ticket, proposal, .. } => {
-                    self.proposed.push(proposal.command.clone());
-                    self.index += 1;
-                    let applied = self.state.apply(self.index, &proposal);
-                    // The commands of one step enter the log before any of their fates is told.
-                    inputs.insert(0, Input::ProposalDone { ticket, outcome: Ok(applied) });
-                }
-                Effect::StartRound { round } => inputs.insert(0, Input::RoundDone { round, outcome: Ok(()) }),
-                Effect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. } => {
+    /// Passes an input to the leader, and returns its effects without executing them.
+    pub(crate) fn decide(&mut self, input: Input) -> Vec<Effect> {
+        let wall = self.wall();
+        self.core.leader.step(
+            BootTime(self.now),
+            wall,
+            self.behind.as_ref().unwrap_or(&self.core.state),
+            input,
+        )
+    }
+
+    pub(crate) fn carry_out(&mut self, effects: Vec<Effect>) {
+        for output in self.core.execute(BootTime(self.now), self.wall(), effects) {
+            match output {
+                Output::Commit(command, _) => self.proposed.push(command),
+                Output::Effect(Effect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. }) => {
                     self.granted_at = self.now;
                 }
-                Effect::AnswerOperator { call, answer } => drop(self.answers.insert(call, answer)),
-                Effect::Notice(notice) => self.notices.push(notice),
-                Effect::TransferLeadership { .. } => self.transfers += 1,
-                Effect::AnswerRenewal { .. } => {}
+                Output::Effect(Effect::AnswerOperator { call, answer }) => {
+                    drop(self.answers.insert(call, answer));
+                }
+                Output::Effect(Effect::Notice(notice)) => self.notices.push(notice),
+                Output::Effect(Effect::TransferLeadership { .. }) => self.transfers += 1,
+                Output::Effect(_) => {}
             }
         }
     }
@@ -280,11 +251,7 @@ impl Cluster {
     pub(crate) fn catch_up(&mut self) -> Vec<Effect> {
         self.behind = None;
         let held = std::mem::take(&mut self.held);
-        let mut inputs = Vec::new();
-        self.carry_out(held.clone(), &mut inputs);
-        for input in inputs.into_iter().rev() {
-            self.tell(input);
-        }
+        self.carry_out(held.clone());
         held
     }
 
@@ -334,42 +301,34 @@ impl Cluster {
                 self.tell(Input::Report(report));
             }
         }
-        let owners: Vec<_> = self
-            .state
-            .floating_ips
-            .iter()
-            .filter_map(|(ip, entry)| Some((ip.clone(), entry.owner.clone()?)))
-            .filter(|(_, owner)| self.acts(owner))
-            .collect();
+        let mut owners = self.core.owners();
+        owners.retain(|(_, owner)| self.acts(owner));
         for (ip, owner) in owners {
             if (owner.revoked && self.lets_go) || self.unable.contains(&owner.node) {
                 self.release(&ip, &owner, ReleasedBy::Holder);
             } else if !owner.revoked {
-                let call = CallId(self.number());
-                let seq = self.number();
-                let Owner { node, incarnation, token, .. } = owner;
-                self.tell(Input::Renew {
-                    call,
-                    renewal: Renewal { ip, node, incarnation, token, seq, holding: true },
-                });
+                let renewal = self.core.renewal(&ip, &owner);
+                self.tell(renewal);
             }
         }
     }
 
     /// Whether the owner's life goes on and is heard.
     fn acts(&self, owner: &Owner) -> bool {
-        let life = self.state.nodes.get(&owner.node).map(|life| life.incarnation);
+        let life = self.core.state.nodes.get(&owner.node).map(|life| life.incarnation);
         !self.silent.contains(&owner.node) && life == Some(owner.incarnation)
     }
 
     pub(crate) fn report(&mut self, node: NodeId) -> NodeReport {
-        let mut report = NodeReport::empty(node, self.state.nodes[&node].incarnation, self.number());
-        report.applied = if self.deaf.contains(&node) { Revision(1) } else { self.state.revision };
+        let mut report = self.core.basic_report(node);
+        if self.deaf.contains(&node) {
+            report.applied = Revision(1);
+        }
         (report.site_reachable, report.load.tunnels) = (self.site_reachable, self.tunnels);
         report.draining = self.emptied.contains(&node);
         report.not_ready =
             self.unprobed.contains(&node).then(|| "no upstream has been probed yet".to_owned());
-        let spec = self.state.spec.as_ref().unwrap();
+        let spec = self.core.state.spec.as_ref().unwrap();
         report.peers_heard = spec.nodes.iter().map(|node| node.id).collect();
         if spec.node(node).unwrap().kind.serves() {
             let view = |upstream: &twinsite_model::spec::UpstreamSpec| UpstreamView {
@@ -380,28 +339,19 @@ impl Cluster {
             };
             report.upstreams = Some(spec.upstreams.iter().map(view).collect());
         }
-        for (ip, entry) in &self.state.floating_ips {
+        for (ip, entry) in &self.core.state.floating_ips {
             let Some(owner) = &entry.owner else { continue };
             let why = || "it has no certificate for clients".to_owned();
-            let unable = self.expired.contains(&node).then(why);
-            let mut seen = FloatingIpView { unable, ..FloatingIpView::default() };
+            let seen = report.floating_ips.entry(ip.clone()).or_default();
+            seen.unable = self.expired.contains(&node).then(why);
             if spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()) {
-                let unable = |why: &str| ProviderView::Unable { why: why.to_owned() };
-                if self.provider.unseen_by.contains(&node) {
-                    seen.provider = Some(unable("no answer"));
-                } else {
-                    (seen.routing, seen.errand) = self.provider.as_seen(node, entry);
-                    let bars = self.provider.bars.contains(&node);
-                    seen.provider =
-                        Some(if bars { unable("the key may not move it") } else { ProviderView::Able });
-                }
+                self.provider.observe(node, entry, seen);
             }
             if owner.node == node {
                 seen.stranger = self.stranger;
                 seen.last_clients.extend(self.client_port.map(|port| (port, Duration::ZERO)));
-                seen.held = Some(owner.token).filter(|_| !owner.revoked && !self.unable.contains(&node));
-                let draining = entry.operation.as_ref().and_then(Operation::current) == Some(Step::Drain);
-                seen.drained = Some(owner.token).filter(|_| draining && self.drains);
+                seen.held.take_if(|_| self.unable.contains(&node));
+                seen.drained.take_if(|_| !self.drains);
             } else if self.outside && (self.unreachable.contains(&owner.node) || !self.acts(owner)) {
                 seen.outside = Some(OutsideView::Silent {
                     port: Some(443),
@@ -410,28 +360,21 @@ impl Cluster {
             } else if self.outside {
                 seen.outside = Some(OutsideView::Answered { node: owner.node, token: owner.token });
             }
-            report.floating_ips.insert(ip.clone(), seen);
         }
         if spec.node(node).unwrap().kind.serves() && !spec.redis.servers.is_empty() {
-            report.redis = self.redis.as_seen(node, &self.state);
+            report.redis = self.redis.as_seen(node, &self.core.state);
         }
         report
     }
 
     /// The owner has let go for good, or its guardian says so.
     pub(crate) fn release(&mut self, ip: &FloatingIpName, owner: &Owner, by: ReleasedBy) {
-        let Owner { node, incarnation, token, .. } = *owner;
-        self.tell(Input::Released(Release { ip: ip.clone(), node, incarnation, token, by }));
-    }
-
-    fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+        self.tell(release(ip, owner, by));
     }
 
     /// A person asks for something.
     pub(crate) fn ask(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
-        let call = CallId(self.number());
+        let call = CallId(self.core.next_number());
         let request =
             OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
         self.tell(Input::Operator { call, request });
@@ -439,20 +382,20 @@ impl Cluster {
     }
 
     pub(crate) fn plan(&self, request: &MoveRequest) -> Plan {
-        self.leader.plan(BootTime(self.now), self.wall(), &self.state, request).unwrap()
+        self.core.leader.plan(BootTime(self.now), self.wall(), &self.core.state, request).unwrap()
     }
 
     pub(crate) fn explain(&self) -> Explanation {
-        self.leader.explain(BootTime(self.now), self.wall(), &self.state, &ip()).unwrap()
+        self.core.leader.explain(BootTime(self.now), self.wall(), &self.core.state, &ip()).unwrap()
     }
 
     /// Where the leader tells everybody that the address is routed.
     pub(crate) fn route(&self) -> Option<NodeId> {
-        self.leader.routes(BootTime(self.now), self.wall(), &self.state).remove(&ip())
+        self.core.leader.routes(BootTime(self.now), self.wall(), &self.core.state).remove(&ip())
     }
 
     pub(crate) fn owner(&self) -> Option<Owner> {
-        self.state.owner(&ip()).cloned()
+        self.core.state.owner(&ip()).cloned()
     }
 
     pub(crate) fn owner_node(&self) -> Option<NodeId> {
@@ -460,7 +403,7 @@ impl Cluster {
     }
 
     pub(crate) fn running(&self) -> Option<&Operation> {
-        self.state.floating_ips.get(&ip())?.operation.as_ref()
+        self.core.state.floating_ips.get(&ip())?.operation.as_ref()
     }
 
     pub(crate) fn step(&self) -> Option<Step> {
@@ -474,7 +417,7 @@ impl Cluster {
 
     /// `W`, by the specification in force.
     pub(crate) fn wait(&self) -> Duration {
-        self.state.spec.as_ref().unwrap().timing().wait()
+        self.core.state.spec.as_ref().unwrap().timing().wait()
     }
 
     /// How many moves this leader and its predecessors wanted to begin.

@@ -12,7 +12,7 @@ fn begin(cluster: &Cluster, runner: NodeId, within: Duration) -> OperatorAction 
         name: "switchover-and-back".to_owned(),
         person: "operator anna".to_owned(),
         runner,
-        incarnation: cluster.state.nodes[&runner].incarnation,
+        incarnation: cluster.core.state.nodes[&runner].incarnation,
         within,
     }
 }
@@ -27,14 +27,14 @@ fn drilling() -> Cluster {
 }
 
 fn last(cluster: &Cluster) -> (DrillOutcome, &str) {
-    let record = cluster.state.drills.back().unwrap();
+    let record = cluster.core.state.drills.back().unwrap();
     (record.outcome, &record.summary)
 }
 
 #[test]
 fn a_drill_is_begun_for_a_person_and_ended_by_its_runner() {
     let mut cluster = drilling();
-    let running = cluster.state.drill.clone().unwrap();
+    let running = cluster.core.state.drill.clone().unwrap();
     assert_eq!((running.by.as_str(), running.runner), ("operator anna", SBG_2));
     assert_eq!(running.until.since(running.since), LENGTH);
     let refused = cluster.ask(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
@@ -53,7 +53,7 @@ fn a_drill_is_begun_for_a_person_and_ended_by_its_runner() {
 fn a_drill_that_nobody_ends_is_abandoned_when_its_time_is_over() {
     let mut cluster = drilling();
     cluster.run(Duration::from_secs(19));
-    assert!(cluster.state.drill.is_some());
+    assert!(cluster.core.state.drill.is_some());
     cluster.run(Duration::from_secs(2));
     assert_eq!(last(&cluster), (DrillOutcome::Abandoned, ""));
     // The time of one that a former leader knew of is over too.
@@ -68,7 +68,7 @@ fn a_drill_that_nobody_ends_is_abandoned_when_its_time_is_over() {
 fn a_runner_that_lives_anew_knows_nothing_of_its_drill() {
     let mut cluster = drilling();
     cluster.lives(SBG_2, 4_001);
-    cluster.run_until("it is abandoned", |cluster| cluster.state.drill.is_none());
+    cluster.run_until("it is abandoned", |cluster| cluster.core.state.drill.is_none());
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }
 
@@ -77,7 +77,7 @@ fn who_stops_a_drill_tells_its_runner_or_does_without_it() {
     let mut cluster = drilling();
     let stop = || OperatorAction::StopDrill { reason: "a big meeting".to_owned() };
     assert!(cluster.ask(stop()).is_ok());
-    let running = cluster.state.drill.clone().unwrap();
+    let running = cluster.core.state.drill.clone().unwrap();
     assert_eq!(
         running.stop.map(|stop| (stop.by, stop.reason)),
         Some(("anna".into(), "a big meeting".into()))
@@ -87,7 +87,7 @@ fn who_stops_a_drill_tells_its_runner_or_does_without_it() {
     let mut cluster = drilling();
     cluster.silent.insert(SBG_2);
     cluster.run(Duration::from_secs(2));
-    assert!(cluster.state.drill.is_some(), "silence alone ends no drill");
+    assert!(cluster.core.state.drill.is_some(), "silence alone ends no drill");
     assert!(cluster.ask(stop()).is_ok());
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }

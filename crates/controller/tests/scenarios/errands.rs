@@ -2,10 +2,11 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, wanted};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Forecast, MoveKind, MoveTarget, Notice, OperatorAction, QuietReason};
+use twinsite_controller::{Alarm, Forecast, Notice, OperatorAction, QuietReason};
 use twinsite_model::spec::{NodeKind, ProviderKind};
 use twinsite_model::{
-    Command, Errand, ErrandEnd, ErrandId, Format, Generation, NodeId, Outcome, SafetyRule, Step,
+    Command, Errand, ErrandEnd, ErrandId, Format, Generation, MoveKind, MoveTarget, NodeId, Outcome,
+    SafetyRule, Step,
 };
 
 /// The address is at the first node, and routed there.
@@ -21,7 +22,7 @@ fn routed() -> Cluster {
 }
 
 fn errand(cluster: &Cluster) -> Option<&Errand> {
-    cluster.state.floating_ips[&ip()].errand.as_ref()
+    cluster.core.state.floating_ips[&ip()].errand.as_ref()
 }
 
 fn sent(cluster: &Cluster) -> Vec<(NodeId, NodeId)> {
@@ -49,7 +50,7 @@ fn move_to(cluster: &mut Cluster, node: NodeId) {
 #[test]
 fn an_address_is_routed_to_its_owner_by_one_call_and_then_left_alone() {
     let mut cluster = routed();
-    assert_eq!(cluster.state.format, Format::NEWEST, "no errand before every member knows them");
+    assert_eq!(cluster.core.state.format, Format::NEWEST, "no errand before every member knows them");
     let [(_, to)] = sent(&cluster)[..] else { panic!("{:?}", sent(&cluster)) };
     assert_eq!(to, GRA_1);
     move_to(&mut cluster, SBG_1);
@@ -94,7 +95,7 @@ fn whoever_reaches_the_provider_calls_it_and_one_that_fails_is_not_sent_for_ever
     cluster.provider.to = None;
     let (before, began) = (sent(&cluster).len(), cluster.now);
     cluster.run_until("some refusals", |cluster| sent(cluster).len() >= before + 4);
-    let pause = cluster.state.spec.as_ref().unwrap().timing().provider_call / 4;
+    let pause = cluster.core.state.spec.as_ref().unwrap().timing().provider_call / 4;
     assert!(cluster.since(began) >= 3 * pause, "a provider that refuses is not asked without end");
     let asked: std::collections::BTreeSet<_> = sent(&cluster)[before..].iter().map(|(by, _)| *by).collect();
     assert!(asked.len() > 1, "{asked:?}");
@@ -260,6 +261,6 @@ fn where_nobody_can_look_from_outside_the_providers_word_is_the_proof() {
     cluster.outside = false;
     move_to(&mut cluster, SBG_1);
     cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
-    let last = cluster.state.history.back().unwrap();
+    let last = cluster.core.state.history.back().unwrap();
     assert_eq!(last.ended.map(|(_, outcome)| outcome), Some(Outcome::Verified), "{last:?}");
 }

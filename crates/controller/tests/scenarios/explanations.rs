@@ -2,8 +2,8 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;
-use twinsite_controller::{Forecast, MoveKind, MoveTarget, NodeReport, OperatorAction, QuietReason};
-use twinsite_model::{Format, OperationKind, Reason, Step};
+use twinsite_controller::{Forecast, NodeReport, OperatorAction, QuietReason};
+use twinsite_model::{Format, MoveKind, MoveTarget, OperationKind, Reason, Step};
 
 #[test]
 fn a_quiet_cluster_explains_itself() {
@@ -91,8 +91,8 @@ fn a_cluster_without_a_standby_says_why_it_could_not_fail_over() {
 #[test]
 fn a_node_that_does_not_read_the_agreed_format_is_no_candidate_and_says_so() {
     let mut cluster = Cluster::new(|_| {});
-    cluster.state.format = Format(2);
-    let life = cluster.state.nodes[&GRA_2].incarnation;
+    cluster.core.state.format = Format(2);
+    let life = cluster.core.state.nodes[&GRA_2].incarnation;
     let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, life, 1_000_000) };
     cluster.tell(twinsite_controller::Input::Report(report));
     let explanation = cluster.explain();

@@ -8,6 +8,7 @@ mod cluster;
 mod drills;
 mod errands;
 mod explanations;
+mod lease_rules;
 mod placement;
 mod redis;
 mod restraint;

@@ -4,11 +4,13 @@ use crate::cluster::{Cluster, GRA_1, SBG_1, wanted};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::{
-    Alarm, EndpointView, MoveKind, MoveTarget, Notice, OperatorAction, OperatorAnswer, QuietReason,
-    RedisPart, RedisServerView, RedisView,
+    Alarm, EndpointView, Notice, OperatorAction, OperatorAnswer, QuietReason, RedisPart, RedisServerView,
+    RedisView,
 };
 use twinsite_model::spec::RedisServerSpec;
-use twinsite_model::{Command, NodeId, RedisCommand, RedisLife, RedisMode, State, Token};
+use twinsite_model::{
+    Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisLife, RedisMode, State, Token,
+};
 
 /// The servers, as their nodes keep and see them.
 #[derive(Debug, Default)]
@@ -106,22 +108,22 @@ fn managed() -> Cluster {
 
 /// The primary that may be used, and its token.
 fn primary(cluster: &Cluster) -> Option<(NodeId, Token)> {
-    cluster.state.redis.usable().map(|primary| (primary.node, primary.token))
+    cluster.core.state.redis.usable().map(|primary| (primary.node, primary.token))
 }
 
 fn mode(cluster: &Cluster) -> Option<RedisMode> {
-    cluster.state.redis.usable().map(|primary| primary.mode)
+    cluster.core.state.redis.usable().map(|primary| primary.mode)
 }
 
 fn permit(cluster: &Cluster) -> Duration {
-    cluster.state.redis.primary.as_ref().unwrap().permit
+    cluster.core.state.redis.primary.as_ref().unwrap().permit
 }
 
 #[test]
 fn the_server_with_the_data_is_the_first_primary() {
     let cluster = managed();
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 1))));
-    assert_eq!(cluster.state.redis.moves.len(), 0);
+    assert_eq!(cluster.core.state.redis.moves.len(), 0);
 }
 
 #[test]
@@ -133,7 +135,7 @@ fn a_replica_takes_over_from_a_server_that_ended_without_waiting_for_anybody() {
     cluster.redis.dead.insert(GRA_1);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     assert!(cluster.since(began) < permit(&cluster), "{:?}", cluster.since(began));
-    let moved = cluster.state.redis.moves.back().unwrap();
+    let moved = cluster.core.state.redis.moves.back().unwrap();
     assert_eq!((moved.from, moved.loss.unwrap().bytes), (Some(GRA_1), 70));
     assert_eq!(mode(&cluster), Some(RedisMode::Solo));
 }
@@ -162,7 +164,7 @@ fn one_that_was_only_late_goes_on_under_a_new_token() {
     cluster.silent.clear();
     cluster.run_until("an end of it", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
-    assert_eq!(cluster.state.redis.moves.back().unwrap().loss, None);
+    assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
 }
 
 /// An empty primary would empty its replicas.
@@ -207,7 +209,7 @@ fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
     cluster.ask(OperatorAction::Move(wanted(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]))).unwrap();
     cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
     cluster.run_until("the sessions", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
-    assert_eq!(cluster.state.redis.moves.back().unwrap().loss, None);
+    assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
 
@@ -219,7 +221,7 @@ fn a_former_primary_that_still_leads_was_not_handed_over_to() {
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     cluster.silent.clear();
     cluster.redis.outdated.insert(GRA_1);
-    let (from, why) = (cluster.state.redis.token(), "asked by anna".to_owned());
+    let (from, why) = (cluster.core.state.redis.token(), "asked by anna".to_owned());
     cluster.agree(Command::Redis(RedisCommand::Begin { from, to: Some(GRA_1), why }));
     cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster).unwrap().0, SBG_1, "it has what was written meanwhile");
@@ -295,7 +297,7 @@ fn the_primary_follows_an_automatic_move_after_ten_minutes() {
         primary(cluster).is_some_and(|(node, _)| node == SBG_1)
     });
     assert!(took > Duration::from_secs(599), "{took:?}");
-    assert_eq!(cluster.state.redis.moves.back().unwrap().loss, None);
+    assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
 }
 
 #[test]
@@ -308,7 +310,7 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     cluster.now += frozen;
     cluster.tell(twinsite_controller::Input::Report(queued));
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
-    let loss = cluster.state.redis.moves.back().unwrap().loss.unwrap();
+    let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
     assert!(loss.last.unwrap() > frozen, "{loss:?}");
 }
 
@@ -319,8 +321,8 @@ fn the_loss_covers_the_delay_of_a_slow_link() {
     cluster.run(Duration::from_secs(1));
     cluster.redis.dead.insert(GRA_1);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
-    let loss = cluster.state.redis.moves.back().unwrap().loss.unwrap();
-    assert!(loss.last.unwrap() > cluster.state.spec.as_ref().unwrap().timing().lease, "{loss:?}");
+    let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
+    assert!(loss.last.unwrap() > cluster.core.state.spec.as_ref().unwrap().timing().lease, "{loss:?}");
 }
 
 #[test]
@@ -376,5 +378,5 @@ fn a_stopping_node_hands_its_primary_over_without_loss() {
     cluster.emptied.insert(GRA_1);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     cluster.run(Duration::from_secs(5));
-    assert_eq!(cluster.state.redis.moves.iter().map(|change| change.loss).collect::<Vec<_>>(), [None]);
+    assert_eq!(cluster.core.state.redis.moves.iter().map(|change| change.loss).collect::<Vec<_>>(), [None]);
 }

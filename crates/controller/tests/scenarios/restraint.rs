@@ -38,7 +38,7 @@ fn the_breaker_holds_a_move_away_from_a_living_owner_back_and_says_so() {
         assert_ne!(cluster.owner_node(), before);
     }
     let before = cluster.owner();
-    let site = cluster.state.owner_site(&ip()).unwrap().to_string();
+    let site = cluster.core.state.owner_site(&ip()).unwrap().to_string();
     cluster.fall_sick(&site);
     cluster.run(3 * SECOND);
     assert_eq!(cluster.owner(), before);
@@ -62,7 +62,7 @@ fn the_breaker_never_keeps_an_address_at_a_lost_owner() {
         cluster.silent.remove(&before.node);
         cluster.run(SECOND);
     }
-    assert_eq!(cluster.state.automatic_failovers.len(), 4);
+    assert_eq!(cluster.core.state.automatic_failovers.len(), 4);
 }
 
 #[test]
@@ -100,15 +100,17 @@ fn a_rolling_upgrade_does_not_open_the_breaker() {
         owner_ends(&mut cluster, ReleasedBy::Holder);
         assert_ne!(cluster.owner_node(), before);
     }
-    assert!(cluster.state.history.iter().skip(1).all(|operation| operation.reason == Reason::OwnerStopped));
-    assert!(cluster.state.automatic_failovers.is_empty());
+    assert!(
+        cluster.core.state.history.iter().skip(1).all(|operation| operation.reason == Reason::OwnerStopped)
+    );
+    assert!(cluster.core.state.automatic_failovers.is_empty());
     // The guardian sees the same process end a moment later; that makes no crash of it.
     let owner = cluster.owner().unwrap();
     cluster.silent.insert(owner.node);
     cluster.release(&ip(), &owner, ReleasedBy::Holder);
     cluster.release(&ip(), &owner, ReleasedBy::Guardian);
     cluster.run(SECOND);
-    assert!(cluster.state.automatic_failovers.is_empty());
+    assert!(cluster.core.state.automatic_failovers.is_empty());
 }
 
 #[test]
@@ -126,7 +128,7 @@ fn a_pause_holds_automatic_moves_back_and_ends_by_itself() {
     cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
     let after = cluster.since(began);
     assert!(after >= 3 * SECOND && after < 4 * SECOND, "{after:?}");
-    assert_eq!(cluster.state.pause, None);
+    assert_eq!(cluster.core.state.pause, None);
 }
 
 #[test]
@@ -149,14 +151,14 @@ fn a_pause_ends_even_where_the_states_clock_is_ahead() {
     cluster.wall_ahead = 0;
     cluster.elect();
     cluster.ask(OperatorAction::Pause { duration: Some(2 * SECOND), reason: "update".to_owned() }).unwrap();
-    let took = cluster.run_until("the end of the pause", |cluster| cluster.state.pause.is_none());
+    let took = cluster.run_until("the end of the pause", |cluster| cluster.core.state.pause.is_none());
     assert!(took >= 2 * SECOND && took < 3 * SECOND, "{took:?}");
 }
 
 #[test]
 fn who_only_observes_says_what_would_be_done_and_does_nothing() {
     let mut cluster = Cluster::new(|_| {});
-    let mut spec = twinsite_model::ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
+    let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.policy.observe_only = true;
     cluster.agree(Command::ApplySpec { spec: spec.into() });
     let wanted = cluster.moves_wanted();

@@ -2,12 +2,12 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, wanted};
 use std::time::Duration;
-use twinsite_controller::{Effect, MoveKind, MoveTarget, OperatorAction, ReleasedBy, election_order};
+use twinsite_controller::{Effect, OperatorAction, ReleasedBy, election_order};
 use twinsite_model::spec::{HumanDuration, NodeKind, NodeSpec};
-use twinsite_model::{ClusterSpec, Command, NodeId, Outcome, Step};
+use twinsite_model::{ClusterSpec, Command, MoveKind, MoveTarget, NodeId, Outcome, Step};
 
 fn with_lease(cluster: &Cluster, milliseconds: u64) -> Command {
-    let mut spec = ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
+    let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.timing.lease = Some(HumanDuration(Duration::from_millis(milliseconds)));
     Command::ApplySpec { spec: spec.into() }
 }
@@ -25,7 +25,7 @@ fn a_new_leader_resumes_the_journal_at_the_recorded_step() {
     assert_eq!(cluster.running(), Some(&before), "nothing is repeated, nothing given up");
     cluster.outside = true;
     cluster.run_until("the end", Cluster::is_settled);
-    let done = cluster.state.operation(before.id).unwrap();
+    let done = cluster.core.state.operation(before.id).unwrap();
     assert_eq!(done.ended.unwrap().1, Outcome::Verified);
     assert_eq!(done.steps[..6], before.steps[..6]);
     let again =
@@ -82,7 +82,7 @@ fn a_leader_that_had_not_applied_the_longer_lease_outwaits_it() {
     // The fence runs when the leader changes: the newcomer would only have to wait.
     cluster.silent.insert(GRA_1);
     cluster.ask(OperatorAction::Move(wanted(MoveKind::Failover, MoveTarget::Node(GRA_2), &[]))).unwrap();
-    let behind = cluster.state.clone();
+    let behind = cluster.core.state.clone();
     let longer = with_lease(&cluster, 2_000);
     cluster.agree(longer);
     let elected = cluster.now;
@@ -104,7 +104,7 @@ fn is_fence(command: &Command) -> bool {
 #[test]
 fn nodes_away_from_the_owner_stand_first_and_the_witness_last() {
     let cluster = Cluster::new(|spec| spec.floating_ips[0].sites.reverse());
-    let state = &cluster.state;
+    let state = &cluster.core.state;
     let spec = state.spec.as_ref().unwrap();
     let owner_site = state.owner_site(&ip()).unwrap();
     let order = election_order(state);

@@ -11,7 +11,7 @@ fn the_states_clock_follows_the_leaders_while_nothing_happens() {
     let ttl = Duration::from_secs(8);
     let mut cluster = Cluster::new(|spec| spec.sessions.room_ttl = HumanDuration(ttl));
     cluster.run(Duration::from_secs(10));
-    let late = cluster.wall().since(cluster.state.wall);
+    let late = cluster.wall().since(cluster.core.state.wall);
     assert!(late <= ttl / 4, "{late:?}");
 }
 
@@ -19,11 +19,11 @@ fn the_states_clock_follows_the_leaders_while_nothing_happens() {
 #[test]
 fn a_verdict_that_comes_to_pass_late_is_put_right() {
     let mut cluster = Cluster::new(|_| {});
-    let upstream = cluster.state.spec.as_ref().unwrap().upstreams[0].name.clone();
+    let upstream = cluster.core.state.spec.as_ref().unwrap().upstreams[0].name.clone();
     let late = NewVerdict { upstream: upstream.clone(), health: Verdict::Unhealthy, evidence: Vec::new() };
-    assert_eq!(cluster.state.verdict(&upstream), Verdict::Healthy);
+    assert_eq!(cluster.core.state.verdict(&upstream), Verdict::Healthy);
     cluster.agree(Command::SetVerdicts { verdicts: vec![late] });
     cluster.run_until("what everybody finds is agreed on", |cluster| {
-        cluster.state.verdict(&upstream) == Verdict::Healthy
+        cluster.core.state.verdict(&upstream) == Verdict::Healthy
     });
 }

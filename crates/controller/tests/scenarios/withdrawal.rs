@@ -7,14 +7,14 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName, Reason};
 
 fn with(cluster: &Cluster, ips: &[FloatingIpSpec]) -> OperatorAction {
-    let mut spec = ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
+    let mut spec = ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips = ips.to_vec();
     OperatorAction::ApplySpec(spec.into())
 }
 
 /// The address under its name, and under another.
 fn names(cluster: &Cluster) -> (FloatingIpSpec, FloatingIpSpec) {
-    let known = cluster.state.spec.as_ref().unwrap().floating_ips[0].clone();
+    let known = cluster.core.state.spec.as_ref().unwrap().floating_ips[0].clone();
     let name: FloatingIpName = "renamed".parse().unwrap();
     (known.clone(), FloatingIpSpec { name, ..known })
 }
@@ -25,11 +25,15 @@ fn an_address_changes_its_name_when_its_owner_has_let_go() {
     let (_, renamed) = names(&cluster);
     let action = with(&cluster, std::slice::from_ref(&renamed));
     cluster.ask(action).unwrap();
-    assert!(cluster.state.spec.as_ref().unwrap().floating_ip(&renamed.name).is_none(), "it is still held");
-    let took = cluster
-        .run_until("the placement", |cluster| cluster.state.owner(&renamed.name).is_some_and(|o| !o.revoked));
+    assert!(
+        cluster.core.state.spec.as_ref().unwrap().floating_ip(&renamed.name).is_none(),
+        "it is still held"
+    );
+    let took = cluster.run_until("the placement", |cluster| {
+        cluster.core.state.owner(&renamed.name).is_some_and(|o| !o.revoked)
+    });
     assert!(took < cluster.wait(), "{took:?}: the owner says that it has let go");
-    assert_eq!((cluster.owner(), cluster.state.pending_spec.as_ref()), (None, None));
+    assert_eq!((cluster.owner(), cluster.core.state.pending_spec.as_ref()), (None, None));
 }
 
 #[test]
@@ -42,9 +46,9 @@ fn a_changed_address_stays_at_its_owner() {
     cluster.ask(action).unwrap();
     cluster.run_until("the move", |cluster| cluster.owner().is_some_and(|owner| owner.token > before.token));
     assert_eq!(cluster.owner_node(), Some(before.node));
-    assert_eq!(cluster.state.spec.as_ref().unwrap().floating_ips, [moved]);
+    assert_eq!(cluster.core.state.spec.as_ref().unwrap().floating_ips, [moved]);
     cluster.run_until("the end of the move", Cluster::is_settled);
-    assert_eq!(cluster.state.pending_spec, None);
+    assert_eq!(cluster.core.state.pending_spec, None);
 }
 
 /// A pending removal that is reverted is not carried out first.
@@ -73,7 +77,8 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
     cluster.run_until("the release", |cluster| cluster.owner().is_none());
     let took = cluster.since(granted);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
-    let moves = cluster.state.history.iter().filter(|operation| operation.reason == Reason::Reconfigured);
+    let moves =
+        cluster.core.state.history.iter().filter(|operation| operation.reason == Reason::Reconfigured);
     assert_eq!(moves.count(), 1, "the history is for moves");
 }
 
@@ -87,17 +92,17 @@ fn an_address_that_is_gone_does_not_keep_leadership_where_it_is() {
     let (first, _) = names(&cluster);
     let action = with(&cluster, &[first, second.clone()]);
     cluster.ask(action).unwrap();
-    cluster.run_until("both are placed", |cluster| cluster.state.owner(&second.name).is_some());
+    cluster.run_until("both are placed", |cluster| cluster.core.state.owner(&second.name).is_some());
     let turn = |cluster: &Cluster, node| {
-        let order = twinsite_controller::election_order(&cluster.state);
+        let order = twinsite_controller::election_order(&cluster.core.state);
         order.iter().position(|other| *other == node).unwrap()
     };
     assert!(turn(&cluster, GRA_1) > 1, "its site owns both");
-    let quiet = |cluster: &Cluster| cluster.state.floating_ips.values().all(|ip| ip.operation.is_none());
+    let quiet = |cluster: &Cluster| cluster.core.state.floating_ips.values().all(|ip| ip.operation.is_none());
     cluster.run_until("all is quiet", quiet);
     let action = with(&cluster, &[]);
     cluster.ask(action).unwrap();
-    cluster.run_until("both are free", |cluster| cluster.state.pending_spec.is_none());
+    cluster.run_until("both are free", |cluster| cluster.core.state.pending_spec.is_none());
     assert_eq!(turn(&cluster, GRA_1), 0, "what is not named does not count");
     assert_eq!(turn(&cluster, WITNESS), 4);
 }

@@ -5,11 +5,11 @@
 //! runner looks for.
 
 use super::{Archive, ArchiveError};
-use crate::lab::life::Life;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use twinsite_testbed::lab::life::Life;
 
 const LOCK: &str = "running.json";
 const ABORT: &str = ".abort-";

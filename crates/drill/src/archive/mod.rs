@@ -18,12 +18,12 @@ pub use junit::junit;
 pub use page::page;
 
 use crate::engine::{REPORT_VERSION, Report};
-use crate::lab::life::Life;
 use serde::Deserialize;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
+use twinsite_testbed::lab::life::Life;
 
 /// How many reports are kept; older ones are removed.
 pub const ENTRIES_MAX: usize = 200;

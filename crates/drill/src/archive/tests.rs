@@ -1,8 +1,8 @@
 use super::*;
 use crate::audit::Audit;
 use crate::engine::{Origin, RunReport, Verdict};
-use crate::process::Log;
 use serde_json::json;
+use twinsite_testbed::process::Log;
 
 /// A report as it is read back, of a failover in a lab or on loopback addresses.
 pub(super) fn report(name: &str, began_ms: u64) -> Report {

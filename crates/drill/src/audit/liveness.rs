@@ -4,41 +4,16 @@
 //! "Fixed" means that it is the same majority and the same node for the whole time. A majority at each moment is not
 //! enough: its members may change faster than any of them can act.
 
-use crate::layout::{InstancePlace, Layout, NodePlace};
-use crate::measure::hosts::Period;
-use crate::measure::{Answer, Kind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, SiteName, Timing, UpstreamName};
+use twinsite_testbed::layout::{InstancePlace, Layout, NodePlace};
+use twinsite_testbed::measure::condition::NodeCondition;
+use twinsite_testbed::measure::hosts::Period;
+use twinsite_testbed::measure::{Answer, Kind};
 
 /// Conditions that were not looked at for longer are unknown in between.
 const BLIND: Duration = Duration::from_secs(1);
-
-/// Condition of a node, with its guardian and its host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum NodeCondition {
-    /// It can serve the address.
-    Well,
-    /// It votes, and cannot serve the address: clients do not reach its port, or its interface or certificate is wrong.
-    Unfit,
-    /// It runs outside of the timings: it has just started, or its disk is full.
-    Impaired,
-    /// It ended in good order and released what it held.
-    Released,
-    /// The node does not run, or no traffic passes to and from its host.
-    Gone,
-}
-
-impl NodeCondition {
-    /// Whether it counts for a quorum.
-    const fn votes(self) -> bool {
-        matches!(self, Self::Well | Self::Unfit)
-    }
-
-    const fn runs(self) -> bool {
-        matches!(self, Self::Well | Self::Unfit | Self::Impaired)
-    }
-}
 
 /// Condition of one direction between two sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -5,15 +5,15 @@ mod store;
 
 pub use store::StoreFollower;
 
-use crate::engine::run::since;
 use crate::engine::{Check, WatchItem};
-use crate::measure::announced::{self, Settled};
-use crate::measure::hosts::Answering;
-use crate::measure::{Evidence, Recording, dual, holders, kernel, rooms};
+use crate::time::since;
 use liveness::Unserved;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use twinsite_model::{Event, Token};
+use twinsite_testbed::measure::announced::{self, Settled};
+use twinsite_testbed::measure::hosts::Answering;
+use twinsite_testbed::measure::{Evidence, Recording, dual, holders, kernel, rooms};
 
 /// The check that needs a machine that runs: an announcement follows the address in its time.
 pub const ANNOUNCED: &str = "announced-address";
@@ -239,7 +239,7 @@ fn pinned_under(event: &Event) -> Option<Token> {
 }
 
 /// Whole milliseconds, rounded up: what is not nothing must not look like it.
-pub(crate) fn ceil_ms(duration: Duration) -> u64 {
+pub fn ceil_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }
 

@@ -99,10 +99,10 @@ async fn read(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::layout::{Layout, Shape, Store};
-    use crate::process::{Block, Launcher};
     use std::time::Instant;
     use twinsite_model::Profile;
+    use twinsite_testbed::layout::{Layout, Shape, Store};
+    use twinsite_testbed::process::{Block, Launcher};
 
     async fn redis_at(url: &str) -> redis::aio::MultiplexedConnection {
         let client = redis::Client::open(url).unwrap();

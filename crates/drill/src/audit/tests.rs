@@ -1,8 +1,8 @@
 use super::*;
-use crate::measure::hosts::Share;
-use crate::measure::{Answer, Identity, Kind};
 use std::time::Instant;
 use twinsite_model::{Incarnation, NodeId, Owner, Revision, WallTime};
+use twinsite_testbed::measure::hosts::Share;
+use twinsite_testbed::measure::{Answer, Identity, Kind};
 
 fn answer(at: Instant, node: &str, epoch: u64) -> Answer {
     Answer {

@@ -2,18 +2,18 @@
 
 use super::run::Run;
 use super::{ApiError, ClusterApi};
-use crate::process::ProcessName;
-use crate::provider::Provider;
 use crate::scenario::{
     Action, Condition, Destination, NodeTarget, Processes, Recover, Repeat, SiteTarget, SpecChange, Step,
 };
-use crate::wan::Shape;
 use futures_util::future::BoxFuture;
 use std::fmt::{self, Write as _};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{NodeName, SiteName};
+use twinsite_testbed::process::ProcessName;
+use twinsite_testbed::provider::Provider;
+use twinsite_testbed::wan::Shape;
 
 /// How long each node of a rolling restart may take to be healthy again.
 const RESTART_PATIENCE: Duration = Duration::from_secs(30);

@@ -1,16 +1,16 @@
 //! What a drill runs on: processes on loopback addresses, or on the network of a lab.
 
-use crate::audit::liveness::NodeCondition;
-use crate::lab::Prober;
-use crate::lab::holding::HostKernel;
-use crate::layout::Layout;
-use crate::meeting::Answers;
-use crate::process::{Cluster, Log, PidTable, ProcessError, ProcessName, Restarted};
-use crate::provider::Provider;
-use crate::wan;
 use futures_util::future::BoxFuture;
 use std::time::Duration;
 use twinsite_model::{NodeName, SiteName, UpstreamName};
+use twinsite_testbed::lab::Prober;
+use twinsite_testbed::lab::holding::HostKernel;
+use twinsite_testbed::layout::Layout;
+use twinsite_testbed::measure::condition::NodeCondition;
+use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::process::{Cluster, Log, PidTable, ProcessError, ProcessName, Restarted};
+use twinsite_testbed::provider::Provider;
+use twinsite_testbed::wan;
 
 /// Why a backend could not do what a step asks for.
 #[derive(Debug, thiserror::Error)]

@@ -1,26 +1,13 @@
 //! A drill's effects on the cluster, as input for the liveness rule: conditions in time order, and excuses.
 
 use super::Backend;
-use super::run::Run;
-use crate::audit::liveness::{
-    Bounds, Conditions, Excuse, History, LinkCondition, NodeCondition, Unserved, unserved,
-};
-use crate::measure::hosts::Period;
+use super::run::{Circumstances, Run};
+use crate::audit::liveness::{Bounds, Conditions, Excuse, LinkCondition, Unserved, unserved};
 use crate::scenario::{Action, PolicyChange};
-use crate::wan::{Percent, Shape};
 use std::time::{Duration, Instant};
-
-/// Conditions and excuses recorded during a run.
-#[derive(Debug, Default)]
-pub(super) struct Circumstances {
-    history: History,
-    observe_only: bool,
-    paused_until: Option<Instant>,
-    recovered: bool,
-    provider_fails: bool,
-    /// Whether no node can serve the address by the specification in force.
-    nobody_can: bool,
-}
+use twinsite_testbed::measure::condition::NodeCondition;
+use twinsite_testbed::measure::hosts::Period;
+use twinsite_testbed::wan::{Percent, Shape};
 
 impl Circumstances {
     fn excuse(&self, now: Instant) -> Option<Excuse> {

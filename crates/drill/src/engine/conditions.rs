@@ -3,13 +3,13 @@
 use super::actions::list;
 use super::run::Run;
 use super::{Backend, ClusterApi, ClusterStatus, EngineError};
-use crate::layout::Layout;
-use crate::measure::Identity;
-use crate::process::ProcessName;
 use crate::scenario::Condition;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_model::{SiteName, Verdict};
+use twinsite_testbed::layout::Layout;
+use twinsite_testbed::measure::Identity;
+use twinsite_testbed::process::ProcessName;
 
 const POLL: Duration = Duration::from_millis(20);
 /// An answer within so long means that somebody answers, none that nobody does.

@@ -2,9 +2,9 @@
 
 use super::actions::{Failed, list};
 use super::run::Run;
-use crate::process::ProcessName;
 use crate::scenario::{Hosts, Processes, RedisAction, Upstream};
 use twinsite_model::NodeName;
+use twinsite_testbed::process::ProcessName;
 
 impl Run<'_> {
     /// The nodes of hosts that are hit now.

@@ -1,10 +1,10 @@
 //! What a prober saw of a lab's hosts, in the words of the report.
 
 use super::report::{AnsweringReport, HostReport};
-use super::run::whole_ms;
 use crate::audit::ceil_ms;
-use crate::measure::hosts::{Answering, Period};
+use crate::time::whole_ms;
 use std::time::Instant;
+use twinsite_testbed::measure::hosts::{Answering, Period};
 
 /// Changes of one host that the timeline has room for.
 const LINES_MAX: usize = 20;
@@ -47,8 +47,8 @@ pub(super) fn lines(found: &Answering, within: Period) -> Vec<(Instant, String)>
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::hosts::{HostAnswers, Share};
     use std::time::Duration;
+    use twinsite_testbed::measure::hosts::{HostAnswers, Share};
 
     #[test]
     fn what_is_not_nothing_is_not_rounded_away_and_times_are_since_the_fault() {

@@ -8,8 +8,11 @@ mod backend;
 mod circumstances;
 mod cluster_api;
 mod conditions;
+mod error;
 mod faults;
 mod hosts;
+mod journal;
+mod perform;
 pub(crate) mod phases;
 mod render;
 mod report;
@@ -18,23 +21,25 @@ pub(crate) mod run;
 pub(crate) mod spans;
 pub(crate) mod verdict;
 
+pub use crate::check::Check;
 pub use backend::{Backend, BackendError};
 pub use cluster_api::{ApiError, ClusterApi, ClusterStatus, RedisStatus, WatchItem};
+pub use error::EngineError;
 pub use report::{
-    AnsweringReport, Attempts, Check, CountReport, GapMs, HostReport, LimitReport, Origin, PhasesMs,
-    REPORT_VERSION, Report, Requests, RunReport, TimelineEntry, TunnelReport, Verdict,
+    AnsweringReport, Attempts, CountReport, GapMs, HostReport, LimitReport, Origin, PhasesMs, REPORT_VERSION,
+    Report, Requests, RunReport, TimelineEntry, TunnelReport, Verdict,
 };
 pub use spans::{GapSpan, NodeSpans, PhaseSpan, Spans};
 
 use crate::audit::Audit;
-use crate::layout::{Ground, Store};
-use crate::measure::Recorder;
 use crate::scenario::{LeaderPlace, NetworkNeeded, Scenario, StoreNeeded};
 use report::disturbs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use twinsite_machine::{Awake, Pulse};
+use twinsite_testbed::layout::{Ground, Store};
+use twinsite_testbed::measure::Recorder;
 
 /// How a scenario is run.
 #[derive(Debug, Clone)]
@@ -64,46 +69,6 @@ pub struct DrillProgress {
     pub clients: Option<Arc<Recorder>>,
 }
 
-/// Why a drill could not be run. A drill that runs and breaks a limit is no error but a report.
-#[derive(Debug, thiserror::Error)]
-pub enum EngineError {
-    /// The cluster is not as the scenario needs it, and cannot be made so.
-    #[error("the drill was not begun: {0}")]
-    Guard(String),
-    /// The cluster did not become healthy before or after a run.
-    #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*within))]
-    NotHealthy {
-        /// How long was waited.
-        within: Duration,
-        /// What was missing.
-        why: String,
-    },
-    /// The backend failed.
-    #[error(transparent)]
-    Backend(#[from] BackendError),
-    /// The cluster could not be asked.
-    #[error("the cluster could not be asked: {0}")]
-    Api(#[from] ApiError),
-    /// The session store's record could not be read.
-    #[error("the session store's record of writes could not be read: {0}")]
-    Store(#[from] redis::RedisError),
-    /// The machine refused something.
-    #[error("{0}")]
-    Io(#[from] std::io::Error),
-    /// It did not come about, but the machine that measures stood still meanwhile.
-    #[error(
-        "{problem}; but this machine itself stood still for {} meanwhile, so that says nothing: run it again when nothing \
-         else is done here",
-        humantime::format_duration(*stalled)
-    )]
-    Disturbed {
-        /// For how long, without a pause.
-        stalled: Duration,
-        /// What did not come about.
-        problem: Box<EngineError>,
-    },
-}
-
 /// Whether a cluster with this store, on this ground, is one that a scenario can be run on.
 pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), EngineError> {
     if scenario.guards.store == StoreNeeded::OwnRedis && *store != Store::OwnRedis {
@@ -118,7 +83,7 @@ pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), E
 }
 
 /// Waits until a cluster is whole, seen from outside and by itself, and has its leader where it is wanted.
-pub(crate) async fn made_ready(
+pub async fn made_ready(
     backend: &mut dyn Backend,
     api: &dyn ClusterApi,
     leader: LeaderPlace,
@@ -139,7 +104,7 @@ pub async fn run(
     progress: &mut (dyn FnMut(DrillProgress) + Send),
 ) -> Result<Report, EngineError> {
     suits(scenario, backend.layout().ground, &backend.layout().store)?;
-    let (runs, began) = (options.runs.max(1), run::wall_now());
+    let (runs, began) = (options.runs.max(1), crate::time::wall_now());
     let mut reports = Vec::new();
     let mut audit = Audit::clean();
     let mut aborted = false;
@@ -163,7 +128,7 @@ pub async fn run(
         let stalled = pulse.most_lost(began, Instant::now());
         let (mut report, found) =
             performed.map_err(|problem| excused(problem, stalled, disturbs(backend.layout().profile)))?;
-        report.machine_stalled_ms = Some(run::whole_ms(stalled));
+        report.machine_stalled_ms = Some(crate::time::whole_ms(stalled));
         report.logs = backend.logs();
         aborted = report.aborted;
         audit.merge(found);
@@ -189,7 +154,7 @@ fn excused(problem: EngineError, stalled: Duration, disturbs: Duration) -> Engin
     if stalled < disturbs || !is_late {
         return problem;
     }
-    let stalled = Duration::from_millis(run::whole_ms(stalled));
+    let stalled = Duration::from_millis(crate::time::whole_ms(stalled));
     EngineError::Disturbed { stalled, problem: Box::new(problem) }
 }
 

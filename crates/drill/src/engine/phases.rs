@@ -3,10 +3,10 @@
 use super::WatchItem;
 use super::report::PhasesMs;
 use super::spans::PhaseSpan;
-use crate::measure::{Answer, Identity};
 use std::collections::BTreeMap;
 use std::time::Instant;
-use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, redis};
+use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, event};
+use twinsite_testbed::measure::{Answer, Identity};
 
 /// The phases of every move after the fault, each from its start to its end. The first begins with what nobody had
 /// decided yet: `detect`, from the fault to the decision.
@@ -100,7 +100,7 @@ pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option
         Event::RedisGivenUp { .. }
         | Event::RedisFenced { .. }
         | Event::RedisAppointed { .. }
-        | Event::RedisModeSet { .. } => redis::in_words(event, name)?,
+        | Event::RedisModeSet { .. } => event::describe_redis(event, name)?,
         Event::TicketKeyRotated => "another key of session tickets".to_owned(),
         Event::CertificateWithdrawn { serial, .. } => format!("certificate {serial} is withdrawn"),
         Event::FormatRaised(_) => "a newer format".to_owned(),

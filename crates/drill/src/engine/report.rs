@@ -2,14 +2,15 @@
 
 use super::spans::Spans;
 use crate::audit::Audit;
-use crate::measure::{Counts, gap};
-use crate::process::Log;
+use crate::check::Check;
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_machine::DISTURBS;
 use twinsite_model::{Profile, Timing};
+use twinsite_testbed::measure::{Counts, gap};
+use twinsite_testbed::process::Log;
 
 /// The version of the report's JSON. It grows when something in it changes its meaning or goes away.
 pub const REPORT_VERSION: u32 = 1;
@@ -47,17 +48,6 @@ impl Verdict {
             Self::Disturbed => Some("the machine that measured stood still meanwhile"),
         }
     }
-}
-
-/// One thing that must hold.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Check {
-    /// Its name.
-    pub name: Cow<'static, str>,
-    /// Whether it held.
-    pub holds: bool,
-    /// What was so, in a line.
-    pub line: String,
 }
 
 /// On what it was measured.
@@ -311,7 +301,7 @@ pub struct TunnelReport {
 
 impl From<gap::Tunnels> for TunnelReport {
     fn from(tunnels: gap::Tunnels) -> Self {
-        Self { lost: tunnels.lost, back: tunnels.back, longest_ms: super::run::whole_ms(tunnels.longest) }
+        Self { lost: tunnels.lost, back: tunnels.back, longest_ms: crate::time::whole_ms(tunnels.longest) }
     }
 }
 

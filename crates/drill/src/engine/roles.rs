@@ -1,13 +1,13 @@
 //! Who plays which role, and who has been hit.
 
 use super::ClusterStatus;
-use crate::layout::{Layout, NodePlace};
-use crate::measure::Tunnel;
-use crate::process::ProcessName;
 use crate::scenario::{InstanceTarget, NodeTarget, Processes, SiteTarget};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{NodeName, SiteName, Token, UpstreamName};
+use twinsite_testbed::layout::{Layout, NodePlace};
+use twinsite_testbed::measure::Tunnel;
+use twinsite_testbed::process::ProcessName;
 
 /// The roles: sites as they were before the first step, owner and leader as last known.
 #[derive(Debug)]

@@ -1,11 +1,11 @@
 //! When things were so, in milliseconds since the first step: what a drawing to scale needs beside the timeline.
 
-use crate::measure::answered;
-use crate::measure::hosts::Period;
-use crate::measure::{Kind, Recording, gap};
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 use std::time::Instant;
+use twinsite_testbed::measure::answered;
+use twinsite_testbed::measure::hosts::Period;
+use twinsite_testbed::measure::{Kind, Recording, gap};
 
 /// The spans of one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,8 +81,8 @@ pub(crate) fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Inst
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::measure::{Answer, Identity};
     use std::time::Duration;
+    use twinsite_testbed::measure::{Answer, Identity};
 
     #[test]
     fn what_clients_saw_is_told_since_the_fault() {

@@ -1,12 +1,13 @@
 //! Judging: expectations, limits, audit.
 
-use super::report::{Check, CountReport, LimitReport, Origin, REPORT_VERSION, Report, RunReport, Verdict};
-use super::run::whole_ms;
+use super::report::{CountReport, LimitReport, Origin, REPORT_VERSION, Report, RunReport, Verdict};
 use super::{ClusterStatus, WatchItem};
 use crate::audit::{self, Audit};
-use crate::layout::{Ground, Layout, Store};
+use crate::check::Check;
 use crate::scenario::{Expect, Limits, OwnerExpected, Scenario};
+use crate::time::whole_ms;
 use twinsite_model::{Event, NodeName, Profile, SiteName, WallTime};
+use twinsite_testbed::layout::{Ground, Layout, Store};
 
 /// How often the owner changed.
 pub(crate) fn moves(journal: &[WatchItem]) -> u32 {

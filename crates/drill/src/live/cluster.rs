@@ -1,10 +1,10 @@
 //! What a drill on the live cluster asks of it, beside what every drill asks, and what it sees from outside.
 
 use crate::engine::{ApiError, ClusterApi, ClusterStatus};
-use crate::measure::{Identity, Recording};
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use twinsite_model::{DrillId, NodeName, SiteName};
+use twinsite_testbed::measure::{Identity, Recording};
 
 /// The cluster at one moment, with what concerns drills.
 #[derive(Debug, Clone, PartialEq, Eq)]

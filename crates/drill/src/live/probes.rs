@@ -5,15 +5,15 @@
 //! waits.
 
 use super::cluster::{Probes, Seen};
-use crate::load::http::{Failure, ask_once};
-use crate::load::{IDENTITY_PATH, PATIENCE};
-use crate::measure::{Answer, Identity, Kind, Recorder, Recording};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_testbed::load::http::{Failure, ask_once};
+use twinsite_testbed::load::{IDENTITY_PATH, PATIENCE};
+use twinsite_testbed::measure::{Answer, Identity, Kind, Recorder, Recording};
 
 /// The pause between new connections.
 const EVERY: Duration = Duration::from_millis(20);

@@ -1,19 +1,19 @@
 //! The report of a drill on the live cluster, and what of it is agreed on.
 
 use crate::audit::{Audit, audit};
-use crate::engine::run::{since, whole_ms};
 use crate::engine::verdict::{MeasuredOn, judge_on};
 use crate::engine::{
     Attempts, Check, GapMs, Origin, Report, Requests, RunReport, TimelineEntry, TunnelReport, Verdict,
     WatchItem, phases, spans,
 };
-use crate::measure::hosts::Period;
-use crate::measure::{Kind, Recording, gap};
 use crate::scenario::{Limits, Scenario};
+use crate::time::{since, whole_ms};
 use std::time::Instant;
 use twinsite_model::drill::SUMMARY_BYTES_MAX;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{ClusterSpec, Event, FloatingIpName, WallTime};
+use twinsite_testbed::measure::hosts::Period;
+use twinsite_testbed::measure::{Kind, Recording, gap};
 
 /// Everything that a report is made of.
 pub(super) struct Measured<'a> {

@@ -5,9 +5,9 @@ use super::limits::{self, ANSWER_MAX, BEFORE, exceeded, steps_at_most};
 use super::places::Places;
 use super::report::{self, Measured};
 use super::watchman::{Abort, Watchman};
-use crate::engine::run::wall_now;
 use crate::engine::{ApiError, Check, Report, WatchItem, verdict};
 use crate::scenario::{Limits, Scenario};
+use crate::time::wall_now;
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
@@ -354,7 +354,7 @@ impl<'a> Run<'a> {
     }
 
     /// Who answered a moment ago.
-    pub(super) fn answered_by(&self) -> Option<crate::measure::Identity> {
+    pub(super) fn answered_by(&self) -> Option<twinsite_testbed::measure::Identity> {
         let (at, identity) = self.probes.seen().newest?;
         (at.elapsed() < RECENT).then_some(identity)
     }

@@ -1,7 +1,7 @@
 //! What can be drawn: a line that breaks something, and the lines that mend it.
 
-use crate::layout::{Ground, Layout};
 use fastrand::Rng;
+use twinsite_testbed::layout::{Ground, Layout};
 
 /// What must not be broken in two places at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,13 +9,13 @@ mod faults;
 #[cfg(test)]
 mod tests;
 
-use crate::layout::{Ground, Layout, Shape, Store};
 use crate::scenario::{Scenario, ScenarioError};
 use fastrand::Rng;
 use faults::{Fault, Menu};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
 
 /// How long a drawn drill may be, in minutes: faults for longer are more text than a scenario may have.
 pub const MINUTES: RangeInclusive<u32> = 1..=45;

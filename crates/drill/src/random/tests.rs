@@ -22,7 +22,9 @@ fn broken_by(action: &Action) -> Broken {
     };
     let (cluster, instances, store) = match action {
         Action::Kill(hit) | Action::Freeze(hit) | Action::Stop(hit) => return processes(hit),
-        Action::Upstream(upstream) => (0, u32::from(upstream.answer != crate::meeting::Answers::Well), 0),
+        Action::Upstream(upstream) => {
+            (0, u32::from(upstream.answer != twinsite_testbed::meeting::Answers::Well), 0)
+        }
         Action::Redis(action) => (0, 0, u32::from(breaks_redis(*action))),
         Action::Thaw(_) | Action::Start(_) | Action::HealLinks | Action::Wait(_) => (0, 0, 0),
         Action::Cut(_)

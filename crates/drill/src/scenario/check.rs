@@ -4,12 +4,12 @@ use super::limit::Limit;
 use super::steps::{Action, Hosts, Processes, Repeat, SpecChange, Step};
 use super::target::{InstanceTarget, NodeTarget};
 use super::{FORMAT_VERSION, NetworkNeeded, Scenario, StoreNeeded};
-use crate::layout::Family;
-use crate::wan::Percent;
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::{Profile, Timing};
+use twinsite_testbed::layout::Family;
+use twinsite_testbed::wan::Percent;
 
 /// The longest single pause or observation in a scenario.
 const PAUSE_MAX: Duration = Duration::from_hours(1);

@@ -22,16 +22,16 @@ pub use steps::{
 };
 pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 
-use crate::layout::{self, Ground};
-use crate::load::{Entry, LoadPlan};
-use crate::meeting::Answers;
-use crate::provider::ProviderPlan;
 use serde::Deserialize;
 use std::path::Path;
 use std::time::Duration;
 use toml::Spanned;
 use twinsite_model::spec::{AnnounceMode, HumanDuration, ProbeKind};
 use twinsite_model::{Profile, Timing};
+use twinsite_testbed::layout::{self, Ground};
+use twinsite_testbed::load::{Entry, LoadPlan};
+use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::provider_plan::ProviderPlan;
 
 /// The version of the format that this program reads.
 pub const FORMAT_VERSION: u32 = 1;

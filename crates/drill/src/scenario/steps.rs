@@ -2,12 +2,12 @@
 
 use super::limit::Limit;
 use super::target::{InstanceTarget, NodeTarget, SiteTarget};
-use crate::meeting::Answers;
-use crate::provider::Trouble;
-use crate::wan::Percent;
 use serde::Deserialize;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, HumanDuration, PolicySpec};
+use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::provider_plan::Trouble;
+use twinsite_testbed::wan::Percent;
 
 /// One thing that is done.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]

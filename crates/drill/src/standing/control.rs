@@ -2,7 +2,6 @@
 //! one line back. A line that is too long, too late or makes no sense gets an answer that says so, and does nothing.
 
 use super::status::LabStatus;
-use crate::wan::{Percent, Shape};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Permissions};
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -18,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
+use twinsite_testbed::wan::{Percent, Shape};
 
 /// The version of what is said.
 const VERSION: u32 = 1;

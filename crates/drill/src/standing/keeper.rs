@@ -3,17 +3,17 @@
 use super::control::{Answer, Asked, ControlSocket, LinkChange, ProcessAct, Wish};
 use super::register::{Claim, Found, Record};
 use super::status::{HostStatus, LabStatus, LinkStatus, ProcessStatus};
-use crate::lab::holding::HostKernel;
-use crate::lab::life::ProcessState;
-use crate::lab::{Lab, LabError};
-use crate::layout::Layout;
-use crate::process::{Cluster, ProcessName};
-use crate::wan::Shape;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_model::{NodeName, SiteName};
+use twinsite_testbed::lab::holding::HostKernel;
+use twinsite_testbed::lab::life::ProcessState;
+use twinsite_testbed::lab::{Lab, LabError};
+use twinsite_testbed::layout::Layout;
+use twinsite_testbed::process::{Cluster, ProcessName};
+use twinsite_testbed::wan::Shape;
 
 /// How long is waited until a process does what it was told by a signal, and how often is looked.
 const OBEYS_WITHIN: Duration = Duration::from_secs(2);

@@ -4,9 +4,6 @@
 //! folders has the register's lock, so that of two who want the same name one gets it.
 
 use super::LabName;
-use crate::lab::life::Life;
-use crate::lab::{HostPlace, leftovers, places};
-use crate::layout::Layout;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
@@ -16,6 +13,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use twinsite_model::Profile;
+use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::lab::{HostPlace, leftovers, places};
+use twinsite_testbed::layout::Layout;
 
 /// Where all labs of a machine are noted. It is gone after a restart of the machine, as they are.
 const ROOT: &str = "/run/twinsite-lab";

@@ -1,15 +1,15 @@
 //! How a lab is, in words that go over its control socket and to scripts.
 
 use super::LabName;
-use crate::lab::HostPlace;
-use crate::lab::holding::Holding;
-use crate::lab::life::ProcessState;
-use crate::wan::{Percent, Shape};
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{Profile, SiteName};
+use twinsite_testbed::lab::HostPlace;
+use twinsite_testbed::lab::holding::Holding;
+use twinsite_testbed::lab::life::ProcessState;
+use twinsite_testbed::wan::{Percent, Shape};
 
 /// How a lab is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

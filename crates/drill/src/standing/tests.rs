@@ -1,8 +1,6 @@
 //! Names and their folders; and a control socket that is asked nonsense.
 
 use super::*;
-use crate::lab::life::Life;
-use crate::layout::{Ground, Layout, Shape, Store};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use std::fs;
@@ -14,6 +12,8 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use twinsite_model::Profile;
+use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
 
 fn layout() -> Layout {
     Layout::on(Ground::Lab, 0, Profile::Wan, &Shape::default(), Store::Embedded)

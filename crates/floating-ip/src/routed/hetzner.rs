@@ -6,7 +6,7 @@
 //! for about a hundred questions of all hosts together, so they are asked seldom, and more often only for a while when
 //! something is expected.
 
-use super::https::{Answer, Endpoint, Https, HttpsSetupError, NoAnswer, secret_header, segment};
+use super::https::{Answer, Endpoint, Https, NoAnswer, secret_header, segment};
 use super::secret::Secret;
 use super::servers::{Destination, is_same, unnamed};
 use super::settling::Settling;
@@ -23,6 +23,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
+use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, Errand};
 
 /// How long an address may take to be routed; the documentation says 40 to 60 seconds.
@@ -65,8 +66,8 @@ impl HetznerRobot {
     ///
     /// # Errors
     ///
-    /// See [`HttpsSetupError`].
-    pub fn new(config: HetznerConfig) -> Result<Self, HttpsSetupError> {
+    /// See [`TlsSetupError`].
+    pub fn new(config: HetznerConfig) -> Result<Self, TlsSetupError> {
         let https = Https::new(config.endpoint, config.authorities.as_deref())?;
         Ok(Self(Arc::new(Client { https, user: config.user, password: config.password })))
     }

@@ -19,10 +19,11 @@ mod strict_server;
 pub use everywhere::{Admission, Everywhere, Serving, examine_routed};
 pub use exec::{Exec, ExecConfig};
 pub use hetzner::{HetznerConfig, HetznerRobot};
-pub use https::{Endpoint, EndpointError, HttpsSetupError};
+pub use https::{Endpoint, EndpointError};
 pub use ovh::{Ovh, OvhConfig, OvhLogin};
 pub use secret::Secret;
 pub use servers::{Destination, Server};
+pub use twinsite_connector::TlsSetupError;
 
 use crate::provider::Work;
 use std::time::Duration;

@@ -1,6 +1,7 @@
 //! Drills on the live cluster: one at a time, never in the way of something, never for ever.
 
-use super::{Effect, Handled, Refusal};
+use super::refusal::Refusal;
+use super::{Effect, Handled};
 use crate::command::Command;
 use crate::drill::{
     DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, DrillRecord, DrillStop, RunningDrill,

@@ -1,7 +1,8 @@
 //! The journal of calls at a provider. At most one errand for an address is under way, and none under an older token
 //! than the owner's.
 
-use super::{Effect, Handled, Refusal};
+use super::refusal::Refusal;
+use super::{Effect, Handled};
 use crate::command::Command;
 use crate::errand::{Errand, ErrandEnd};
 use crate::event::Event;
@@ -83,10 +84,10 @@ fn under_way(entry: &mut FloatingIpState, id: ErrandId) -> Result<&mut Errand, R
 mod tests {
     use super::*;
     use crate::command::Proposal;
+    use crate::format::Format;
     use crate::ids::{NodeId, Token};
     use crate::samples;
     use crate::spec::ProviderKind;
-    use crate::state::Format;
     use crate::time::WallTime;
     use std::sync::Arc;
     use std::time::Duration;

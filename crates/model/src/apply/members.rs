@@ -1,11 +1,15 @@
 //! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate stays withdrawn.
 
-use super::{Handled, Refusal};
+use super::Handled;
+use super::refusal::Refusal;
 use crate::apply::Effect;
 use crate::certificates::{CertificateSerial, REASON_LENGTH_MAX, WITHDRAWN_MAX, Withdrawal};
 use crate::event::Event;
+use crate::faults::{Fault, Faults};
+use crate::format::Format;
+use crate::ids::NodeId;
 use crate::spec::{ClusterSpec, NodeSpec};
-use crate::state::{Format, State};
+use crate::state::{NodeLife, State};
 use crate::time::WallTime;
 
 /// Reason why a single node that is put into the specification cannot have its id: another member has it.
@@ -59,5 +63,43 @@ impl State {
         let withdrawal = Withdrawal { since: now, by: by.to_owned(), reason };
         self.withdrawn_certificates.insert(serial.clone(), withdrawal);
         Ok((Effect::Done, vec![event]))
+    }
+}
+
+impl State {
+    pub(super) fn raise_format(&mut self, format: Format) -> Handled {
+        if format <= self.format {
+            return Ok((Effect::Unchanged, Vec::new()));
+        }
+        let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
+        let all_read = spec
+            .nodes
+            .iter()
+            .all(|node| self.nodes.get(&node.id).is_some_and(|life| life.format_max >= format));
+        if !all_read && !Faults::here().has(Fault::FormatRaisedTooEarly) {
+            return Err(Refusal::FormatUnsupported(format));
+        }
+        self.format = format;
+        Ok((Effect::Done, vec![Event::FormatRaised(format)]))
+    }
+
+    pub(super) fn record_life(&mut self, node: NodeId, life: NodeLife) -> Handled {
+        if self.retired_nodes.contains(&node) {
+            return Err(Refusal::RetiredNode(node));
+        }
+        if self.spec.as_ref().ok_or(Refusal::NoSpec)?.node(node).is_none() {
+            return Err(Refusal::UnknownNode(node));
+        }
+        let (reads, used) = (life.format_max, self.format);
+        if reads < used {
+            return Err(Refusal::FormatTooOld { node, reads, used });
+        }
+        let incarnation = life.incarnation;
+        // Lives of one disk are counted upwards, so a report that was late cannot bring an earlier one back.
+        if self.nodes.get(&node).is_some_and(|known| known.incarnation >= incarnation) {
+            return Ok((Effect::Unchanged, Vec::new()));
+        }
+        self.nodes.insert(node, life);
+        Ok((Effect::Done, vec![Event::NodeStarted { node, incarnation }]))
     }
 }

@@ -1,13 +1,16 @@
 //! The journal's transitions. Every one checks that it comes in order, so that no leader, however confused, can
 //! give out a token before the old owner is fenced.
 
-use super::{Effect, Handled, Refusal};
+use super::refusal::Refusal;
+use super::{Effect, Handled};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
 use crate::failures::{FailedOwners, LostLife};
+use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
-use crate::state::{EVIDENCE_MAX, FloatingIpState, Format, HISTORY_MAX, Owner, State};
+use crate::owner::Owner;
+use crate::state::{EVIDENCE_MAX, FloatingIpState, HISTORY_MAX, State};
 use crate::time::WallTime;
 
 /// Beginnings of automatic failovers that are remembered at most, whatever the window.

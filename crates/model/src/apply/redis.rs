@@ -1,6 +1,7 @@
 //! Which server of the managed Redis is primary.
 
-use super::{Effect, Handled, Refusal};
+use super::refusal::Refusal;
+use super::{Effect, Handled};
 use crate::event::Event;
 use crate::ids::{Epoch, NodeId, Token};
 use crate::redis::{

@@ -1,10 +1,12 @@
 //! Session placement in the replicated state: the same rules as the scripts that run in Redis.
 
-use super::{Effect, Handled, Refusal};
+use super::refusal::Refusal;
+use super::{Effect, Handled};
 use crate::event::Event;
 use crate::faults::{Fault, Faults};
+use crate::format::Format;
 use crate::ids::{Revision, RoomKey, Token, UpstreamName};
-use crate::state::{EMBEDDED_PINS_MAX, Format, Pin, State};
+use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
 use crate::time::WallTime;
 
 impl State {

@@ -1,13 +1,15 @@
 //! What the operators want, and how it may change while nodes act by it.
 
-use super::{Handled, Refusal, upstream_names};
+use super::refusal::Refusal;
+use super::{Handled, upstream_names};
 use crate::apply::Effect;
 use crate::event::Event;
 use crate::failures::FailedOwners;
+use crate::format::Format;
 use crate::ids::{FloatingIpName, NodeId, Revision};
 use crate::redis::RedisState;
 use crate::spec::{ClusterSpec, FloatingIpSpec, NodeSpec, to_json, validate};
-use crate::state::{EARLIER_SPECS_BYTES_MAX, EARLIER_SPECS_MAX, EarlierSpec, Format, State};
+use crate::state::{EARLIER_SPECS_BYTES_MAX, EARLIER_SPECS_MAX, EarlierSpec, State};
 use crate::ticket_keys::{self, TicketKey, TicketSecret};
 use crate::time::WallTime;
 use crate::timing::LeaseBound;

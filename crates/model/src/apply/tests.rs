@@ -10,13 +10,16 @@ mod redis;
 mod sessions;
 mod specification;
 
-use super::{Applied, Effect, Refusal};
+use super::refusal::Refusal;
+use super::{Applied, Effect};
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::event::Event;
+use crate::format::Format;
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepResult};
+use crate::owner::Owner;
 use crate::samples;
-use crate::state::{Format, Owner, State, Verdict};
+use crate::state::{State, Verdict};
 use crate::time::WallTime;
 use std::sync::Arc;
 

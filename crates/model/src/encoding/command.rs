@@ -9,9 +9,10 @@ use super::{DecodeError, certificate, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
 use crate::errand::ErrandEnd;
+use crate::format::Format;
 use crate::ids::{DrillId, ErrandId, Generation, Incarnation, NodeId, OperationId, Token, UpstreamName};
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
-use crate::state::{Format, Verdict};
+use crate::state::Verdict;
 use crate::time::WallTime;
 use std::net::IpAddr;
 

@@ -3,8 +3,9 @@
 use super::{
     decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal, encode_state,
 };
+use crate::format::Format;
 use crate::samples;
-use crate::state::{Format, State};
+use crate::state::State;
 use std::fs;
 use std::path::{Path, PathBuf};
 

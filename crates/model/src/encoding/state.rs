@@ -6,12 +6,13 @@ use super::fields::{
 };
 use super::{DecodeError, certificate, drill, errand, operation, read_request, redis, spec, wire};
 use crate::failures::{FailedOwners, LostLife};
+use crate::format::Format;
 use crate::ids::{
     Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, Revision, RoomKey, UpstreamName,
 };
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, Format, NodeLife, Pause, Pin,
-    State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
+    Verdict, VerdictRecord,
 };
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;

@@ -5,6 +5,7 @@ use crate::certificates::Withdrawal;
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::errand::Errand;
 use crate::failures::{FailedOwners, LostLife};
+use crate::format::Format;
 use crate::ids::{
     DrillId, Epoch, ErrandId, Generation, Incarnation, NodeId, OperationId, RequestId, Revision, RoomKey,
     Token,
@@ -12,11 +13,12 @@ use crate::ids::{
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
+use crate::owner::Owner;
 use crate::redis::{RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch};
 use crate::spec::ProviderKind;
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, Format, NodeLife, Owner, Pause,
-    Pin, State, Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
+    Verdict, VerdictRecord,
 };
 use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;

@@ -123,7 +123,7 @@ impl FloatingIpSpec {
         })
     }
 
-    /// Whether it says what [`Format::TWO_SITES`](crate::state::Format::TWO_SITES) brought.
+    /// Whether it says what [`Format::TWO_SITES`](crate::format::Format::TWO_SITES) brought.
     pub(super) fn is_of_format_7(&self) -> bool {
         self.block.is_some() || matches!(self.provider, ProviderKind::HetznerRobot | ProviderKind::Exec)
     }

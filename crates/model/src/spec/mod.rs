@@ -16,10 +16,15 @@ mod health;
 pub mod media;
 mod parse;
 mod pattern;
+mod policy;
+mod proxy;
 mod redis;
 mod route;
 mod server;
+mod sessions;
 mod template;
+mod timing;
+mod topology;
 mod upstream;
 pub mod validate;
 
@@ -33,18 +38,22 @@ pub use health::{HealthSpec, ProbeKind, ProbeOverrides, ProbeSettings};
 pub use media::{MediaPlan, MediaSpec, PortRange};
 pub use parse::{Place, SPEC_TEXT_BYTES_MAX, SpecError, from_json, from_toml, to_json, to_toml};
 pub use pattern::{Pattern, PatternError};
+pub use policy::PolicySpec;
+pub use proxy::ProxySpec;
 pub use redis::{RedisSentinelSpec, RedisServerSpec, RedisSpec};
 pub use route::{Balance, Compression, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky};
 pub use server::{SERVER_NAME_LENGTH_MAX, ServerName, ServerNameError};
+pub use sessions::{SessionStoreKind, SessionsSpec};
 pub use template::{Part, Template, TemplateError, Variable};
+pub use timing::TimingOverrides;
+pub use topology::{AnnounceMode, NodeKind, NodeSpec, SiteSpec};
 pub use upstream::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
 
+use crate::format::Format;
 use crate::ids::{ClusterName, FloatingIpName, NodeId, NodeName, SiteName, UpstreamName};
-use crate::state::Format;
 use crate::timing::{Profile, Timing};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 /// The newest version of the specification's format that this program reads.
@@ -103,274 +112,6 @@ pub struct ClusterSpec {
     /// Drills on this cluster.
     #[serde(default, skip_serializing_if = "DrillsSpec::is_default")]
     pub drills: DrillsSpec,
-}
-
-/// Timings that replace those of the profile.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct TimingOverrides {
-    /// See [`Timing::heartbeat`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub heartbeat: Option<HumanDuration>,
-    /// See [`Timing::election_min`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub election_min: Option<HumanDuration>,
-    /// See [`Timing::election_max`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub election_max: Option<HumanDuration>,
-    /// See [`Timing::renew`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub renew: Option<HumanDuration>,
-    /// See [`Timing::lease`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub lease: Option<HumanDuration>,
-    /// See [`Timing::slack`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub slack: Option<HumanDuration>,
-    /// See [`Timing::provider_call`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub provider_call: Option<HumanDuration>,
-    /// See [`Timing::drift_ppm`].
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub drift_ppm: Option<u32>,
-}
-
-impl TimingOverrides {
-    fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// A failure domain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct SiteSpec {
-    /// Its short name.
-    pub name: SiteName,
-    /// A witness site has a vote and serves nothing.
-    #[serde(default)]
-    pub witness: bool,
-    /// The site's own public address, which its meeting instances announce for media by default.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub announced_ip: Option<IpAddr>,
-    /// A name of that address, which they announce instead of it. Firefox leaves out candidates with a name.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub announced_name: Option<String>,
-    /// Which address the site's meeting instances announce.
-    #[serde(default)]
-    pub announce: AnnounceMode,
-}
-
-/// Which address the meeting instances of a site announce to their clients for media.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum AnnounceMode {
-    /// The site's own address: media never moves.
-    #[default]
-    Site,
-    /// The floating address, while this site is observed to hold it; the site's own one otherwise.
-    Floating,
-}
-
-/// What a node is for.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum NodeKind {
-    /// Votes and serves.
-    #[default]
-    Proxy,
-    /// Votes, never owns, serves nothing.
-    Witness,
-    /// Serves without a vote.
-    Edge,
-}
-
-impl NodeKind {
-    /// Whether a node of this kind has a vote.
-    pub const fn votes(self) -> bool {
-        matches!(self, Self::Proxy | Self::Witness)
-    }
-
-    /// Whether a node of this kind proxies requests.
-    pub const fn serves(self) -> bool {
-        matches!(self, Self::Proxy | Self::Edge)
-    }
-
-    /// Whether a node of this kind may own a floating IP.
-    pub const fn may_own(self) -> bool {
-        matches!(self, Self::Proxy)
-    }
-}
-
-/// One node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
-pub struct NodeSpec {
-    /// Its number; never used twice in the life of a cluster.
-    pub id: NodeId,
-    /// Its name for people.
-    pub name: NodeName,
-    /// The site at which it runs.
-    pub site: SiteName,
-    /// What it is for.
-    #[serde(default)]
-    pub kind: NodeKind,
-    /// Where the other nodes reach it (consensus, reports, leases).
-    pub peer: SocketAddr,
-    /// Where the public API answers.
-    pub api: SocketAddr,
-    /// Where it proxies HTTP on addresses of its own, beside the floating ones.
-    #[serde(default)]
-    pub http: Vec<SocketAddr>,
-    /// The same by TLS.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub https: Vec<SocketAddr>,
-    /// What the provider of routed addresses calls the server that this node runs on.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub server: Option<ServerName>,
-}
-
-impl NodeSpec {
-    /// The oldest format whose programs read all that is written here.
-    pub(crate) fn required_format(&self) -> Format {
-        if self.server.is_some() {
-            Format::TWO_SITES
-        } else if self.https.is_empty() {
-            Format::FIRST
-        } else {
-            Format::EDGE
-        }
-    }
-}
-
-/// Which store holds session placement.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum SessionStoreKind {
-    /// A shared Redis.
-    Redis,
-    /// A small table in the replicated state: for demos and tiny set-ups.
-    #[default]
-    Embedded,
-}
-
-/// Where session placement is kept.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct SessionsSpec {
-    /// Which store.
-    pub store: SessionStoreKind,
-    /// `redis://HOST:PORT/DB` or `rediss://…`, without credentials: those come from a file or the environment of
-    /// each node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub url: Option<String>,
-    /// How long a room that nobody uses keeps its place.
-    pub room_ttl: HumanDuration,
-    /// How long the first placement of a room may wait for the store.
-    pub placement_timeout: HumanDuration,
-    /// Whether every accepted write is noted, with its token, in a bounded stream for later audit.
-    pub audit: bool,
-}
-
-impl Default for SessionsSpec {
-    fn default() -> Self {
-        Self {
-            store: SessionStoreKind::Embedded,
-            url: None,
-            room_ttl: HumanDuration(Duration::from_hours(1)),
-            placement_timeout: HumanDuration(Duration::from_millis(50)),
-            audit: false,
-        }
-    }
-}
-
-/// What the controller may do by itself.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct PolicySpec {
-    /// Log every decision as "would have ..." and act on none.
-    pub observe_only: bool,
-    /// A move needs at least so many healthy upstreams at the target's site.
-    pub healthy_upstreams_min: u32,
-    /// The breaker: after so many automatic failovers in a window an address leaves no living owner by itself. An owner that is gone
-    /// is always replaced, unless this is 0: then every failover is left to people.
-    pub failovers_max: u32,
-    /// The breaker's window.
-    pub failover_window: HumanDuration,
-    /// How long a switchover waits for requests in flight at the old owner.
-    pub drain_timeout: HumanDuration,
-    /// How long a pause lasts if nobody says otherwise.
-    pub pause_default: HumanDuration,
-}
-
-impl Default for PolicySpec {
-    fn default() -> Self {
-        Self {
-            observe_only: false,
-            healthy_upstreams_min: 1,
-            failovers_max: 2,
-            failover_window: HumanDuration(Duration::from_hours(1)),
-            drain_timeout: HumanDuration(Duration::from_secs(10)),
-            pause_default: HumanDuration(Duration::from_hours(1)),
-        }
-    }
-}
-
-/// The bounds of the proxy on each node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ProxySpec {
-    /// The longest request or response head, in bytes.
-    pub head_bytes_max: u32,
-    /// The longest wait for a complete request head on a new connection or after a response.
-    pub head_timeout: HumanDuration,
-    /// How long an idle client connection is kept.
-    pub keep_alive_timeout: HumanDuration,
-    /// Client connections that a node accepts at once, tunnels included.
-    pub connections_max: u32,
-    /// The largest request body, in bytes; 0 for no limit.
-    pub body_bytes_max: u64,
-    /// Idle connections that each core keeps to each upstream.
-    pub idle_per_upstream_max: u32,
-    /// Proxies in front of the nodes: what they say of a client's address (`X-Forwarded-For`, from the right), scheme, host
-    /// and port counts; nobody else's word does.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub trusted_proxies: Vec<Cidr>,
-    /// Load balancers in front of the nodes: each of their connections begins with a PROXY header, version 1 or 2, that says
-    /// whose it is, and is closed if it does not.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub proxy_protocol_from: Vec<Cidr>,
-    /// How many of a hundred requests may be tried a second time where the first upstream did not take them: when everything
-    /// is down, retries would double the load. A few in each second always may.
-    #[serde(skip_serializing_if = "is_retry_percent_default")]
-    pub retry_percent: u32,
-    /// Answer `x-twinsite-node` and `x-twinsite-token` to requests that carry `x-twinsite-trace: 1`.
-    pub trace_headers: bool,
-}
-
-/// See [`ProxySpec::retry_percent`].
-const RETRY_PERCENT: u32 = 20;
-
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "as serde calls it")]
-const fn is_retry_percent_default(percent: &u32) -> bool {
-    *percent == RETRY_PERCENT
-}
-
-impl Default for ProxySpec {
-    fn default() -> Self {
-        Self {
-            head_bytes_max: 64 * 1024,
-            head_timeout: HumanDuration(Duration::from_secs(10)),
-            keep_alive_timeout: HumanDuration(Duration::from_secs(75)),
-            connections_max: 10_000,
-            body_bytes_max: 0,
-            idle_per_upstream_max: 64,
-            trusted_proxies: Vec::new(),
-            proxy_protocol_from: Vec::new(),
-            retry_percent: RETRY_PERCENT,
-            trace_headers: true,
-        }
-    }
 }
 
 impl ClusterSpec {

@@ -78,6 +78,7 @@ fn one_line(message: &str) -> String {
 }
 
 /// Reads and validates a specification in TOML, as people write it.
+#[inline] // compiles the large TOML code in the callers, which need no optimisation
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     if text.len() > SPEC_TEXT_BYTES_MAX {
         let problem = format!("{} bytes are too many: at most {SPEC_TEXT_BYTES_MAX} are read", text.len());
@@ -103,6 +104,7 @@ pub fn to_json(part: &impl Serialize) -> Vec<u8> {
 }
 
 /// Writes a specification as people do. Fails for numbers that TOML cannot hold (above 2^63 - 1).
+#[inline] // as `from_toml`
 pub fn to_toml(spec: &ClusterSpec) -> Result<String, SpecError> {
     toml::to_string(spec)
         .map_err(|error| SpecError::Syntax { place: None, problem: one_line(&error.to_string()) })

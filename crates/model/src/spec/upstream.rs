@@ -1,8 +1,8 @@
 //! Upstreams: where they are, what they speak, how much of the requests each gets.
 
 use super::{PortRange, ProbeOverrides};
+use crate::format::Format;
 use crate::ids::{SiteName, UpstreamName};
-use crate::state::Format;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;

@@ -12,7 +12,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::AsyncWrite;
 use tokio::time::Instant;
-use twinsite_upstream::Stream;
+use twinsite_connector::Stream;
 
 /// So much of a body is written together with what stands before it, from one place: that costs less than to write from two.
 const SMALL: usize = 2 * 1024;

@@ -2,9 +2,8 @@
 
 use crate::admission::Taken;
 use crate::body::AnswerBody;
-use crate::connection::Context;
+use crate::context::{Context, Core};
 use crate::forward::{Silenced, answer};
-use crate::worker::Core;
 use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};

@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fmt, fs, io};
+use twinsite_connector::pem_problem;
 use twinsite_model::spec::CertificateSpec;
-use twinsite_upstream::pem_problem;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 /// The longest file that is read, in bytes.
@@ -157,7 +157,6 @@ impl ResolvesServerCert for Resolver {
 pub(super) mod tests {
     use super::*;
     use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
-    use rustls::crypto::ring::default_provider;
 
     /// A certificate for these names, in files of a folder.
     pub(crate) fn written(folder: &tempfile::TempDir, name: &str, hosts: &[&str]) -> CertificateSpec {
@@ -171,7 +170,7 @@ pub(super) mod tests {
     }
 
     fn loaded(spec: &CertificateSpec) -> Result<Loaded, CertificateError> {
-        Loaded::read(spec, &default_provider())
+        Loaded::read(spec, &twinsite_connector::crypto_provider())
     }
 
     #[test]

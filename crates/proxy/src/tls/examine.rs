@@ -2,7 +2,6 @@
 
 use super::certificates::Loaded;
 use crate::wall::wall_clock;
-use rustls::crypto::ring::default_provider;
 use std::time::Duration;
 use twinsite_model::WallTime;
 use twinsite_model::spec::CertificateSpec;
@@ -21,7 +20,7 @@ pub enum CertificateFinding {
 
 /// Reads all certificates as a node does.
 pub fn examine_certificates(certificates: &[CertificateSpec]) -> Vec<CertificateFinding> {
-    let provider = default_provider();
+    let provider = twinsite_connector::crypto_provider();
     let now = i64::try_from(wall_clock().0 / 1_000).unwrap_or(i64::MAX);
     let finding = |spec: &CertificateSpec| match Loaded::read(spec, &provider) {
         Err(error) => Some(CertificateFinding::Unusable(format!("certificate `{}`: {error}", spec.name))),

@@ -224,13 +224,12 @@ mod tests {
     use super::*;
     use crate::tls::certificates::tests::written;
     use crate::wall::wall_clock;
-    use rustls::crypto::ring::default_provider;
     use std::fs;
 
     fn work() -> Work {
         Work {
             resolver: Arc::default(),
-            provider: Arc::new(default_provider()),
+            provider: Arc::new(twinsite_connector::crypto_provider()),
             state: Arc::default(),
             specs: Vec::new(),
             loaded: BTreeMap::new(),

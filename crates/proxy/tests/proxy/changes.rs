@@ -78,7 +78,7 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
     bench.speak_tls(&[&certificate]).await;
     let (stop, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let config = certificate.trusted(&[]);
-    let (mut sockets, mut at_two) = (JoinSet::new(), 0);
+    let (mut clients, mut at_two) = (Vec::new(), 0);
     for number in 0..SOCKETS {
         let wire: Box<dyn Wire> = if number % 4 == 0 {
             Box::new(shake_hands(bench.floating, &config, HOST).await.unwrap())
@@ -91,8 +91,10 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
         let from = socket.next().await.unwrap().unwrap().into_text().unwrap().to_string();
         at_two += usize::from(from == "two");
         let traffic = traffic(socket, Arc::clone(&stop), Arc::clone(&passed));
-        sockets.spawn(async move { (from, traffic.await) });
+        clients.push(async move { (from, traffic.await) });
     }
+    // Traffic starts only now, because each handshake would queue behind it.
+    let mut sockets: JoinSet<_> = clients.into_iter().collect();
 
     for change in 0..CHANGES {
         bench.change(|spec, _| {

@@ -103,7 +103,7 @@ async fn an_upstream_behind_tls_is_asked_and_verified() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["meet.internal".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(twinsite_connector::crypto_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

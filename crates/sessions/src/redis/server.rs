@@ -3,9 +3,8 @@
 use super::config::{RedisConfigError, SecretSource};
 use crate::store::Why;
 use redis::{ConnectionAddr, IntoConnectionInfo};
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, RootCertStore, crypto};
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,6 +15,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
+use twinsite_connector::TlsSetupError;
 use twinsite_model::dial::DialMap;
 
 /// How many addresses of one host name are tried.
@@ -132,25 +132,9 @@ impl RedisServer {
 }
 
 fn client_config(ca_file: Option<&Path>) -> Result<ClientConfig, RedisConfigError> {
-    let mut roots = RootCertStore::empty();
-    if let Some(path) = ca_file {
-        let unreadable = || RedisConfigError::CaFile(path.to_owned());
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|_| unreadable())? {
-            let certificate = certificate.map_err(|_| unreadable())?;
-            roots.add(certificate).map_err(|_| unreadable())?;
-        }
-        if roots.is_empty() {
-            return Err(unreadable());
-        }
-    } else {
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        if roots.is_empty() {
-            return Err(RedisConfigError::NoRoots);
-        }
-    }
-    let provider = Arc::new(crypto::ring::default_provider());
-    Ok(ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_no_client_auth())
+    twinsite_connector::client_config(ca_file).map_err(|error| match error {
+        TlsSetupError::Authorities { path, .. } => RedisConfigError::CaFile(path),
+        TlsSetupError::NoAuthorities => RedisConfigError::NoRoots,
+        TlsSetupError::Tls(error) => error.into(),
+    })
 }

@@ -106,7 +106,13 @@ impl Authority {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap())
+        Self(
+            CertifiedIssuer::self_signed(
+                params,
+                KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
+            )
+            .unwrap(),
+        )
     }
 
     fn file(&self, folder: &Path, name: &str) -> PathBuf {
@@ -116,7 +122,7 @@ impl Authority {
 
 /// A server that speaks TLS on a second port, under a certificate for these names and addresses.
 async fn secured(folder: &Path, authority: &Authority, names: Vec<SanType>) -> Option<(RedisServer, u16)> {
-    let key = KeyPair::generate().unwrap();
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();
     params.subject_alt_names = names;
     let certificate = params.signed_by(&key, &authority.0).unwrap();

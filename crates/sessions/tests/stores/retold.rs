@@ -1,7 +1,7 @@
 //! The simulation tells the scripts a second time (`sim/src/cluster/redis_data.rs`). Here both are given the same
 //! commands, and must answer the same and keep the same, to the millisecond.
 
-#[path = "../../../sim/src/cluster/redis_data.rs"]
+#[path = "../../../tools/sim/src/cluster/redis_data.rs"]
 mod redis_data;
 #[path = "../../src/redis/scripts.rs"]
 mod scripts;

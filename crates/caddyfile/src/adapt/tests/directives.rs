@@ -163,7 +163,8 @@ fn certificates_and_proxies_in_front() {
 
 #[test]
 fn upstreams_are_at_the_sites_that_are_said() {
-    use crate::adapt::{Wishes, adapt};
+    use crate::adapt::adapt;
+    use crate::wishes::Wishes;
     let name = |name: &str| name.parse().unwrap();
     let wishes = Wishes {
         upstream_sites: [("gra-2:1".to_owned(), name("par"))].into(),

@@ -1,7 +1,8 @@
 //! The meeting service's own files.
 
 use super::{document, wishes};
-use crate::adapt::{Adapted, Wishes, adapt};
+use crate::adapt::{Adapted, adapt};
+use crate::wishes::Wishes;
 use std::fmt::Write;
 use twinsite_model::spec::{from_toml, validate};
 

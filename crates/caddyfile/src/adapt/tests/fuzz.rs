@@ -1,8 +1,9 @@
 //! Whatever the document: routes and upstreams that a specification can have, or errors that name their places.
 
 use super::{Nothing, wishes};
-use crate::adapt::{Wishes, adapt};
+use crate::adapt::adapt;
 use crate::read;
+use crate::wishes::Wishes;
 use proptest::prelude::*;
 use std::sync::LazyLock;
 use twinsite_fuzz::{config, corpus, mutated};

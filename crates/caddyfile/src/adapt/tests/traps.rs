@@ -1,7 +1,8 @@
 //! What surprises is told: one test for each.
 
 use super::{adapted, document, site, wishes};
-use crate::adapt::{Wishes, adapt};
+use crate::adapt::adapt;
+use crate::wishes::Wishes;
 use twinsite_model::spec::{Balance, UpstreamProtocol};
 
 /// Expects a trap at `line:column` with these words in it.

@@ -1,7 +1,7 @@
 use super::*;
-use crate::layout::{Ground, Shape, Store};
-use crate::measure::Identity;
 use twinsite_model::Profile;
+use twinsite_testbed::layout::{Ground, Shape, Store};
+use twinsite_testbed::measure::Identity;
 
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 

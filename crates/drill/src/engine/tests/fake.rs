@@ -1,10 +1,6 @@
 //! Real meeting instances, real clients, and an owner that is a few lines long and whose fence can be broken.
 
 use super::super::{ApiError, Backend, BackendError, ClusterApi, ClusterStatus, WatchItem};
-use crate::layout::{Layout, Shape, Store};
-use crate::meeting::{Answers, Meeting, MeetingConfig};
-use crate::process::{Block, Log, PidTable, ProcessName, Restarted};
-use crate::wan;
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,6 +15,10 @@ use twinsite_model::{
     ClusterSpec, Event, Generation, Incarnation, NodeName, OperationId, OperationKind, Outcome, Owner,
     Profile, Reason, Revision, SiteName, Step, StepResult, Token, UpstreamName, Verdict as Health, WallTime,
 };
+use twinsite_testbed::layout::{Layout, Shape, Store};
+use twinsite_testbed::meeting::{Answers, Meeting, MeetingConfig};
+use twinsite_testbed::process::{Block, Log, PidTable, ProcessName, Restarted};
+use twinsite_testbed::wan;
 
 /// How the old owner is kept from answering.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 mod fake;
 
 use super::*;
-use crate::process::Block;
 use fake::{Fake, Fence};
+use twinsite_testbed::process::Block;
 
 fn scenario(rest: &str) -> Scenario {
     let text = format!(

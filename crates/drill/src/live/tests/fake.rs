@@ -2,7 +2,6 @@
 
 use super::super::cluster::{LiveCluster, LiveStatus, PlannedMove, Probes, RuleSeen, Seen};
 use crate::engine::{ApiError, ClusterApi, ClusterStatus, WatchItem};
-use crate::measure::{Answer, Identity, Kind, Recording};
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
@@ -12,6 +11,7 @@ use twinsite_model::{
     ClusterSpec, DrillId, Event, FloatingIpName, Generation, Incarnation, NodeName, OperationId,
     OperationKind, Outcome, Owner, Reason, Revision, SiteName, Token, Verdict, WallTime,
 };
+use twinsite_testbed::measure::{Answer, Identity, Kind, Recording};
 
 pub(super) const DRILL: DrillId = DrillId(7);
 /// As whom the runner asks.

@@ -4,7 +4,7 @@ use super::credential::{Credential, findings};
 use super::signature::{TheirTime, sign};
 use super::words::{AccessToken, Complaint};
 use crate::clock::boot_now;
-use crate::routed::https::{Answer, Endpoint, Https, HttpsSetupError, NoAnswer, secret_header};
+use crate::routed::https::{Answer, Endpoint, Https, NoAnswer, secret_header};
 use crate::routed::{RoutedError, Secret};
 use http::{Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use twinsite_connector::TlsSetupError;
 use twinsite_model::BootTime;
 
 /// How long one question may take, with everything that is repeated.
@@ -163,7 +164,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Client {
-    pub(super) fn new(config: OvhConfig) -> Result<Self, HttpsSetupError> {
+    pub(super) fn new(config: OvhConfig) -> Result<Self, TlsSetupError> {
         Ok(Self {
             https: Https::new(config.endpoint, config.authorities.as_deref())?,
             login: config.login,

@@ -20,7 +20,7 @@ mod words;
 
 pub use client::{OvhConfig, OvhLogin};
 
-use super::https::{HttpsSetupError, segment};
+use super::https::segment;
 use super::servers::{Destination, is_same, unnamed};
 use super::settling::Settling;
 use super::{RoutedApi, RoutedError, Routing};
@@ -29,6 +29,7 @@ use client::{CallError, Client};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
+use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, Errand};
 use words::{IpView, Movable, Task};
 
@@ -50,8 +51,8 @@ impl Ovh {
     ///
     /// # Errors
     ///
-    /// See [`HttpsSetupError`].
-    pub fn new(config: OvhConfig) -> Result<Self, HttpsSetupError> {
+    /// See [`TlsSetupError`].
+    pub fn new(config: OvhConfig) -> Result<Self, TlsSetupError> {
         Ok(Self(Arc::new(Client::new(config)?)))
     }
 

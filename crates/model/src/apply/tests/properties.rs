@@ -5,13 +5,14 @@ use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DRILL_LENGTH_MAX, DRILLS_MAX, DrillOutcome, SUMMARY_BYTES_MAX};
 use crate::encoding::{decode_proposal, decode_state, encode_proposal, encode_state};
 use crate::event::Event;
+use crate::format::Format;
 use crate::ids::{
     DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, Revision, RoomKey, Token,
 };
 use crate::operation::{OperationKind, Reason};
 use crate::samples;
 use crate::spec::FloatingIpSpec;
-use crate::state::{EMBEDDED_PINS_MAX, EVIDENCE_MAX, Format, HISTORY_MAX, REQUESTS_MAX, State, Verdict};
+use crate::state::{EMBEDDED_PINS_MAX, EVIDENCE_MAX, HISTORY_MAX, REQUESTS_MAX, State, Verdict};
 use crate::time::WallTime;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -1,9 +1,10 @@
 //! Rooms in the embedded store.
 
 use super::{Cluster, Command, Effect, Event, OperationKind, Refusal, Token, WallTime};
+use crate::format::Format;
 use crate::ids::RoomKey;
 use crate::samples::upstream;
-use crate::state::{EMBEDDED_PINS_MAX, Format, Pin};
+use crate::state::{EMBEDDED_PINS_MAX, Pin};
 
 const ROOM: RoomKey = RoomKey([1; 16]);
 

@@ -1,0 +1,78 @@
+//! Reconciles the Raft membership with the specification.
+
+use super::Keeper;
+use crate::hand_over::hand_leadership_over;
+use crate::machine::Machine;
+use std::collections::{BTreeMap, BTreeSet};
+use twinsite_consensus::{MemberRole, RaftStatus};
+use twinsite_model::{ClusterSpec, Fault, Faults, NodeId};
+
+/// How far behind a learner may be when it gets its vote, in log entries.
+const CAUGHT_UP: u64 = 20;
+
+impl<M: Machine> Keeper<M> {
+    /// Nobody else changes anything while this node leads: what is half done was left by an earlier leader, or by a call
+    /// that took too long.
+    async fn finish_change(&self) {
+        match self.raft.finish_change().await {
+            Ok(()) => tracing::info!("a change of the membership that was left half done is finished"),
+            Err(error) => tracing::debug!(%error, "a change of the membership is still half done"),
+        }
+    }
+
+    /// Brings the members in line with the specification, one change at a time.
+    pub(super) async fn compare_members(
+        &self,
+        spec: &ClusterSpec,
+        status: &RaftStatus,
+        complaints: &mut BTreeSet<NodeId>,
+    ) {
+        if status.is_changing {
+            if !Faults::here().has(Fault::HalfDoneChangeStays) {
+                self.finish_change().await;
+            }
+            return;
+        }
+        let wanted: BTreeMap<NodeId, _> = spec.nodes.iter().map(|node| (node.id, node)).collect();
+        for (id, node) in &wanted {
+            let address = node.peer.to_string();
+            let changed = match status.members.get(id) {
+                None => self.raft.add_learner(*id, &address).await,
+                Some(member) if member.address != address => self.raft.change_address(*id, &address).await,
+                Some(member) if member.role == MemberRole::Learner && node.kind.votes() => {
+                    let known = member.matched.map(|index| index.0);
+                    let newest = status.last_log.map_or(0, |index| index.0);
+                    if known.is_none_or(|known| known + CAUGHT_UP < newest) {
+                        continue;
+                    }
+                    self.raft.promote(*id).await
+                }
+                Some(_) => continue,
+            };
+            match changed {
+                Ok(()) => {
+                    complaints.remove(id);
+                    tracing::info!(node = %node.name, "membership brought in line with the specification");
+                    return;
+                }
+                // One that cannot be changed (a retired id, say) must not keep the others from being changed.
+                Err(error) if complaints.insert(*id) => {
+                    tracing::warn!(node = %node.name, %error, "membership not changed yet; tried again");
+                }
+                Err(error) => tracing::debug!(node = %node.name, %error, "membership not changed yet"),
+            }
+        }
+        // A leader cannot take itself out: the next one does.
+        if !wanted.contains_key(&self.me) {
+            hand_leadership_over(self.me, &self.raft).await;
+            return;
+        }
+        let gone = status.members.keys().find(|id| !wanted.contains_key(id));
+        if let Some(id) = gone {
+            match self.raft.remove(*id).await {
+                Ok(()) => tracing::info!(node = %id, "member removed"),
+                Err(error) => tracing::debug!(node = %id, %error, "member not removed yet"),
+            }
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Completes a forced recovery.
+
+use super::Keeper;
+use crate::machine::Machine;
+use crate::recovery::unfinished;
+use twinsite_controller::{OperatorAction, OperatorRequest};
+use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget};
+
+impl<M: Machine> Keeper<M> {
+    /// After a forced recovery: the generation grows, the lost nodes are gone for good, and if a person attested that they
+    /// are off, their addresses need not be waited for. What fails is tried again with the next look.
+    pub(super) async fn finish_recovery(&self) -> Result<(), String> {
+        let note = self.luggage.recovery.as_ref();
+        let left = unfinished(note, self.raft.generation(), &self.raft.state());
+        if let Some((generation, statement)) = left.generation {
+            self.propose(Command::RaiseGeneration { generation, statement: statement.clone() }).await?;
+            tracing::warn!(%generation, %statement, "a forced recovery took place");
+        }
+        let left = unfinished(note, self.raft.generation(), &self.raft.state());
+        for ip in left.moves {
+            let request = OperatorRequest {
+                by: "recovery".to_owned(),
+                request: None,
+                expected_revision: None,
+                action: OperatorAction::Move(MoveRequest {
+                    ip: ip.clone(),
+                    kind: MoveKind::Forced { attested: true },
+                    to: MoveTarget::Best,
+                    overrides: Vec::new(),
+                }),
+            };
+            if let Ok(Err(refusal)) = self.brain.operator(request).await {
+                tracing::warn!(%ip, %refusal, "not moved at once");
+            }
+        }
+        for node in left.retire {
+            self.propose(Command::RetireNode { node }).await?;
+        }
+        Ok(())
+    }
+}

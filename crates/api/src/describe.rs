@@ -1,0 +1,116 @@
+//! Events as text for operators.
+
+use crate::v1;
+use std::collections::BTreeMap;
+use twinsite_model::{Event, NodeId, State, event};
+
+/// Names of nodes, for lines that people read.
+#[derive(Debug, Clone, Default)]
+pub struct Names(BTreeMap<NodeId, String>);
+
+impl Names {
+    /// The names of a state.
+    pub fn of(state: &v1::State) -> Self {
+        Self(state.nodes.iter().map(|node| (NodeId(node.id), node.name.clone())).collect())
+    }
+
+    /// The names that were agreed.
+    pub fn agreed(state: &State) -> Self {
+        let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
+        Self(nodes.map(|node| (node.id, node.name.to_string())).collect())
+    }
+
+    /// A node's name; its number if it has none any more.
+    pub fn name(&self, node: NodeId) -> String {
+        self.0.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
+    }
+}
+
+/// An event in words.
+pub fn told(names: &Names, event: &Event) -> String {
+    match event {
+        Event::SpecApplied => "there is a new specification".to_owned(),
+        Event::RedisGivenUp { .. }
+        | Event::RedisFenced { .. }
+        | Event::RedisAppointed { .. }
+        | Event::RedisModeSet { .. } => {
+            event::describe_redis(event, |node| names.name(node)).unwrap_or_default()
+        }
+        Event::TicketKeyRotated => "TLS session tickets are made with another key".to_owned(),
+        Event::CertificateWithdrawn { serial, by, reason } => {
+            format!("certificate {serial} was withdrawn by {by}: {reason}")
+        }
+        Event::NodePut(node) => format!("{} was added or changed", names.name(*node)),
+        Event::NodeRetired(node) => format!("{} was removed for good", names.name(*node)),
+        Event::FormatRaised(format) => format!("the cluster uses encoding {}", format.0),
+        Event::NodeStarted { node, incarnation } => {
+            format!("{} lives (incarnation {incarnation})", names.name(*node))
+        }
+        Event::VerdictChanged { upstream, from, to, evidence } => {
+            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+            format!("{upstream}: {} -> {}{why}", from.as_str(), to.as_str())
+        }
+        Event::OperationBegan { ip, operation, kind, reason, target, evidence } => {
+            let why = if evidence.is_empty() { String::new() } else { format!(" ({})", evidence.join("; ")) };
+            let target = names.name(*target);
+            format!("{ip}: {} {operation} to {target} begins: {}{why}", kind.as_str(), reason.as_str())
+        }
+        Event::Retargeted { ip, operation, target } => {
+            format!("{ip}: operation {operation} now goes to {}", names.name(*target))
+        }
+        Event::StepStarted { ip, step, .. } => format!("{ip}: {step} begins"),
+        Event::StepFinished { ip, step, result, detail, .. } => {
+            let detail = if detail.is_empty() { String::new() } else { format!(": {detail}") };
+            format!("{ip}: {step} {}{detail}", result.as_str())
+        }
+        Event::Fenced { ip, token, fence, .. } => {
+            let token = token.map_or_else(String::new, |token| format!(" token {token}"));
+            format!("{ip}: fenced{token} ({})", fence.as_str())
+        }
+        Event::OwnerChanged { ip, owner } => {
+            format!("{ip}: OWNER is {} with token {}", names.name(owner.node), owner.token)
+        }
+        Event::OperationEnded { ip, operation, outcome } => {
+            format!("{ip}: operation {operation} ended: {}", outcome.as_str())
+        }
+        Event::Paused { until, by, reason } => {
+            let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            format!("automatic moves are paused until {until} by {by}{reason}")
+        }
+        Event::Resumed { expired: true, .. } => "the pause ended by itself".to_owned(),
+        Event::Resumed { by, .. } => format!("the pause was ended by {by}"),
+        Event::BreakerReset { by } => format!("the breaker was closed by {by}"),
+        Event::GenerationRaised { generation, statement } => {
+            format!("FORCED RECOVERY: generation {generation}; {statement}")
+        }
+        Event::AnnouncedChanged { upstream, address, token } => {
+            format!("{upstream} announces {address} (token {token})")
+        }
+        Event::RoomPinned { room, upstream, .. } => {
+            format!("room {} is on {upstream}", &room.to_string()[..8])
+        }
+        Event::RoomsExpired { count } => format!("{count} unused rooms were forgotten"),
+        Event::ErrandSent { ip, errand } => format!(
+            "{ip}: {} calls the provider to route it to {} (errand {}, token {})",
+            names.name(errand.by),
+            names.name(errand.to),
+            errand.id,
+            errand.token
+        ),
+        Event::ErrandRecalled { ip, errand } => format!("{ip}: errand {errand} was recalled"),
+        Event::ErrandEnded { ip, errand, end } => format!("{ip}: errand {errand} ended: {}", end.as_str()),
+        Event::DrillBegan { drill, name, by, runner, until } => {
+            format!(
+                "drill {drill} ({name}) begins on {} for {by}, until {until} at most",
+                names.name(*runner)
+            )
+        }
+        Event::DrillStopped { drill, by, reason } => {
+            let reason = if reason.is_empty() { String::new() } else { format!(": {reason}") };
+            format!("{by} wants drill {drill} to end{reason}")
+        }
+        Event::DrillEnded { drill, name, outcome } => {
+            format!("drill {drill} ({name}) is over: {}", outcome.as_str())
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! `twinsite apply`: the specification in a file becomes the agreed one, after a look at what that changes.
+
+use super::arguments::ClientArguments;
+use super::confirm;
+use super::connect::connect;
+use super::outcome::done;
+use super::reverted::{self, Earlier, Reverted};
+use super::spec_arguments::ApplyArguments;
+use crate::error::{CliError, Exit};
+use crate::output;
+use crate::words::ago;
+use serde_json::json;
+use twinsite_api::{ApiError, Client, Reason, v1};
+use twinsite_host::config::read_cluster;
+use twinsite_model::spec::diff::{Change, changes};
+use twinsite_model::spec::{self, ClusterSpec, validate};
+use twinsite_model::{Revision, WallTime};
+
+/// How often the change is tried anew when something else of the cluster has changed meanwhile.
+const TRIES: usize = 10;
+
+/// Shows what would change, and changes it unless it is only to be shown.
+pub(super) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
+    let wanted = read_cluster(&arguments.file)?;
+    let client = connect(&arguments.client)?;
+    let proposed = Proposed { wanted: &wanted, undoes: Undoes::ByAccident { ask: !arguments.yes } };
+    agree_on(&client, &arguments.client, &proposed, arguments.dry_run).await
+}
+
+/// A specification that a person wants.
+pub(super) struct Proposed<'a> {
+    /// The specification.
+    pub wanted: &'a ClusterSpec,
+    /// Whether it may undo earlier changes.
+    pub undoes: Undoes,
+}
+
+/// How to treat changes that undo an earlier one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Undoes {
+    /// Undoing is the purpose.
+    OnPurpose,
+    /// The file may be older than the change that it undoes. `ask`: at a terminal, ask before it is applied.
+    ByAccident {
+        /// Whether to ask.
+        ask: bool,
+    },
+}
+
+/// Shows what a specification would change, and has it agreed on unless it is only to be shown.
+pub(super) async fn agree_on(
+    client: &Client,
+    arguments: &ClientArguments,
+    proposed: &Proposed<'_>,
+    dry_run: bool,
+) -> Result<Exit, CliError> {
+    let wanted = proposed.wanted;
+    let (former, revision) = agreed(client).await?;
+    let found = changes(&former, wanted);
+    // A program that asks what would change is told in the same form that nothing does.
+    if found.is_empty() && !(dry_run && arguments.json) {
+        return done(arguments, revision, "nothing changes: this is what the cluster has agreed on");
+    }
+    let reverted = match proposed.undoes {
+        Undoes::OnPurpose => Vec::new(),
+        Undoes::ByAccident { .. } => reverted::find(&earlier(client).await, &former, &found),
+    };
+    let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
+    if dry_run {
+        let refusal = client.check_spec(&json_of(wanted)).await?;
+        return preview(arguments, &Preview { revision, found, reverted, warnings, refusal });
+    }
+    if !arguments.json {
+        list(&found, &reverted, &warnings)?;
+        let asks = proposed.undoes == Undoes::ByAccident { ask: true } && confirm::is_interactive();
+        if asks && !reverted.is_empty() && !confirm::ask("Apply it all the same?")? {
+            return Err(CliError::Refused("nothing was applied".to_owned()));
+        }
+    }
+    let applied = apply(client, &former, wanted, revision).await?;
+    done(arguments, applied, &format!("applied: {}", counted(&found)))
+}
+
+/// What the cluster has agreed on, and at which revision it was seen.
+async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let spec = spec::from_json(state.spec_json.as_bytes()).map_err(|error| {
+        CliError::Usage(format!("the cluster's specification cannot be read here: {error}"))
+    })?;
+    Ok((spec, Revision(state.revision)))
+}
+
+/// The earlier specifications that the cluster keeps and this program can read. They are for a warning only, so their
+/// absence is not an error.
+async fn earlier(client: &Client) -> Vec<Earlier> {
+    let specs = client.specs().await.unwrap_or_default();
+    let read = |earlier: v1::EarlierSpec| {
+        let spec = spec::from_json(earlier.spec_json.as_bytes()).ok()?;
+        Some(Earlier { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
+    };
+    specs.earlier.into_iter().filter_map(read).collect()
+}
+
+/// The result of `--dry-run`.
+struct Preview {
+    revision: Revision,
+    found: Vec<Change>,
+    reverted: Vec<Reverted>,
+    warnings: Vec<String>,
+    refusal: Option<String>,
+}
+
+fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliError> {
+    let Preview { revision, found, reverted, warnings, refusal } = preview;
+    if arguments.json {
+        let changes = found
+            .iter()
+            .map(|change| json!({ "key": change.key, "before": change.before, "after": change.after }));
+        let reverts = reverted
+            .iter()
+            .map(|reverted| json!({ "by": reverted.by, "at_ms": reverted.at.0, "keys": reverted.keys }));
+        output::json(&json!({
+            "revision": revision.0,
+            "changes": changes.collect::<Vec<_>>(),
+            "warnings": warnings,
+            "reverts": reverts.collect::<Vec<_>>(),
+            "refusal": refusal,
+        }))?;
+        return Ok(if refusal.is_some() { Exit::Refused } else { Exit::Done });
+    }
+    list(found, reverted, warnings)?;
+    if let Some(refusal) = refusal {
+        return Err(CliError::Refused(format!("`apply` would refuse this: {refusal}")));
+    }
+    output::line(&format!("{}; nothing was changed (--dry-run)", counted(found)))?;
+    Ok(Exit::Done)
+}
+
+/// Lists changes for people.
+fn list(found: &[Change], reverted: &[Reverted], warnings: &[String]) -> Result<(), CliError> {
+    for change in found {
+        output::line(&change.to_string())?;
+    }
+    for warning in warnings {
+        anstream::eprintln!("warning: {warning}");
+    }
+    for Reverted { by, at, keys } in reverted {
+        anstream::eprintln!("warning: this undoes what {by} applied {} ago: {}", ago(at.0), keys.join(", "));
+    }
+    if !reverted.is_empty() {
+        anstream::eprintln!(
+            "If the file is older than that, begin with `twinsite spec show > cluster.toml`."
+        );
+    }
+    Ok(())
+}
+
+fn counted(found: &[Change]) -> String {
+    match found.len() {
+        1 => "1 change".to_owned(),
+        more => format!("{more} changes"),
+    }
+}
+
+/// Applies what was shown, and nothing else: if somebody has changed the specification since, it is left as it is.
+async fn apply(
+    client: &Client,
+    former: &ClusterSpec,
+    wanted: &ClusterSpec,
+    seen: Revision,
+) -> Result<Revision, CliError> {
+    let json = json_of(wanted);
+    let mut revision = seen;
+    for _ in 0..TRIES {
+        match client.apply_spec(json.clone(), Some(revision)).await {
+            Err(error) if is_stale(&error) => {}
+            applied => return Ok(applied?),
+        }
+        let (now, at) = agreed(client).await?;
+        if now != *former {
+            let problem = "somebody else has changed the specification meanwhile, and nothing of yours was applied; \
+                           look at it with --dry-run and apply again";
+            return Err(CliError::Usage(problem.to_owned()));
+        }
+        revision = at;
+    }
+    let problem = "the cluster changes so fast that nothing could be applied; try again in a moment";
+    Err(CliError::Usage(problem.to_owned()))
+}
+
+fn json_of(spec: &ClusterSpec) -> String {
+    String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
+}
+
+/// Whether only the revision was another one.
+fn is_stale(error: &ApiError) -> bool {
+    error.reason == Reason::RevisionMismatch
+}

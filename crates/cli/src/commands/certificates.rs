@@ -1,0 +1,241 @@
+//! `twinsite certificates`: renewal, withdrawal and listing.
+
+use super::certificates_arguments::{
+    CertificatesCommand, InstallArguments, ListArguments, RenewArguments, WithdrawArguments,
+};
+use super::connect::connect;
+use super::outcome::done;
+use crate::client_file::{ClientFile, client};
+use crate::error::{CliError, Exit};
+use crate::founding::{Folder, Renewed};
+use crate::{output, words};
+use serde_json::{Value, json};
+use std::path::Path;
+use twinsite_agents::Machine;
+use twinsite_api::{Client, v1};
+use twinsite_consensus::TokioRuntime;
+use twinsite_host::certificate_status::{CertificateStatus, day};
+use twinsite_host::config::{read_cluster, read_node};
+use twinsite_host::identity::Credentials;
+use twinsite_host::live_credentials::{self, CertificateFiles};
+use twinsite_model::spec::{self, ClusterSpec};
+use twinsite_model::{Holder, WallTime};
+
+/// `twinsite certificates`.
+pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError> {
+    match command {
+        CertificatesCommand::List(arguments) => list(arguments).await,
+        CertificatesCommand::Renew(arguments) => renew(arguments).await,
+        CertificatesCommand::Withdraw(arguments) => withdraw(arguments).await,
+        CertificatesCommand::Install(arguments) => install(arguments),
+    }
+}
+
+/// The way to a cluster from the machine with its folder: as it was named, else with the certificate of an admin there.
+pub(super) fn client_file(folder: &Folder, named: Option<&Path>) -> Result<ClientFile, CliError> {
+    match (named, folder.admin()) {
+        (None, Some(admin)) => ClientFile::find(Some(&admin)),
+        (named, _) => ClientFile::find(named),
+    }
+}
+
+/// The specification that the cluster has agreed on.
+pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    spec::from_json(state.spec_json.as_bytes())
+        .map_err(|error| CliError::Usage(format!("the cluster's specification cannot be read here: {error}")))
+}
+
+async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
+    let folder = Folder::at(&arguments.folder);
+    let file = client_file(&folder, arguments.client.client.as_deref())?;
+    // Nodes may have been added since the folder was last brought in line.
+    let spec = match agreed_spec(&client(&file)?).await {
+        Ok(spec) => spec,
+        Err(error) => {
+            anstream::eprintln!("warning: {error}; the nodes are those of {}", folder.spec_file().display());
+            read_cluster(&folder.spec_file())?
+        }
+    };
+    let (authority, renewed) = folder.renew(&spec, &arguments.names)?;
+    let endpoints = spec.nodes.iter().map(|node| node.api).collect();
+    let cluster =
+        client(&ClientFile { endpoints, ..client_file(&folder, arguments.client.client.as_deref())? })?;
+    let mut outcomes = Vec::new();
+    for one in &renewed {
+        let taken = match &one.holder {
+            Holder::Node(id) => {
+                let files = v1::InstallCertificateRequest {
+                    authority: authority.pem().to_owned(),
+                    certificate: one.identity.certificate.clone(),
+                    key: one.identity.key.clone(),
+                };
+                let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
+                Some(cluster.install_certificate(node.api, &files).await.map(drop).map_err(|error| {
+                    let home = folder.host(&node.name);
+                    format!("{error}; `{}`", by_hand(&home, &node.peer.ip().to_string()))
+                }))
+            }
+            Holder::Person(..) => None,
+        };
+        outcomes.push((one, taken));
+    }
+    report(arguments, &outcomes)
+}
+
+/// Commands that bring a host its files and have its running node use them.
+fn by_hand(home: &Path, host: &str) -> String {
+    let home = home.display().to_string();
+    let home = shlex::try_quote(&home).map_or_else(|_| home.clone(), std::borrow::Cow::into_owned);
+    format!("scp -r {home}/. root@{host}:/etc/twinsite/ && ssh root@{host} twinsite certificates install")
+}
+
+type Taken = Option<Result<(), String>>;
+
+fn report(arguments: &RenewArguments, outcomes: &[(&Renewed, Taken)]) -> Result<Exit, CliError> {
+    let failed = outcomes.iter().any(|(_, taken)| matches!(taken, Some(Err(_))));
+    if arguments.client.json {
+        let all = outcomes.iter().map(|(one, taken)| {
+            json!({
+                "holder": one.holder.to_string(),
+                "name": one.name,
+                "serial": one.status.serial.as_str(),
+                "ends_ms": one.status.ends.0,
+                "in_use": taken.as_ref().map(Result::is_ok),
+                "problem": taken.as_ref().and_then(|taken| taken.as_ref().err()),
+            })
+        });
+        output::json(&Value::Array(all.collect()))?;
+    } else {
+        for (one, taken) in outcomes {
+            let ends = day(one.status.ends);
+            output::line(&match taken {
+                Some(Ok(())) => format!("{}: in use, until {ends}", one.name),
+                Some(Err(problem)) => format!("{}: NOT IN USE YET: {problem}", one.name),
+                None => format!("{}: until {ends}; new files in {}", one.name, one.home.display()),
+            })?;
+        }
+    }
+    Ok(if failed { Exit::Refused } else { Exit::Done })
+}
+
+async fn withdraw(arguments: &WithdrawArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let known = client.certificates().await?;
+    let user = known.nodes.iter().find(|node| node.serial == arguments.serial.as_str());
+    if let Some(node) = user.filter(|_| !arguments.force) {
+        return Err(CliError::Refused(format!(
+            "{0} uses this certificate now, and would be cut off: `twinsite certificates renew {0}` first, or --force",
+            node.node_name
+        )));
+    }
+    let revision = client.withdraw_certificate(&arguments.serial, &arguments.reason).await?;
+    done(
+        &arguments.client,
+        revision,
+        &format!("{} is withdrawn: no node accepts it any more", arguments.serial),
+    )
+}
+
+fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
+    let node = read_node(&arguments.config)?;
+    let brought = Credentials::load(&node.tls)?;
+    if !node.data.exists() {
+        output::line("no node has run here yet: it reads these files when it starts")?;
+        return Ok(Exit::Done);
+    }
+    let installed = CertificateFiles::of(&node).install(&brought, TokioRuntime::wall_now());
+    let status =
+        installed.map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
+    output::line(&format!(
+        "{} (until {}) is handed to the node and its guardian; they use it within seconds",
+        status.serial,
+        day(status.ends)
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// A line of the list.
+struct Listed {
+    serial: String,
+    holder: String,
+    ends: Option<WallTime>,
+    note: String,
+}
+
+async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
+    let known = connect(&arguments.client)?.certificates().await?;
+    let mut listed: Vec<_> = known
+        .nodes
+        .iter()
+        .map(|node| Listed {
+            serial: node.serial.clone(),
+            holder: format!("node {}", node.node),
+            ends: Some(WallTime(node.ends_ms)),
+            note: format!("in use by {}", node.node_name),
+        })
+        .collect();
+    if let Some(folder) = &arguments.folder {
+        let folder = Folder::at(folder);
+        for issued in folder.issued(&read_cluster(&folder.spec_file())?)? {
+            if !listed.iter().any(|known| known.serial == issued.serial) {
+                let (serial, holder, ends) = (issued.serial, issued.holder, Some(issued.ends));
+                listed.push(Listed { serial, holder, ends, note: String::new() });
+            }
+        }
+    }
+    for withdrawn in &known.withdrawn {
+        let note = format!(
+            "WITHDRAWN {} by {}: {}",
+            words::time(withdrawn.since_ms),
+            withdrawn.by,
+            withdrawn.reason
+        );
+        match listed.iter_mut().find(|known| known.serial == withdrawn.serial) {
+            Some(known) => known.note = note,
+            None => {
+                let (serial, holder) = (withdrawn.serial.clone(), "?".to_owned());
+                listed.push(Listed { serial, holder, ends: None, note });
+            }
+        }
+    }
+    if arguments.client.json {
+        let all = listed.iter().map(|one| {
+            json!({ "serial": one.serial, "holder": one.holder, "ends_ms": one.ends.map(|ends| ends.0), "note": one.note })
+        });
+        output::json(&Value::Array(all.collect()))?;
+        return Ok(Exit::Done);
+    }
+    let mut table = output::table(&["SERIAL", "HOLDER", "ENDS", ""]);
+    for one in &listed {
+        table.add_row([&one.serial, &one.holder, &one.ends.map(day).unwrap_or_default(), &one.note]);
+    }
+    output::line(&table.to_string())?;
+    Ok(Exit::Done)
+}
+
+/// Lines of `status` about certificates that end soon: those of nodes, and that of the person who asks.
+pub(super) async fn due(client: &Client, file: Option<&Path>) -> Vec<String> {
+    let now = TokioRuntime::wall_now();
+    // An older node does not know the call, and one without a leader no other node.
+    let known = client.certificates().await.unwrap_or_default();
+    let own = ClientFile::find(file).ok().and_then(|file| live_credentials::of_command(&file.tls).ok());
+    let own = own.and_then(|own| CertificateStatus::of(&own).ok());
+    // Root on a host has the certificate of its node.
+    let own = own.filter(|own| !known.nodes.iter().any(|node| node.serial == own.serial.as_str()));
+    let mut ending: Vec<_> = known
+        .nodes
+        .iter()
+        .map(|node| (WallTime(node.ends_ms.min(node.authority_ends_ms)), node.node_name.clone()))
+        .chain(own.map(|own| (own.ends, "yours".to_owned())))
+        .filter(|(ends, _)| ends.since(now) <= twinsite_controller::RENEWAL_DUE)
+        .collect();
+    ending.sort();
+    let Some((first, _)) = ending.first() else { return Vec::new() };
+    let names: Vec<_> = ending.iter().map(|(_, name)| name.as_str()).collect();
+    vec![format!(
+        "CERTIFICATES end from {} on ({}): `twinsite certificates renew`, where the cluster's folder is",
+        day(*first),
+        names.join(", ")
+    )]
+}

@@ -1,0 +1,234 @@
+//! `twinsite check`: what can be known before a node starts.
+
+mod host;
+mod network;
+mod redis;
+mod user;
+
+use super::arguments::CheckArguments;
+use crate::error::{CliError, Exit};
+use serde_json::json;
+use std::time::Duration;
+use tokio::time::timeout;
+use twinsite_floating_ip::routed::examine_routed;
+use twinsite_floating_ip::{HostFinding, examine, packets_are_not_forwarded};
+use twinsite_host::config::{self, Loaded};
+use twinsite_host::identity::Credentials;
+use twinsite_host::{certificate_status, live_credentials};
+use twinsite_model::spec::validate;
+use twinsite_model::timing::Inequality;
+use twinsite_model::{FloatingIpName, Profile, Timing};
+use twinsite_node::tasks::{Customers, Handshake, destination, may_hold};
+use twinsite_proxy::{CertificateFinding, Descriptors, examine_certificates};
+
+/// How long a provider may take for each answer.
+const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
+
+/// Problems and warnings, one line each.
+#[derive(Debug, Default)]
+struct Findings {
+    /// A node cannot start or take part, or a requested feature does not work.
+    problems: Vec<String>,
+    warnings: Vec<String>,
+}
+
+impl Findings {
+    fn add(&mut self, more: Self) {
+        self.problems.extend(more.problems);
+        self.warnings.extend(more.warnings);
+    }
+}
+
+/// Checks the configuration, or only the timings of a profile.
+pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
+    let Some(path) = &arguments.config else {
+        let timing = Timing::of(profile(&arguments.profile)?);
+        return show(arguments, None, &timing, &Findings::default(), None);
+    };
+    let loaded = config::load(path)?;
+    let credentials = live_credentials::load(&loaded)?;
+    let mut found = of_certificate(&loaded, &credentials)?;
+    let fits = found.problems.is_empty();
+    found.warnings.extend(validate::warnings(&loaded.spec).iter().map(ToString::to_string));
+    for (ip, HostFinding { forbids, what }) in of_host(&loaded) {
+        let list = if forbids { &mut found.problems } else { &mut found.warnings };
+        list.push(format!("floating IP `{ip}`: {what}"));
+    }
+    found.add(host::examine(&loaded, path));
+    found.add(of_providers(&loaded)?);
+    found.add(crate::runtime::runtime()?.block_on(redis::examine(&loaded, arguments.network)));
+    if loaded.spec.media.forward {
+        let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(&loaded, ip));
+        found.warnings.extend(held.filter_map(|ip| {
+            let setting = packets_are_not_forwarded(ip.address)?;
+            Some(format!(
+                "floating IP `{}`: media is not let through to other hosts; set {setting} = 1",
+                ip.name
+            ))
+        }));
+    }
+    if loaded.me.kind.serves() {
+        found.warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
+        for certificate in examine_certificates(&loaded.spec.certificates) {
+            match certificate {
+                CertificateFinding::Unusable(what) => found.problems.push(what),
+                CertificateFinding::EndsSoon(what) => found.warnings.push(what),
+            }
+        }
+    }
+    let mut reached = None;
+    if arguments.network {
+        let on_network = crate::runtime::runtime()?.block_on(network::try_all(&loaded, &credentials));
+        found.add(Findings { problems: on_network.problems, warnings: on_network.warnings });
+        reached = Some(on_network.well);
+    }
+    show(arguments, Some((&loaded, fits)), &loaded.spec.timing(), &found, reached)
+}
+
+/// Prints what was found. `of`: the node, and whether its certificate can be used.
+fn show(
+    arguments: &CheckArguments,
+    of: Option<(&Loaded, bool)>,
+    timing: &Timing,
+    Findings { problems, warnings }: &Findings,
+    reached: Option<usize>,
+) -> Result<Exit, CliError> {
+    let rules = timing.inequalities();
+    let holds = problems.is_empty() && rules.iter().all(|rule| rule.holds);
+    if arguments.json {
+        let rules: Vec<_> = rules.iter().map(to_json).collect();
+        let wait_ms = timing.wait().as_secs_f64() * 1e3;
+        let round_trip_max_ms = timing.round_trip_max().as_secs_f64() * 1e3;
+        crate::output::json(&json!({
+            "ok": holds, "reached": reached, "problems": problems, "warnings": warnings, "wait_ms": wait_ms,
+            "round_trip_max_ms": round_trip_max_ms, "timing": rules,
+            "takeover_limit_ms": timing.takeover_limit().as_secs_f64() * 1e3,
+            "detection_time_ms": timing.detection_time().as_secs_f64() * 1e3,
+            "attempt_limit_ms": timing.attempt_limit().as_secs_f64() * 1e3
+        }))?;
+    } else {
+        if let Some((loaded, fits)) = of {
+            let (name, id, cluster, site) =
+                (&loaded.me.name, loaded.me.id, &loaded.spec.cluster, &loaded.me.site);
+            let result = if fits {
+                "configuration and certificate fit together"
+            } else {
+                "its certificate cannot be used"
+            };
+            crate::output::line(&format!(
+                "node {name} (id {id}) of cluster {cluster}, site {site}: {result}"
+            ))?;
+        }
+        if let Some(reached) = reached {
+            crate::output::line(&format!("{reached} ports of other hosts answer as they should"))?;
+        }
+        for warning in warnings {
+            crate::output::line(&format!("warning: {warning}"))?;
+        }
+        for problem in problems {
+            crate::output::line(&format!("problem: {problem}"))?;
+        }
+        if arguments.timing || rules.iter().any(|rule| !rule.holds) {
+            print_timing(timing, &rules)?;
+        }
+    }
+    Ok(if holds { Exit::Done } else { Exit::Refused })
+}
+
+/// Whether other nodes accept this one's certificate, and for how long.
+fn of_certificate(loaded: &Loaded, credentials: &Credentials) -> Result<Findings, CliError> {
+    let mut found = Findings::default();
+    certificate_status::examine(loaded, &mut found.problems, &mut found.warnings)?;
+    if let Err(error) = Handshake::new(credentials, &loaded.spec.cluster) {
+        let (key, cert) = (loaded.node.tls.key.display(), loaded.node.tls.cert.display());
+        found
+            .problems
+            .push(format!("{key} is not the key of {cert} ({error}): bring both files from the same folder"));
+    }
+    Ok(found)
+}
+
+/// What stands in the way of the addresses that this host may hold.
+fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
+    let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
+    let found = held.flat_map(|ip| {
+        let found: Vec<_> = if ip.provider.is_routed() {
+            let lacks = examine_routed(ip.address, loaded.node.lasting_interface(ip).as_ref()).err();
+            lacks.map(|error| HostFinding { forbids: true, what: error.to_string() }).into_iter().collect()
+        } else {
+            loaded.node.interface(ip).map(|interface| examine(ip.address, &interface)).unwrap_or_default()
+        };
+        found.into_iter().map(move |finding| (ip.name.clone(), finding))
+    });
+    found.collect()
+}
+
+/// Asks them where the addresses are routed, and whether they could be moved. Nothing is changed.
+fn of_providers(loaded: &Loaded) -> Result<Findings, CliError> {
+    let customers = Customers::new(&loaded.node.provider)?;
+    let ways = loaded
+        .spec
+        .floating_ips
+        .iter()
+        .filter_map(|ip| Some((&ip.name, customers.way(ip.provider, destination(&loaded.spec, ip))?)));
+    let ways: Vec<_> = ways.collect();
+    let mut found = Findings::default();
+    if ways.is_empty() {
+        return Ok(found);
+    }
+    crate::runtime::runtime()?.block_on(async {
+        for (ip, way) in ways {
+            match timeout(ANSWERS_WITHIN, way.routing()).await {
+                Ok(Ok(_)) => {
+                    let findings = timeout(ANSWERS_WITHIN, way.examine()).await.unwrap_or_default();
+                    found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
+                }
+                Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),
+                Err(_) => found.problems.push(format!("floating IP `{ip}`: its provider does not answer")),
+            }
+        }
+    });
+    Ok(found)
+}
+
+fn profile(name: &str) -> Result<Profile, CliError> {
+    match name {
+        "lan" => Ok(Profile::Lan),
+        "wan" => Ok(Profile::Wan),
+        other => Err(CliError::Usage(format!("--profile `{other}`: write lan or wan"))),
+    }
+}
+
+fn print_timing(timing: &Timing, rules: &[Inequality]) -> Result<(), CliError> {
+    let mut table = crate::output::table(&["", "RULE", "NUMBERS", "WHY"]);
+    for rule in rules {
+        let mark = if rule.holds { "ok" } else { "BROKEN" };
+        table.add_row([mark, rule.rule, &format!("{:?} < {:?}", rule.low, rule.high), rule.why]);
+    }
+    crate::output::line(&table.to_string())?;
+    crate::output::line(&format!(
+        "\nA silent owner is waited out for W = lease*(1+r)/(1-r) + slack = {:.1} ms (r = {} ppm).\n\
+         With a healthy quorum and standby, clients are served again within T = 6*election_max + 2*lease + W = {:.1} s.\n\
+         Add {:.1} s if the owner runs but is unreachable, {:.1} s for each standby that fails, and a provider's time.\n\
+         A message between any two nodes and its answer must take less than {:.1} ms, or nobody can lead.\n\
+         Assumed of every machine: no clock is wrong in rate by more than r; disks keep what they have synced; the\n\
+         kernel ends a process within the slack after SIGKILL; all holders of a loopback address share one network\n\
+         namespace. A hypervisor that pauses a whole guest may stop its clocks: give such machines a longer lease.",
+        timing.wait().as_secs_f64() * 1e3,
+        timing.drift_ppm,
+        timing.takeover_limit().as_secs_f64(),
+        timing.detection_time().as_secs_f64(),
+        timing.attempt_limit().as_secs_f64(),
+        timing.round_trip_max().as_secs_f64() * 1e3
+    ))
+}
+
+fn to_json(rule: &Inequality) -> serde_json::Value {
+    json!({
+        "rule": rule.rule,
+        "low_ms": rule.low.as_secs_f64() * 1e3,
+        "high_ms": rule.high.as_secs_f64() * 1e3,
+        "holds": rule.holds,
+        "why": rule.why,
+    })
+}

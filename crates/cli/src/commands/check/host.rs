@@ -1,0 +1,106 @@
+//! Read-only checks of a node's host: addresses, free ports, files and folders.
+
+use super::Findings;
+use super::user::Runner;
+use std::net::SocketAddr;
+use std::path::Path;
+use twinsite_floating_ip::{Listener, Listeners, is_local};
+use twinsite_host::config::Loaded;
+use twinsite_node::tasks::{may_hold, taken_ports, trial};
+use twinsite_notify::Target;
+
+/// Folders that systemd makes for the service, as set in its unit.
+const MADE_BY_SYSTEMD: [&str; 2] = ["/var/lib/twinsite", "/var/log/twinsite"];
+
+/// Looks at all of it.
+pub(super) fn examine(loaded: &Loaded, config: &Path) -> Findings {
+    let runner = Runner::of(config);
+    let mut found = addresses(loaded, &runner);
+    found.problems.extend(files(loaded, config, &runner));
+    found.problems.extend(folders(loaded, &runner));
+    let message = trial(loaded.spec.cluster.clone(), loaded.me.name.clone());
+    for target in Target::all(&loaded.node.notify) {
+        if let Err(error) = target.examine(&message) {
+            found.problems.push(format!("[notify] could not reach {}: {error}", target.name()));
+        }
+    }
+    if loaded.node.cores == Some(0) {
+        found.problems.push("cores: write at least 1, or leave it out for all cores".to_owned());
+    }
+    found
+}
+
+/// Addresses at which the node itself listens, and ports of the floating IPs.
+fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
+    let (mut found, me) = (Findings::default(), &loaded.me);
+    let here = |address: &SocketAddr| address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true);
+    if !here(&me.peer) {
+        let what = format!(
+            "this host does not have {}, the address of {}: its files belong on another host, or the address is missing",
+            me.peer.ip(),
+            me.name
+        );
+        // Checking files before they are copied to their host is not an error.
+        let list = if *runner == Runner::Caller { &mut found.warnings } else { &mut found.problems };
+        list.push(what);
+        return found;
+    }
+    let own = [("node.peer", me.peer), ("node.api", me.api)].into_iter();
+    let own = own.chain(me.http.iter().chain(&me.https).map(|address| ("node.http or https", *address)));
+    let own = own.chain(loaded.node.metrics.iter().map(|metrics| ("metrics.listen", metrics.listen)));
+    let listeners = Listeners::read().unwrap_or_default();
+    for (key, address) in own {
+        if !here(&address) {
+            found.problems.push(format!("{key} {address}: this machine does not have that address"));
+        } else if let Some(program) = listeners.in_the_way(address).find_map(other_program) {
+            found
+                .problems
+                .push(format!("{key} {address}: in use by `{program}`; stop it, or choose another port"));
+        }
+    }
+    for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
+        // At the very address the running node listens, whose name only root may see.
+        let in_the_way = |listener: &Listener| listener.program();
+        let taken = taken_ports(ip, &listeners, in_the_way).into_iter();
+        found.problems.extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
+    }
+    found
+}
+
+/// Name of the program behind a listener, unless it may be the running node.
+fn other_program(listener: &Listener) -> Option<String> {
+    let program = listener.program()?;
+    (!program.name.starts_with("twinsite")).then_some(program.name)
+}
+
+/// Files that the node reads directly. systemd hands those in `credentials` over.
+fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
+    let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
+    let node = &loaded.node;
+    let certificates = loaded.spec.certificates.iter().filter(|_| loaded.me.kind.serves());
+    let files = [config, &node.cluster_file, &node.tls.ca, &node.tls.cert, &node.tls.key].into_iter();
+    let files = files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
+    let sessions = [&node.sessions.username_file, &node.sessions.password_file, &node.sessions.ca_file];
+    let files = files.chain(sessions.into_iter().flatten().map(AsRef::as_ref));
+    let own = files.filter(|file| *runner == Runner::Caller || !file.starts_with(&handed_over));
+    own.filter_map(|file| runner.cannot_read(file)).collect()
+}
+
+/// Folders that the node writes into.
+fn folders(loaded: &Loaded, runner: &Runner) -> Vec<String> {
+    let is_made = |folder: &Path| {
+        *runner != Runner::Caller && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
+    };
+    let cannot_write = |folder: &Path| runner.cannot_write_into(folder).filter(|_| !is_made(folder));
+    let data = cannot_write(&loaded.node.data).map(|why| format!("data directory {why}"));
+    let log = loaded.node.access_log.as_ref().and_then(|log| {
+        let folder = log.parent()?;
+        let why = if folder.is_dir() || is_made(folder) {
+            cannot_write(folder)?
+        } else {
+            format!("{}: there is no such folder; create it", folder.display())
+        };
+        Some(format!("access_log {why}"))
+    });
+    data.into_iter().chain(log).collect()
+}

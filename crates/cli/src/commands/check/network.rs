@@ -1,0 +1,247 @@
+//! What this host reaches: the other nodes, the meeting instances, the session store.
+
+mod way;
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use twinsite_agents::{Machine, Peers as _};
+use twinsite_api::{Client, ClientOptions, ClientTls};
+use twinsite_consensus::{RedbDisk, TokioRuntime};
+use twinsite_host::config::Loaded;
+use twinsite_host::identity::{Credentials, server_name};
+use twinsite_model::NodeId;
+use twinsite_node::peer::{PeerError, Peers};
+use twinsite_node::tasks::{Handshake, another_disk, refused};
+
+/// How long each of them may take to answer.
+const WITHIN: Duration = Duration::from_secs(3);
+
+/// What was found.
+#[derive(Debug, Default)]
+pub(super) struct Reached {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+    /// How many answered.
+    pub(super) well: usize,
+}
+
+/// What a connection came to.
+#[derive(Debug, PartialEq, Eq)]
+enum Way {
+    Open,
+    /// The host is there, and nobody listens.
+    Refused,
+    Closed(String),
+}
+
+/// Something to reach.
+struct Place {
+    what: String,
+    address: String,
+    /// For ports of other nodes: who must answer behind it.
+    node: Option<NodeId>,
+}
+
+/// Tries everything that a node of this host will need, all at once.
+pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reached {
+    let peers = credentials
+        .peer_tls()
+        .map(|tls| Peers::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone()));
+    let mut found = Reached::default();
+    let Ok(peers) = peers else {
+        found.problems.push("tls: the certificate and its key do not fit together".to_owned());
+        return found;
+    };
+    let round_trip_max = loaded.spec.timing().round_trip_max();
+    let handshake = Handshake::new(credentials, &loaded.spec.cluster).ok().map(Arc::new);
+    let mut tried = JoinSet::new();
+    for place in places(loaded) {
+        let (peers, handshake, me) = (peers.clone(), handshake.clone(), loaded.me.name.clone());
+        tried.spawn(async move {
+            let way = connect(&place.address).await;
+            let node = place.node.filter(|_| way == Way::Open);
+            let refusal = match node {
+                Some(node) => refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await,
+                None => None,
+            };
+            let findings = match node.filter(|_| refusal.is_none()) {
+                Some(node) => way::examine(&peers, node, round_trip_max).await,
+                None => way::Findings::default(),
+            };
+            (place, way, refusal, findings)
+        });
+    }
+    found.problems.extend(known_with_another_disk(loaded, credentials).await);
+    for (place, way, refusal, findings) in tried.join_all().await {
+        let Place { what, address, .. } = place;
+        found.problems.extend(findings.problems.iter().map(|finding| format!("{what}: {finding}")));
+        found.warnings.extend(findings.warnings.iter().map(|finding| format!("{what}: {finding}")));
+        match way {
+            Way::Open => match refusal {
+                None => found.well += 1,
+                Some(why) => found.problems.push(format!("{what}: {why}")),
+            },
+            Way::Refused => found.warnings.push(format!("{what}: nobody listens at {address} yet")),
+            Way::Closed(why) => found.problems.push(format!(
+                "{what}: {address} is not reached ({why}); `twinsite render firewall` prints what must pass"
+            )),
+        }
+    }
+    found.problems.sort();
+    found.warnings.sort();
+    found
+}
+
+/// Why the node behind an open port does not answer this host's node; none if it does.
+async fn refusal(
+    peers: &Peers,
+    handshake: Option<&Handshake>,
+    node: NodeId,
+    place: &Place,
+    me: &str,
+) -> Option<String> {
+    let error = peers.ping(node, WITHIN).await.err()?;
+    if let PeerError::Refused { why, .. } = &error {
+        return Some(refused(me, "that node", why));
+    }
+    let address = place.address.parse().ok();
+    let tried = match handshake.zip(address) {
+        Some((handshake, address)) => handshake.try_with(address, WITHIN).await,
+        None => Ok(()),
+    };
+    Some(match tried {
+        Err(mismatch) => mismatch.in_words("that node", TokioRuntime::wall_now()),
+        Ok(()) => format!("something answers at {}, and it is not that node", place.address),
+    })
+}
+
+/// Checks whether the cluster has met this node although its data directory is empty. Such a node is refused.
+async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> Option<String> {
+    if loaded.node.data.join(RedbDisk::FILE).exists() {
+        return None;
+    }
+    let tls = ClientTls {
+        ca: credentials.ca().to_vec(),
+        cert: credentials.cert().to_vec(),
+        key: credentials.key().to_vec(),
+    };
+    let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id).map(|node| node.api);
+    let mut options = ClientOptions::new(others.collect(), tls, server_name(&loaded.spec.cluster));
+    options.dial = loaded.node.dial.clone();
+    let answers = Client::new(options).ok()?.local_states().await;
+    let mut known = answers.into_iter().filter_map(|(_, answer)| answer.ok()).filter(|answer| {
+        let mut nodes = answer.state.iter().flat_map(|state| &state.nodes);
+        nodes.any(|node| node.id == loaded.me.id.0 && !node.incarnation.is_empty())
+    });
+    let by = known.next()?.health.unwrap_or_default().node_name;
+    Some(another_disk(loaded.me.name.as_str(), &by))
+}
+
+fn places(loaded: &Loaded) -> Vec<Place> {
+    let dial = |address: SocketAddr| loaded.node.dial.resolve(address).to_string();
+    let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id);
+    let mut places: Vec<_> = others
+        .flat_map(|node| {
+            let of_peers = Place {
+                what: format!("node {}, for other nodes", node.name),
+                address: dial(node.peer),
+                node: Some(node.id),
+            };
+            let of_people = Place {
+                what: format!("node {}, for commands", node.name),
+                address: dial(node.api),
+                node: None,
+            };
+            [of_peers, of_people]
+        })
+        .collect();
+    if loaded.me.kind.serves() {
+        let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| Place {
+            what: format!("meeting instance {}", upstream.name),
+            address: upstream.address.parse().map_or_else(|_| upstream.address.clone(), dial),
+            node: None,
+        };
+        places.extend(loaded.spec.upstreams.iter().map(upstream));
+        let store = loaded.spec.sessions.url.as_deref().and_then(host_and_port);
+        places.extend(store.map(|address| Place { what: "session store".to_owned(), address, node: None }));
+        let servers = loaded.spec.redis.servers.iter().map(|server| Place {
+            what: format!("Redis beside {}", server.node),
+            address: dial(server.address),
+            node: None,
+        });
+        places.extend(servers);
+        let sentinels = loaded.spec.redis.sentinel.iter().flat_map(|sentinel| &sentinel.addresses);
+        places.extend(sentinels.map(|address| Place {
+            what: "Sentinel".to_owned(),
+            address: dial(*address),
+            node: None,
+        }));
+        let other = loaded.spec.redis.url.as_deref().and_then(host_and_port);
+        places.extend(other.map(|address| Place {
+            what: "Redis of the meeting servers".to_owned(),
+            address,
+            node: None,
+        }));
+    }
+    places
+}
+
+/// The place in `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`.
+fn host_and_port(url: &str) -> Option<String> {
+    let (_, rest) = url.split_once("://")?;
+    let authority = rest.split('/').next()?;
+    let host = authority.rsplit('@').next().filter(|host| !host.is_empty())?;
+    let has_port =
+        host.rsplit_once(':').is_some_and(|(_, port)| port.bytes().all(|byte| byte.is_ascii_digit()));
+    Some(if has_port { host.to_owned() } else { format!("{host}:6379") })
+}
+
+async fn connect(address: &str) -> Way {
+    let connecting = async {
+        let mut last = io::Error::other("the name is not known");
+        for address in lookup_host(address).await? {
+            match TcpStream::connect(address).await {
+                Ok(_) => return Ok(()),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    };
+    match timeout(WITHIN, connecting).await {
+        Ok(Ok(())) => Way::Open,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Way::Refused,
+        Ok(Err(error)) => Way::Closed(error.to_string()),
+        Err(_) => Way::Closed(format!("no answer within {} s", WITHIN.as_secs())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::check::network::*;
+
+    #[test]
+    fn the_store_is_where_its_address_says() {
+        for (url, at) in [
+            ("redis://10.3.0.9:6379/0", Some("10.3.0.9:6379")),
+            ("redis://ada:secret@redis.example", Some("redis.example:6379")),
+            ("redis://", None),
+        ] {
+            assert_eq!(host_and_port(url).as_deref(), at, "{url}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_told_from_a_host_that_says_nothing() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        assert_eq!(connect(&address).await, Way::Open);
+        drop(listener);
+        assert_eq!(connect(&address).await, Way::Refused);
+        assert!(matches!(connect("nobody.invalid:1").await, Way::Closed(_)));
+    }
+}

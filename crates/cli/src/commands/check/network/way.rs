@@ -1,0 +1,109 @@
+//! What the way to a node is like that answers: how long, for large messages too, and by which clock.
+
+use std::time::Duration;
+use twinsite_agents::Machine;
+use twinsite_consensus::TokioRuntime;
+use twinsite_model::{NodeId, WallTime};
+use twinsite_node::peer::{Echo, Peers};
+
+/// How many small messages are sent, one after the other. The quickest counts: what is asked is the distance.
+const ECHOES: usize = 5;
+/// How long each may take.
+const WITHIN: Duration = Duration::from_secs(3);
+/// More than a packet holds, jumbo frames (9,000 bytes) included.
+const LARGE: usize = 16 << 10;
+/// Nothing here depends on the time of day to the second, but people who read two logs side by side do.
+const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(1);
+
+/// What is wrong with the way.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Findings {
+    pub(super) problems: Vec<String>,
+    pub(super) warnings: Vec<String>,
+}
+
+/// Sends messages to a node that has answered before.
+pub(super) async fn examine(peers: &Peers, node: NodeId, round_trip_max: Duration) -> Findings {
+    let mut quickest: Option<(Echo, WallTime)> = None;
+    for _ in 0..ECHOES {
+        if let Ok(echo) = peers.echo(node, 0, WITHIN).await
+            && quickest.is_none_or(|(known, _)| echo.took < known.took)
+        {
+            quickest = Some((echo, TokioRuntime::wall_now()));
+        }
+    }
+    let large_pass = peers.echo(node, LARGE, WITHIN).await.is_ok();
+    quickest.map(|(echo, now)| judge(echo, now, large_pass, round_trip_max)).unwrap_or_default()
+}
+
+/// `now` is this host's clock when the answer came.
+fn judge(echo: Echo, now: WallTime, large_pass: bool, round_trip_max: Duration) -> Findings {
+    let mut found = Findings::default();
+    if echo.took >= round_trip_max {
+        found.problems.push(format!(
+            "a message and its answer take {:.1} ms; from {:.1} ms on nobody could lead: `profile = \"wan\"` allows more",
+            echo.took.as_secs_f64() * 1e3,
+            round_trip_max.as_secs_f64() * 1e3
+        ));
+    }
+    if !large_pass {
+        found.problems.push(
+            "small messages pass, large ones do not: a part of the way takes smaller packets than this host's interface \
+             sends (a tunnel?), and a firewall drops the word of it; set the interface's MTU to what passes \
+             (`ping -M do -s 1400`), or let ICMP through"
+                .to_owned(),
+        );
+    }
+    // The answer was written half-way through.
+    let here = WallTime(now.0.saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2));
+    if let Some(there) = echo.clock {
+        let (differ, word) = match there.since(here) {
+            Duration::ZERO => (here.since(there), "behind"),
+            ahead => (ahead, "ahead of"),
+        };
+        // Half of the way there and back is not known better than that.
+        if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
+            found.warnings.push(format!(
+                "its clock is {:.1} s {word} this host's: let both follow NTP (`timedatectl set-ntp true`)",
+                differ.as_secs_f64()
+            ));
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::check::network::way::*;
+
+    const NOW: WallTime = WallTime(1_800_000_000_000);
+    const MAX: Duration = Duration::from_millis(250);
+
+    fn echo(took: u64, ahead: i64) -> Echo {
+        Echo { took: Duration::from_millis(took), clock: Some(WallTime(NOW.0.saturating_add_signed(ahead))) }
+    }
+
+    #[test]
+    fn a_good_way_is_not_spoken_of() {
+        assert_eq!(judge(echo(12, -6), NOW, true, MAX), Findings::default());
+        let silent = Echo { clock: None, ..echo(12, 0) };
+        assert_eq!(judge(silent, NOW, true, MAX), Findings::default(), "an older program has no clock");
+    }
+
+    #[test]
+    fn a_way_that_is_too_long_or_too_narrow_is_a_problem() {
+        let found = judge(echo(250, 0), NOW, true, MAX);
+        assert!(found.problems[0].contains("take 250.0 ms"), "{found:?}");
+        let found = judge(echo(12, 0), NOW, false, MAX);
+        assert!(found.problems[0].contains("MTU"), "{found:?}");
+    }
+
+    #[test]
+    fn clocks_that_differ_are_warned_of_in_both_directions() {
+        for (ahead, said) in [(-5_006, "5.0 s behind"), (4_994, "5.0 s ahead of")] {
+            let found = judge(echo(12, ahead), NOW, true, MAX);
+            assert!(found.warnings[0].contains(said), "{found:?}");
+            assert_eq!(found.problems, Vec::<String>::new());
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The service's user and its file permissions. `check` runs as root, which bypasses permissions.
+
+use rustix::fs::{Access, access};
+use rustix::process::{Gid, Uid};
+use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+/// Places where systemd looks for the unit of the node, the first one counts.
+const UNITS: [&str; 4] =
+    ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
+const UNIT: &str = "twinsite-node.service";
+
+/// A user of this host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct User {
+    pub(super) name: String,
+    pub(super) id: u32,
+    /// The first one is its own.
+    pub(super) groups: Vec<u32>,
+}
+
+/// The user that a node with a given configuration will run as.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Runner {
+    /// The user that runs this command.
+    Caller,
+    /// The user of the service.
+    Service(User),
+}
+
+impl Runner {
+    /// The user of the service, if this is root and the service reads this configuration.
+    pub(super) fn of(config: &Path) -> Self {
+        let unit = UNITS.iter().find_map(|folder| fs::read_to_string(Path::new(folder).join(UNIT)).ok());
+        let user = unit.filter(|_| rustix::process::geteuid().is_root()).and_then(|unit| {
+            let config = fs::canonicalize(config).ok()?;
+            let name = user_of(&unit, &config)?;
+            let read = |path| fs::read_to_string(path).unwrap_or_default();
+            User::find(name, &read("/etc/passwd"), &read("/etc/group"))
+        });
+        user.map_or(Self::Caller, Self::Service)
+    }
+
+    /// Runs `work` as this user. Only a dedicated thread changes its user.
+    fn act<T: Send>(&self, work: impl FnOnce() -> T + Send) -> io::Result<T> {
+        let Self::Service(user) = self else { return Ok(work()) };
+        std::thread::scope(|scope| {
+            let acting = scope.spawn(|| {
+                user.become_it()?;
+                Ok(work())
+            });
+            acting.join().unwrap_or_else(|_| Err(io::Error::other("the look at the file failed")))
+        })
+    }
+
+    /// Why it cannot read a file, with the remedy.
+    pub(super) fn cannot_read(&self, path: &Path) -> Option<String> {
+        let read = self.act(|| fs::File::open(path).map(drop)).and_then(|opened| opened);
+        Some(self.refusal(path, &read.err()?, "r"))
+    }
+
+    /// Why it cannot write into a folder, with the remedy. One that isn't there is made, if its parent allows that.
+    pub(super) fn cannot_write_into(&self, folder: &Path) -> Option<String> {
+        match fs::metadata(folder) {
+            Ok(found) if !found.is_dir() => return Some(format!("{}: it is no folder", folder.display())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                return folder.parent().and_then(|parent| self.cannot_write_into(parent));
+            }
+            _ => {}
+        }
+        let allowed =
+            self.act(|| access(folder, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from));
+        Some(self.refusal(folder, &allowed.and_then(|allowed| allowed).err()?, "rwx"))
+    }
+
+    fn refusal(&self, path: &Path, error: &io::Error, rights: &str) -> String {
+        let shown = path.display();
+        let Self::Service(user) = self else { return format!("{shown}: {error}") };
+        if error.kind() != io::ErrorKind::PermissionDenied {
+            return format!("{shown}: {error}");
+        }
+        let (name, closed) = (&user.name, self.closed_folder(path));
+        let (what, rights) = closed.as_deref().map_or((path, rights), |folder| (folder, "rx"));
+        let what = what.display();
+        format!(
+            "{shown}: the user `{name}`, as whom the service runs, may not use it: \
+             `chgrp {name} {what} && chmod g+{rights} {what}`"
+        )
+    }
+
+    /// The first folder on the way to a file that this user may not enter.
+    fn closed_folder(&self, path: &Path) -> Option<PathBuf> {
+        let folders: Vec<_> = path.ancestors().skip(1).collect();
+        let is_closed = |folder: &&&Path| {
+            let folder = **folder;
+            !matches!(self.act(|| access(folder, Access::EXEC_OK).is_ok()), Ok(true))
+        };
+        folders.iter().rev().find(is_closed).map(|folder| folder.to_path_buf())
+    }
+}
+
+impl User {
+    /// A user by the contents of `/etc/passwd` and `/etc/group`.
+    fn find(name: &str, users: &str, groups: &str) -> Option<Self> {
+        let mut fields = users.lines().map(|line| line.split(':'));
+        let mut fields =
+            fields.find_map(|mut fields| (fields.next() == Some(name)).then_some(fields))?.skip(1);
+        let (id, own) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
+        let others = groups.lines().filter_map(|line| {
+            let fields: Vec<_> = line.split(':').collect();
+            let [_, _, id, members] = fields[..] else { return None };
+            members.split(',').any(|member| member == name).then(|| id.parse().ok())?
+        });
+        Some(Self { name: name.to_owned(), id, groups: std::iter::once(own).chain(others).collect() })
+    }
+
+    /// Makes this thread act as the user, for good.
+    fn become_it(&self) -> io::Result<()> {
+        let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
+        set_thread_groups(&groups)?;
+        let own = groups.first().copied();
+        set_thread_res_gid(own, own, own)?;
+        let id = Uid::from_raw(self.id);
+        set_thread_res_uid(id, id, id)?;
+        Ok(())
+    }
+}
+
+/// The user of a unit that starts a node with this configuration.
+fn user_of<'a>(unit: &'a str, config: &Path) -> Option<&'a str> {
+    let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
+    let starts = value("ExecStart")?.split_whitespace().any(|word| Path::new(word) == config);
+    value("User").filter(|_| starts)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::check::user::*;
+    use std::os::unix::fs::{PermissionsExt, chown};
+
+    #[test]
+    fn the_user_is_that_of_the_unit_which_reads_the_configuration() {
+        let unit = include_str!("../../../../../deploy/systemd/twinsite-node.service");
+        assert_eq!(user_of(unit, Path::new("/etc/twinsite/node.toml")), Some("twinsite"));
+        assert_eq!(user_of(unit, Path::new("/tmp/node.toml")), None);
+    }
+
+    #[test]
+    fn a_user_has_its_own_group_and_those_that_name_it() {
+        let users = "root:x:0:0::/root:/bin/sh\ntwinsite:x:999:998::/var/lib/twinsite:/usr/sbin/nologin\n";
+        let groups = "root:x:0:\ntwinsite:x:998:\nssl-cert:x:101:www-data,twinsite\nadm:x:4:twin\n";
+        let user = User::find("twinsite", users, groups).unwrap();
+        assert_eq!((user.id, &user.groups[..]), (999, &[998, 101][..]));
+        assert_eq!(User::find("twin", users, groups), None);
+    }
+
+    /// Needs root, because only root can switch to another user.
+    #[test]
+    fn root_finds_what_the_service_may_not_read() {
+        if !rustix::process::geteuid().is_root() {
+            return;
+        }
+        let service =
+            Runner::Service(User { name: "nobody".to_owned(), id: 65_534, groups: vec![65_534, 4_711] });
+        let root = tempfile::tempdir().unwrap();
+        let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        allow(root.path(), 0o755);
+        let folder = root.path().join("etc");
+        fs::create_dir(&folder).unwrap();
+        let file = folder.join("node.toml");
+        fs::write(&file, "").unwrap();
+        allow(&file, 0o644);
+        assert_eq!(service.cannot_read(&file), None);
+
+        // As `scp -r` leaves it.
+        allow(&folder, 0o700);
+        let said = service.cannot_read(&file).unwrap();
+        let remedy = format!("`chgrp nobody {0} && chmod g+rx {0}`", folder.display());
+        assert!(said.contains("node.toml: the user `nobody`") && said.ends_with(&remedy), "{said}");
+        assert_eq!(Runner::Caller.cannot_read(&file), None, "root may");
+        assert!(service.cannot_write_into(&folder).is_some());
+
+        // By one of its other groups.
+        chown(&folder, None, Some(4_711)).unwrap();
+        allow(&folder, 0o770);
+        assert_eq!(service.cannot_read(&file), None);
+        assert_eq!(service.cannot_write_into(&folder.join("new/data")), None);
+        let said = service.cannot_write_into(&file).unwrap();
+        assert!(said.contains("no folder"), "{said}");
+        assert!(service.cannot_read(&folder.join("none")).unwrap().contains("No such file"));
+    }
+}

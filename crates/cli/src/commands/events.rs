@@ -1,0 +1,149 @@
+//! `events` and `watch`: what happened, and what happens.
+
+use super::arguments::{QueryArguments, WatchArguments};
+use super::connect::connect;
+use super::quorum::read;
+use crate::error::{CliError, Exit};
+use crate::{output, words};
+use serde_json::{Value, json};
+use twinsite_api::describe::{Names, told};
+use twinsite_api::{WatchMessage, v1};
+use twinsite_drill::engine::WatchItem;
+use twinsite_model::{Event, Revision, WallTime};
+
+/// A change on one line.
+pub(super) fn line(names: &Names, item: &WatchItem) -> String {
+    format!("{}  r{:<6} {}", item.at, item.revision, told(names, &item.event))
+}
+
+/// `twinsite watch`.
+pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let mut names = match client.state().await {
+        Ok(answer) => answer.state.as_ref().map(Names::of).unwrap_or_default(),
+        Err(_) => Names::default(),
+    };
+    let mut messages = client.watch(arguments.since.map(Revision)).await?;
+    while let Some(message) = messages.recv().await {
+        match message {
+            WatchMessage::Snapshot(state) => {
+                names = Names::of(&state);
+                if arguments.client.json {
+                    output::json(&json!({ "snapshot": { "revision": state.revision } }))?;
+                } else {
+                    output::line(&format!(
+                        "{}  r{:<6} watching",
+                        words::time(state.wall_ms),
+                        state.revision
+                    ))?;
+                }
+            }
+            WatchMessage::Change { revision, at, events } if arguments.client.json => {
+                let events: Vec<_> = events.iter().map(|event| event_json(&names, event)).collect();
+                output::json(&json!({ "revision": revision.0, "at": at.to_string(), "events": events }))?;
+            }
+            WatchMessage::Change { revision, at, events } => print(&names, revision, at, events)?,
+            WatchMessage::Bookmark(revision) if arguments.client.json => {
+                output::json(&json!({ "bookmark": { "revision": revision.0 } }))?;
+            }
+            WatchMessage::Bookmark(_) => {}
+        }
+    }
+    Err(CliError::Unreachable("the watch ended: this certificate may not watch any more".to_owned()))
+}
+
+fn print(names: &Names, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
+    for event in events {
+        output::line(&line(names, &WatchItem { revision, at, event }))?;
+    }
+    Ok(())
+}
+
+fn event_json(names: &Names, event: &Event) -> Value {
+    let kind = format!("{event:?}");
+    let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
+    let mut value = json!({ "type": kind, "text": told(names, event) });
+    if let Event::OwnerChanged { ip, owner } = event {
+        value["floating_ip"] = json!(ip.as_str());
+        value["owner"] = json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
+    }
+    value
+}
+
+/// `twinsite events`.
+pub(super) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let (operations, exit) = read(&client, async |client| client.operations().await).await?;
+    if arguments.client.json {
+        output::json(&Value::Array(operations.iter().map(operation_json).collect()))?;
+        return Ok(exit);
+    }
+    if operations.is_empty() {
+        output::line("nothing has been moved yet")?;
+    }
+    for operation in &operations {
+        output::line(&operation_text(operation))?;
+    }
+    Ok(exit)
+}
+
+/// A move in a few lines: what, why, and how long each step took.
+pub(super) fn operation_text(operation: &v1::Operation) -> String {
+    let from = operation.from.as_ref().map_or("nobody", |owner| owner.node_name.as_str());
+    let by = if operation.by.is_empty() { String::new() } else { format!(" by {}", operation.by) };
+    let mut text = format!(
+        "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
+        words::time(operation.steps.first().map_or(0, |step| step.started_ms)),
+        words::kind(operation.kind()),
+        operation.id,
+        operation.floating_ip,
+        operation.target_name,
+        words::reason(operation.reason()),
+        words::outcome(operation.outcome()),
+    );
+    for line in &operation.evidence {
+        text.push_str(&format!("\n    saw      {line}"));
+    }
+    for step in &operation.steps {
+        // The last step ends with the move.
+        let finished = if step.finished_ms > 0 { step.finished_ms } else { operation.ended_ms };
+        let took = finished.checked_sub(step.started_ms);
+        let took = took.map_or_else(|| "...".to_owned(), |took| format!("{took} ms"));
+        let result = words::result(step.result());
+        text.push_str(&format!(
+            "\n    {:<9}{took:>8}  {result:<9} {}",
+            words::step(step.step()),
+            step.detail
+        ));
+    }
+    text
+}
+
+/// A move for programs.
+pub(super) fn operation_json(operation: &v1::Operation) -> Value {
+    let steps = operation.steps.iter().map(|step| {
+        json!({
+            "step": words::step(step.step()),
+            "started_ms": step.started_ms,
+            "finished_ms": (step.finished_ms > 0).then_some(step.finished_ms),
+            "result": words::result(step.result()),
+            "detail": step.detail,
+        })
+    });
+    json!({
+        "id": operation.id,
+        "floating_ip": operation.floating_ip,
+        "kind": words::kind(operation.kind()),
+        "reason": words::reason(operation.reason()),
+        "evidence": operation.evidence,
+        "from": operation.from.as_ref().map(|owner| owner.node_name.clone()),
+        "to": operation.target_name,
+        "by": operation.by,
+        "overrides": operation.overrides,
+        "fence": words::fence(operation.fence()),
+        "token": operation.token.as_ref().map(|token| words::token(Some(token))),
+        "outcome": words::outcome(operation.outcome()),
+        "ended_ms": (operation.ended_ms > 0).then_some(operation.ended_ms),
+        "steps": steps.collect::<Vec<_>>(),
+    })
+}

@@ -1,0 +1,420 @@
+//! `twinsite init`, `invite`, `join` and `certify`: how a cluster begins, and how hosts and people come to it.
+
+use super::arguments::{ClientArguments, duration};
+use super::certificates::client_file;
+use super::connect::connect;
+use crate::client_file::client;
+use crate::error::{CliError, Exit};
+use crate::founding::{
+    Draft, Floating, Folder, Founded, Group, HOST_FILES, Invitation, Token, accept, update_text, write_whole,
+};
+use crate::output;
+use clap::{Args, ValueEnum};
+use std::fs::{self, DirBuilder};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use twinsite_api::Client;
+use twinsite_host::config::ConfigError;
+use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
+use twinsite_model::{ClusterName, Generation, Holder, InterfaceName, NodeName, PersonName, Profile, Role};
+
+/// Where an invitation waits.
+const INVITATION_PORT: u16 = 7_109;
+
+/// `init`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite init --site gra=10.1.0.1,10.1.0.2 --site sbg=10.2.0.1,10.2.0.2 --witness wit=10.3.0.1 \\
+    --instance gra=10.1.0.1:3443 --announce gra=192.0.2.10 --instance sbg=10.2.0.1:3443 --announce sbg=198.51.100.10 \\
+    --floating-ip 203.0.113.10 --interface eth0 --redis redis://10.3.0.9:6379/0
+  twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
+    --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
+  twinsite init --spec meet/cluster.toml             after a change by hand
+
+Run it on the machine of whoever runs the cluster: the folder holds the key that can make anybody a member. Doing it again
+brings the hosts' folders in line with the specification, and keeps keys and every node.toml.")]
+pub struct InitArguments {
+    /// The cluster's name
+    #[arg(long, default_value = "meet", value_name = "NAME")]
+    pub cluster: ClusterName,
+    /// A site that serves, with the addresses of its hosts; the preferred site first
+    #[arg(long = "site", value_name = "SITE=IP,...", required_unless_present = "spec")]
+    pub sites: Vec<Group<IpAddr>>,
+    /// The witness, at a third place: it votes and serves nothing
+    #[arg(long, value_name = "SITE=IP")]
+    pub witness: Option<Group<IpAddr>>,
+    /// Meeting instances of a site
+    #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
+    pub instances: Vec<Group<SocketAddr>>,
+    /// What they announce for media: the site's public address
+    #[arg(long = "announce", value_name = "SITE=IP")]
+    pub announced: Vec<Group<IpAddr>>,
+    /// The address that clients use
+    #[arg(long, value_name = "IP")]
+    pub floating_ip: Option<IpAddr>,
+    /// Who moves it: its holder itself, in a network that all hosts share, or a provider that routes it
+    #[arg(long, value_enum, default_value_t = Provider::Netlink, requires = "floating_ip")]
+    pub provider: Provider,
+    /// The interface on which hosts have it [default with a provider that routes it: lo]
+    #[arg(long, value_name = "NAME", requires = "floating_ip")]
+    pub interface: Option<InterfaceName>,
+    /// What the provider calls the servers of a site, in the order of --site
+    #[arg(long = "server", value_name = "SITE=NAME,...", requires = "floating_ip")]
+    pub servers: Vec<Group<ServerName>>,
+    /// Where rooms are noted [default: in the cluster itself]
+    #[arg(long, value_name = "URL")]
+    pub redis: Option<String>,
+    /// How far the sites are apart: `lan` if it is about a millisecond
+    #[arg(long, value_enum, default_value_t = Distance::Wan)]
+    pub profile: Distance,
+    /// A specification that there is already, instead of all these
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis"])]
+    pub spec: Option<PathBuf>,
+    /// You, as the journal names you
+    #[arg(long, default_value = "admin", value_name = "NAME")]
+    pub me: PersonName,
+    /// The folder [default: the cluster's name, or where the specification is]
+    #[arg(long, value_name = "FOLDER")]
+    pub out: Option<PathBuf>,
+}
+
+/// Who moves the floating IP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Provider {
+    /// Its holder: a local network, or one stretched over the sites (a vRack)
+    Netlink,
+    /// OVH routes it to one server
+    Ovh,
+    /// Hetzner routes it to one server
+    HetznerRobot,
+    /// A program of yours has it routed
+    Exec,
+}
+
+/// How far sites are apart.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Distance {
+    /// About a millisecond
+    Lan,
+    /// More
+    Wan,
+}
+
+/// `invite`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite invite sbg-1 --folder meet --listen 10.1.0.1
+  twinsite invite sbg-1 --folder meet --listen 10.1.0.1:7109 --for 1h
+
+It prints the command to type on the new host, and waits for it. The host makes its private key itself.")]
+pub struct InviteArguments {
+    /// The host, as `cluster.toml` names its node
+    #[arg(value_name = "NODE")]
+    pub node: NodeName,
+    /// The cluster's folder, as `twinsite init` made it
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+    /// An address of this machine that the new host can reach [default port: 7109]
+    #[arg(long, value_name = "IP[:PORT]", value_parser = address)]
+    pub listen: SocketAddr,
+    /// How long to wait
+    #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
+    pub patience: HumanDuration,
+}
+
+/// `join`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite join 10.1.0.1:7109/mB1d...                the command that `twinsite invite` prints
+  twinsite join 10.1.0.1:7109/mB1d... --to /etc/twinsite && systemctl enable --now twinsite-guardian twinsite-node")]
+pub struct JoinArguments {
+    /// What `twinsite invite` printed; it works once
+    #[arg(value_name = "TOKEN")]
+    pub token: Token,
+    /// Where the files go
+    #[arg(long, value_name = "FOLDER", default_value = "/etc/twinsite")]
+    pub to: PathBuf,
+    /// Replace the files of a node that was here before
+    #[arg(long)]
+    pub replace: bool,
+}
+
+/// `backup`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite backup --folder meet                      after each change of the specification, or every night
+
+It brings the folder in line with what the cluster agrees on. Keep a copy of the folder where the hosts are not: with the
+authority's key in it, it is all that `twinsite restore` needs.")]
+pub struct BackupArguments {
+    /// How the cluster is reached
+    #[command(flatten)]
+    pub client: ClientArguments,
+    /// The cluster's folder, as `twinsite init` made it
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+/// `restore`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite restore --folder meet                     and then as it says: bring the files, start the hosts
+
+Only when the data of all hosts is lost: while one of them has it, `twinsite recover` there loses less. The new cluster goes on
+counting where the former one was, so that Redis and meeting instances take it for the newer.")]
+pub struct RestoreArguments {
+    /// The cluster's folder, as of the last `twinsite backup`
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+/// `certify`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite certify eva --role viewer --folder meet   may look at everything, and change nothing
+  twinsite certify ada --role operator --folder meet may move addresses, drain, pause and rehearse
+  twinsite certify bob --role admin --folder meet    may also change the specification and the members
+
+Give the person the folder that it prints; every command finds the cluster with `--client FOLDER/client.toml`.")]
+pub struct CertifyArguments {
+    /// The person, or the program of one, as the journal shall name it
+    #[arg(value_name = "NAME")]
+    pub name: PersonName,
+    /// What it may do
+    #[arg(long, value_name = "viewer|operator|admin")]
+    pub role: Role,
+    /// The cluster's folder, as `twinsite init` made it
+    #[arg(long, value_name = "FOLDER", default_value = "meet")]
+    pub folder: PathBuf,
+}
+
+pub(super) fn address(text: &str) -> Result<SocketAddr, String> {
+    let with_port = text.parse::<IpAddr>().map(|ip| SocketAddr::new(ip, INVITATION_PORT));
+    with_port
+        .or_else(|_| text.parse())
+        .map_err(|_| "write an address of this machine, like 10.1.0.1".to_owned())
+}
+
+/// `twinsite init`.
+pub fn init(arguments: &InitArguments) -> Result<Exit, CliError> {
+    let folder = match (&arguments.out, &arguments.spec) {
+        (Some(out), _) => Folder::at(out),
+        (None, Some(spec)) => {
+            Folder::at(spec.parent().filter(|at| !at.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+        }
+        (None, None) => Folder::at(arguments.cluster.as_str()),
+    };
+    let (file, text, is_new) = match &arguments.spec {
+        Some(file) => (file.clone(), read(file)?, false),
+        None => (
+            folder.spec_file(),
+            draft(arguments).to_toml().map_err(|error| CliError::Usage(error.to_string()))?,
+            true,
+        ),
+    };
+    let spec = spec::from_toml(&text).map_err(|source| ConfigError::Spec { path: file.clone(), source })?;
+    if is_new {
+        folder.begin(&text)?;
+    }
+    let founded = folder.found(&spec, &text, &arguments.me)?;
+    for warning in validate::warnings(&spec) {
+        output::line(&format!("warning: {warning}"))?;
+    }
+    tell(&file, &spec, &founded)?;
+    Ok(Exit::Done)
+}
+
+fn draft(arguments: &InitArguments) -> Draft {
+    let floating = arguments.floating_ip.map(|address| Floating {
+        address,
+        provider: match arguments.provider {
+            Provider::Netlink => ProviderKind::Netlink,
+            Provider::Ovh => ProviderKind::Ovh,
+            Provider::HetznerRobot => ProviderKind::HetznerRobot,
+            Provider::Exec => ProviderKind::Exec,
+        },
+        interface: arguments.interface.clone(),
+        servers: arguments.servers.clone(),
+    });
+    Draft {
+        cluster: arguments.cluster.clone(),
+        profile: match arguments.profile {
+            Distance::Lan => Profile::Lan,
+            Distance::Wan => Profile::Wan,
+        },
+        sites: arguments.sites.clone(),
+        witness: arguments.witness.clone(),
+        instances: arguments.instances.clone(),
+        announced: arguments.announced.clone(),
+        floating,
+        redis: arguments.redis.clone(),
+    }
+}
+
+/// What there is now, and what comes next, as commands to copy.
+fn tell(file: &Path, spec: &ClusterSpec, founded: &Founded) -> Result<(), CliError> {
+    output::line(&format!(
+        "cluster {}: {} hosts. Read {} once: everything that the cluster agrees on is there.\n\n\
+         Bring each host its files; they hold its private key:\n",
+        spec.cluster,
+        founded.hosts.len(),
+        file.display()
+    ))?;
+    for (node, files) in &founded.hosts {
+        output::line(&format!("  scp -r {}/. root@{}:/etc/twinsite/", files.display(), node.peer.ip()))?;
+    }
+    output::line(
+        "\nor have each host make its key itself: `twinsite invite NODE --listen IP`, and there what that prints.\n\n\
+         Then, on every host:\n\n  twinsite check --config /etc/twinsite/node.toml\n  \
+         systemctl enable --now twinsite-guardian twinsite-node\n",
+    )?;
+    output::line(&format!("and here:\n\n  twinsite status --client {}", founded.client.display()))
+}
+
+/// `twinsite backup`.
+pub async fn backup(arguments: &BackupArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let folder = Folder::at(&arguments.folder);
+    let (spec, revision) = keep_agreed(&folder, &client).await?;
+    output::line(&format!(
+        "{} is what cluster {} agrees on, as of revision {revision}; keep a copy of {} where the hosts are not",
+        folder.spec_file().display(),
+        spec.cluster,
+        arguments.folder.display()
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite restore`.
+pub fn restore(arguments: &RestoreArguments) -> Result<Exit, CliError> {
+    let folder = Folder::at(&arguments.folder);
+    let spec = agreed(&folder)?;
+    let text = read(&folder.spec_file())?;
+    let founded = folder.found(
+        &spec,
+        &text,
+        &PersonName::new("admin").map_err(|error| CliError::Usage(error.to_string()))?,
+    )?;
+    let generation = folder.begin_anew(&spec)?;
+    output::line(&format!("cluster {} begins anew, in generation {generation}.\n", spec.cluster))?;
+    output::line("Every host must have an empty /var/lib/twinsite. Then:\n")?;
+    tell(&folder.spec_file(), &spec, &founded)?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite invite`.
+pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
+    let folder = Folder::at(&arguments.folder);
+    let mut spec = agreed(&folder)?;
+    if spec.node_named(&arguments.node).is_none()
+        && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
+        && let Ok((known, _)) = keep_agreed(&folder, &client).await
+    {
+        spec = known; // it was added to the cluster, and not to the folder
+    }
+    hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
+}
+
+/// Updates the folder to the cluster's agreed specification.
+pub async fn keep_agreed(folder: &Folder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
+    let state = client.state().await?.state.unwrap_or_default();
+    let spec =
+        spec::from_json(state.spec_json.as_bytes()).map_err(|error| CliError::Usage(error.to_string()))?;
+    let text =
+        spec::to_toml(&spec).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
+    let text = read(&folder.spec_file()).ok().and_then(|known| update_text(&known, &spec)).unwrap_or(text);
+    folder.keep(&text, Generation(state.generation))?;
+    Ok((spec, state.revision))
+}
+
+/// Waits for a host, and gives it its files as the specification in the folder has them now.
+pub async fn hand_over_files(
+    folder: &Folder,
+    spec: &ClusterSpec,
+    name: &NodeName,
+    listen: SocketAddr,
+    patience: HumanDuration,
+) -> Result<Exit, CliError> {
+    let authority = folder.present_authority(spec)?;
+    if spec.node_named(name).is_some() {
+        folder.found_hosts(spec, &read(&folder.spec_file())?)?;
+    }
+    let files = folder.files_of(spec, name)?;
+    let Some(node) = spec.node_named(name) else {
+        return Err(CliError::Usage(format!("there is no node {name}")));
+    };
+    let invitation = Invitation::new(&authority, listen).await?;
+    output::line(&format!(
+        "On {}, as root, within {}:\n\n  twinsite join {}\n",
+        node.name,
+        patience,
+        invitation.token()
+    ))?;
+    let (from, certificate) = invitation.wait(&authority, node, files, patience.0).await?;
+    folder.note_issued(&Holder::Node(node.id), &certificate)?;
+    output::line(&format!("{} has its files (asked from {})", node.name, from.ip()))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite join`.
+pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
+    let to = &arguments.to;
+    let config = to.join("node.toml");
+    if config.exists() && !arguments.replace {
+        return Err(CliError::Refused(format!(
+            "{} exists: a node was set up here before; --replace overwrites its files",
+            config.display()
+        )));
+    }
+    let write = |path: &Path, source| CliError::Write { path: path.to_owned(), source };
+    // Before the token is spent.
+    let credentials = to.join("credentials");
+    let home = DirBuilder::new().recursive(true).mode(0o700).create(&credentials);
+    home.map_err(|source| write(&credentials, source))?;
+    let probe = to.join("node.toml.new");
+    write_whole(&probe, "", 0o600)
+        .and_then(|()| fs::remove_file(&probe))
+        .map_err(|source| write(to, source))?;
+    let files = accept(&arguments.token).await?;
+    // Names come from another machine: no other than these are written.
+    for (name, mode) in HOST_FILES {
+        if let Some(text) = files.get(name) {
+            let path = to.join(name);
+            write_whole(&path, text, mode).map_err(|source| write(&path, source))?;
+        }
+    }
+    output::line(&format!(
+        "{} files are in {}. Next:\n\n  twinsite check --config {}\n  systemctl enable --now twinsite-guardian twinsite-node",
+        files.len(),
+        to.display(),
+        config.display()
+    ))?;
+    Ok(Exit::Done)
+}
+
+/// `twinsite certify`.
+pub fn certify(arguments: &CertifyArguments) -> Result<Exit, CliError> {
+    let folder = Folder::at(&arguments.folder);
+    let spec = agreed(&folder)?;
+    let home = folder.certify(&spec, arguments.role, &arguments.name)?;
+    output::line(&format!(
+        "{} {} is known to cluster {} by the files in {}",
+        arguments.role,
+        arguments.name,
+        spec.cluster,
+        home.display()
+    ))?;
+    Ok(Exit::Done)
+}
+
+pub(super) fn agreed(folder: &Folder) -> Result<ClusterSpec, CliError> {
+    let path = folder.spec_file();
+    let text = read(&path)?;
+    Ok(spec::from_toml(&text).map_err(|source| ConfigError::Spec { path, source })?)
+}
+
+fn read(path: &Path) -> Result<String, CliError> {
+    let read = fs::read_to_string(path);
+    Ok(read.map_err(|source| ConfigError::Read { path: path.to_owned(), source })?)
+}

@@ -1,0 +1,61 @@
+//! `twinsite notify`: whether people would hear of it.
+
+use crate::error::{CliError, Exit};
+use crate::output;
+use clap::{Args, Subcommand};
+use std::path::PathBuf;
+use twinsite_host::config;
+use twinsite_notify::{Target, beat};
+
+/// `notify`.
+#[derive(Debug, Subcommand)]
+pub enum NotifyCommand {
+    /// Tell everybody in [notify] that this is a test
+    #[command(after_help = "Examples:
+  twinsite notify test
+  twinsite notify test --config node.toml
+
+As root, or whoever may read the files that it names. The exit code is 1 if somebody cannot be told.")]
+    Test(NotifyArguments),
+}
+
+/// `notify test`.
+#[derive(Debug, Args)]
+pub struct NotifyArguments {
+    /// The node's configuration
+    #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
+    pub config: PathBuf,
+}
+
+/// `twinsite notify`.
+pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
+    let NotifyCommand::Test(arguments) = command;
+    let loaded = config::load(&arguments.config)?;
+    let targets = Target::all(&loaded.node.notify);
+    let heartbeat = &loaded.node.notify.heartbeat;
+    if targets.is_empty() && heartbeat.is_none() {
+        return Err(CliError::Refused(format!(
+            "{}: there is nobody in [notify]; HA_SETUP.md, section 9, says how people are told",
+            arguments.config.display()
+        )));
+    }
+    let message = twinsite_node::tasks::trial(loaded.spec.cluster.clone(), loaded.me.name.clone());
+    let mut exit = Exit::Done;
+    let mut tell = |whom: &str, told: Result<(), String>| {
+        if told.is_err() {
+            exit = Exit::Refused;
+        }
+        output::line(&match told {
+            Ok(()) => format!("told: {whom}"),
+            Err(error) => format!("NOT told: {whom}: {error}"),
+        })
+    };
+    for target in targets {
+        tell(&target.name(), target.deliver(&message).await.map_err(|error| error.to_string()))?;
+    }
+    if let Some(heartbeat) = heartbeat {
+        let name = format!("the watcher in {}", heartbeat.url_file.display());
+        tell(&name, beat(heartbeat).await.map_err(|error| error.to_string()))?;
+    }
+    Ok(exit)
+}

@@ -1,0 +1,92 @@
+//! The meeting server's `config.js`: the template beside this file, with what the cluster knows of the instance.
+
+use super::{CliError, Fragment, Known};
+use serde_json::{Value, json};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use twinsite_host::redis_settings::EndpointSettings;
+use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec};
+
+const TEMPLATE: &str = include_str!("config.js");
+/// Where the endpoint is, if there is no node.toml to say it.
+const ENDPOINT: &str = "127.0.0.1:7103";
+/// Where the service's documents have its Redis.
+const REDIS_PORT: u16 = 6_379;
+
+pub(super) fn render(known: &Known, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
+    let ports = known.plan()?.ports(&upstream.name).ok_or_else(|| {
+        CliError::Usage(format!("{}: `{}` has no ports", known.cluster_file.display(), upstream.name))
+    })?;
+    let address: Option<SocketAddr> = upstream.address.parse().ok();
+    let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
+    let is_ipv6 = address.is_some_and(|address| address.is_ipv6());
+    let speaks_tls = upstream.protocol == UpstreamProtocol::Https;
+    let http_only_why = if speaks_tls {
+        "cluster.toml says `protocol = \"https\"`: this instance speaks TLS itself."
+    } else {
+        "The nodes speak TLS with the clients, and plain HTTP with this instance."
+    };
+    let values = [
+        ("%UPSTREAM%", json!(upstream.name)),
+        ("%ANNOUNCED_FILE%", json!(known.announced_file(upstream))),
+        ("%ENDPOINT%", endpoint(known)),
+        ("%PROBE_TYPE%", json!(if is_ipv6 { "udp6" } else { "udp4" })),
+        ("%PROBE_PORT%", json!(ports.probe())),
+        ("%LISTEN_ANY%", json!(if is_ipv6 { "::" } else { "0.0.0.0" })),
+        ("%HTTP_ONLY%", json!(!speaks_tls)),
+        (
+            "%LISTEN_HOST%",
+            json!(address.map_or_else(|| "0.0.0.0".to_owned(), |address| address.ip().to_string())),
+        ),
+        ("%LISTEN_PORT%", json!(port)),
+        ("%TRUST_PROXY%", json!(proxies(known))),
+        ("%REDIS%", redis(known)),
+        ("%RTC_MIN%", json!(ports.media().first())),
+        ("%RTC_MAX%", json!(ports.media().last())),
+    ];
+    let mut text =
+        TEMPLATE.replace("%HTTP_ONLY_WHY%", http_only_why).replace("%NAME%", upstream.name.as_str());
+    for (place, value) in values {
+        text = text.replace(place, &value.to_string());
+    }
+    Ok(Fragment { path: Path::new("config.js").to_owned(), text })
+}
+
+fn endpoint(known: &Known) -> Value {
+    let address = match &known.node {
+        Some(node) => node.announce.as_ref().map(|announce| announce.listen),
+        None => ENDPOINT.parse().ok(),
+    };
+    address.map_or(Value::Null, |address| json!({ "host": address.ip(), "port": address.port() }))
+}
+
+/// The addresses from which nodes come.
+fn proxies(known: &Known) -> String {
+    let serving = known.spec.nodes.iter().filter(|node| node.kind.serves());
+    let addresses: BTreeSet<_> =
+        serving.flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip)).collect();
+    // The kernel picks the source address of a loopback connection.
+    let loopback = addresses.iter().any(std::net::IpAddr::is_loopback).then(|| "loopback".to_owned());
+    addresses.iter().map(ToString::to_string).chain(loopback).collect::<Vec<_>>().join(", ")
+}
+
+/// The endpoint of the host. In a cluster without endpoints, the cluster's store, which the service may share.
+fn redis(known: &Known) -> Value {
+    if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
+        return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });
+    }
+    if EndpointSettings::of(&known.spec).is_some() {
+        return json!({ "host": "127.0.0.1", "port": REDIS_PORT });
+    }
+    let url: Option<http::Uri> = known.spec.sessions.url.as_ref().and_then(|url| url.parse().ok());
+    let host = url.as_ref().and_then(http::Uri::host).unwrap_or("127.0.0.1");
+    let port = url.as_ref().and_then(http::Uri::port_u16).unwrap_or(REDIS_PORT);
+    let speaks_tls = url.as_ref().and_then(http::Uri::scheme_str) == Some("rediss");
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    if speaks_tls {
+        json!({ "host": host, "port": port, "tls": true })
+    } else {
+        json!({ "host": host, "port": port })
+    }
+}

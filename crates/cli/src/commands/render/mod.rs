@@ -1,0 +1,139 @@
+//! `twinsite render`: configuration for what stands beside a cluster, made of `cluster.toml` and, where it is there,
+//! `node.toml`.
+
+mod arguments;
+mod config_js;
+mod firewall;
+mod prometheus;
+mod systemd;
+
+pub(super) use arguments::RenderCommand;
+
+use crate::error::{CliError, Exit};
+use crate::output;
+use arguments::Source;
+use std::fs;
+use std::path::{Path, PathBuf};
+use twinsite_host::config::{ConfigError, NodeConfig, read_node};
+use twinsite_model::ClusterSpec;
+use twinsite_model::spec::{self, MediaPlan, NodeSpec, UpstreamSpec};
+
+/// A file, as it is installed.
+struct Fragment {
+    /// Its usual place.
+    path: PathBuf,
+    text: String,
+}
+
+/// What fragments are made of.
+struct Known {
+    cluster_file: PathBuf,
+    spec: ClusterSpec,
+    /// Of a node that delivers to instances, if a file was named.
+    node: Option<NodeConfig>,
+    config_file: Option<PathBuf>,
+}
+
+/// `twinsite render`.
+pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
+    let known = Known::read(command.source())?;
+    let fragments = match command {
+        RenderCommand::ConfigJs(of) => vec![config_js::render(&known, known.upstream(&of.name)?)?],
+        RenderCommand::Firewall(of) => vec![firewall::render(&known, &known.host(&of.name)?)?],
+        RenderCommand::Systemd(of) => systemd::render(&known, &known.host(&of.name)?),
+        RenderCommand::Prometheus(_) => vec![prometheus::render(&known)],
+    };
+    match &command.source().output {
+        Some(folder) => write(folder, &fragments)?,
+        None => {
+            let alone = fragments.len() == 1;
+            for Fragment { path, text } in &fragments {
+                // Each with its place, so that it can be told where one ends.
+                let head = if alone { String::new() } else { format!("# ---- {} ----\n", path.display()) };
+                output::line(&format!("{head}{}", text.trim_end()))?;
+            }
+        }
+    }
+    Ok(Exit::Done)
+}
+
+fn write(folder: &Path, fragments: &[Fragment]) -> Result<(), CliError> {
+    for Fragment { path, text } in fragments {
+        let path = folder.join(path.file_name().unwrap_or(path.as_os_str()));
+        let failed = |source| CliError::Write { path: path.clone(), source };
+        fs::create_dir_all(folder).map_err(failed)?;
+        fs::write(&path, text).map_err(failed)?;
+        output::line(&path.display().to_string())?;
+    }
+    Ok(())
+}
+
+/// A host of a node, or of a meeting instance.
+enum Host<'a> {
+    Node(&'a NodeSpec),
+    Upstream(&'a UpstreamSpec),
+}
+
+impl Known {
+    fn read(source: &Source) -> Result<Self, CliError> {
+        let node = source.config.as_deref().map(read_node).transpose()?;
+        let named = source.cluster.clone().or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
+        let cluster_file = named.unwrap_or_else(|| {
+            let here = PathBuf::from("cluster.toml");
+            if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
+        });
+        let text = fs::read_to_string(&cluster_file)
+            .map_err(|source| ConfigError::Read { path: cluster_file.clone(), source })?;
+        let spec = spec::from_toml(&text)
+            .map_err(|source| ConfigError::Spec { path: cluster_file.clone(), source })?;
+        let config_file = source.config.as_deref().map(std::path::absolute).transpose();
+        let config_file =
+            config_file.map_err(|source| CliError::System { what: "find this folder", source })?;
+        Ok(Self { cluster_file, spec, node, config_file })
+    }
+
+    fn upstream(&self, name: &str) -> Result<&UpstreamSpec, CliError> {
+        let known = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        known.ok_or_else(|| self.unknown(name, "upstream", self.upstream_names()))
+    }
+
+    fn host(&self, name: &str) -> Result<Host<'_>, CliError> {
+        let node = self.spec.nodes.iter().find(|node| node.name.as_str() == name).map(Host::Node);
+        let upstream = self.spec.upstreams.iter().find(|upstream| upstream.name.as_str() == name);
+        let nodes = self.spec.nodes.iter().map(|node| node.name.to_string());
+        node.or(upstream.map(Host::Upstream)).ok_or_else(|| {
+            self.unknown(name, "node or upstream", nodes.chain(self.upstream_names()).collect())
+        })
+    }
+
+    fn upstream_names(&self) -> Vec<String> {
+        self.spec.upstreams.iter().map(|upstream| upstream.name.to_string()).collect()
+    }
+
+    fn unknown(&self, name: &str, what: &str, known: Vec<String>) -> CliError {
+        let (file, known) = (self.cluster_file.display(), known.join(", "));
+        CliError::Usage(format!("{file}: there is no {what} `{name}`; name one of: {known}"))
+    }
+
+    fn plan(&self) -> Result<MediaPlan, CliError> {
+        MediaPlan::of(&self.spec).map_err(|error| {
+            CliError::Usage(format!(
+                "{}: {error}; enlarge `media.ports`, or write `media_ports` for each upstream",
+                self.cluster_file.display()
+            ))
+        })
+    }
+
+    /// The file in which an instance finds what it should announce.
+    fn announced_file(&self, upstream: &UpstreamSpec) -> PathBuf {
+        let instances = self.node.iter().flat_map(|node| &node.instances);
+        let mut files = instances.filter(|instance| instance.upstream == upstream.name);
+        files.next().map_or_else(
+            || Path::new("/run/twinsite/announced").join(upstream.name.as_str()),
+            |instance| instance.announced_file.clone(),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,85 @@
+//! Fragments of the example configuration. That `nft` and Node take them is tested from outside.
+
+use super::*;
+
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example");
+
+fn known(with_node: bool) -> Known {
+    let config = with_node.then(|| Path::new(EXAMPLE).join("node.toml"));
+    let cluster = Some(Path::new(EXAMPLE).join("cluster.toml"));
+    Known::read(&Source { cluster, config, output: None }).unwrap()
+}
+
+#[test]
+fn an_instance_gets_its_own_ports_and_what_its_node_knows() {
+    for with_node in [false, true] {
+        let known = known(with_node);
+        let mut ports = Vec::new();
+        for upstream in &known.spec.upstreams {
+            let text = config_js::render(&known, upstream).unwrap().text;
+            let is_open =
+                |line: &&str| line.split('%').nth(1).is_some_and(|word| word.chars().all(char::is_uppercase));
+            assert_eq!(text.lines().find(is_open), None, "something was not filled in");
+            assert!(text.contains(&format!("\"/run/twinsite/announced/{}\"", upstream.name)), "{text}");
+            assert!(text.contains("{\"host\":\"127.0.0.1\",\"port\":7103}"), "{text}");
+            assert!(text.contains("{\"host\":\"10.3.0.9\",\"port\":6379}"), "{text}");
+            let first = text.lines().find(|line| line.contains("rtcMinPort :")).unwrap().to_owned();
+            assert!(!ports.contains(&first), "{first}");
+            ports.push(first);
+        }
+    }
+}
+
+#[test]
+fn an_instance_uses_the_endpoint_of_its_host_and_not_the_store() {
+    let mut known = known(true);
+    let endpoint = twinsite_host::config::RedisEndpointConfig {
+        listen: "127.1.0.1:6399".parse().unwrap(),
+        socket: None,
+    };
+    known.node.as_mut().unwrap().redis = Some(endpoint);
+    let text = config_js::render(&known, &known.spec.upstreams[0]).unwrap().text;
+    assert!(text.contains("const REDIS = {\"host\":\"127.1.0.1\",\"port\":6399};"), "{text}");
+}
+
+#[test]
+fn units_have_the_paths_of_the_host() {
+    let mut known = known(true);
+    known.node.as_mut().unwrap().data = "/srv/twinsite".into();
+    known.config_file = Some("/srv/node.toml".into());
+    known.spec.media.forward = true;
+    let files = systemd::render(&known, &known.host("gra-1").unwrap());
+    let [guardian, node, settings] = &files[..] else { panic!("{}", files.len()) };
+    for unit in [guardian, node] {
+        assert!(unit.text.contains("--config /srv/node.toml"), "{}", unit.text);
+        assert!(unit.text.contains("ReadWritePaths=/srv/twinsite"), "{}", unit.text);
+    }
+    assert!(settings.text.ends_with("net.ipv4.ip_forward = 1\n"), "{}", settings.text);
+}
+
+#[test]
+fn only_an_instance_that_is_restarted_may_be() {
+    let mut known = known(true);
+    let files = |known: &Known| systemd::render(known, &known.host("gra-meet-1").unwrap());
+    assert_eq!(files(&known).len(), 1);
+    known.node.as_mut().unwrap().instances[0].restart =
+        Some("systemctl restart a".to_owned().try_into().unwrap());
+    let files = files(&known);
+    assert!(files[0].text.contains("cat /run/twinsite/announced/gra-meet-1 "), "{}", files[0].text);
+    assert!(files[1].text.contains("\"meeting-gra-meet-1.service\""), "{}", files[1].text);
+}
+
+#[test]
+fn every_node_is_found_by_prometheus() {
+    let text = prometheus::render(&known(false)).text;
+    for (node, target) in [("gra-1", "10.1.0.1:7102"), ("wit-1", "10.3.0.1:7102")] {
+        assert!(text.contains(&format!("[\"{target}\"]")) && text.contains(&format!("\"{node}\"")), "{text}");
+    }
+}
+
+#[test]
+fn a_name_that_is_not_there_is_answered_with_those_that_are() {
+    let known = known(false);
+    let error = known.upstream("gra-1").err().unwrap().to_string();
+    assert!(error.contains("no upstream `gra-1`") && error.contains("gra-meet-1"), "{error}");
+}

@@ -1,0 +1,97 @@
+//! `twinsite schema`: file formats, for editors and other programs.
+
+use crate::error::{CliError, Exit};
+use crate::output;
+use clap::{Args, ValueEnum};
+use schemars::{Schema, schema_for};
+use twinsite_drill::scenario;
+use twinsite_host::config::NodeConfig;
+use twinsite_model::ClusterSpec;
+
+/// `schema`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite schema cluster > cluster.schema.json
+  twinsite schema node > node.schema.json
+  twinsite schema scenario > scenario.schema.json
+
+With `#:schema ./cluster.schema.json` in its first line, editors that know TOML check and complete a file.")]
+pub struct SchemaArguments {
+    /// The format
+    #[arg(value_enum)]
+    pub format: Format,
+}
+
+/// A file format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Format {
+    /// What the cluster agrees on: cluster.toml
+    Cluster,
+    /// What one host knows by itself: node.toml
+    Node,
+    /// The file that describes a drill
+    Scenario,
+}
+
+/// `twinsite schema`.
+pub(super) fn run(arguments: &SchemaArguments) -> Result<Exit, CliError> {
+    match arguments.format {
+        Format::Cluster => output::line(&format!("{:#}", of_cluster().as_value())),
+        Format::Node => output::line(&format!("{:#}", of_node().as_value())),
+        Format::Scenario => output::line(scenario::json_schema().trim_end()),
+    }
+    .map(|()| Exit::Done)
+}
+
+fn of_cluster() -> Schema {
+    schema_for!(ClusterSpec)
+}
+
+fn of_node() -> Schema {
+    schema_for!(NodeConfig)
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::schema::*;
+    use serde_json::Value;
+
+    /// Walks through a file beside its schema: each key must be known there, and described.
+    fn known(root: &Value, schema: &Value, file: &Value, at: &str) -> usize {
+        if let Some(reference) = schema["$ref"].as_str() {
+            return known(root, root.pointer(&reference[1..]).unwrap(), file, at);
+        }
+        let choices = schema["anyOf"].as_array().into_iter().flatten();
+        if let Some(one) = choices.clone().find(|one| one["type"] != "null") {
+            return known(root, one, file, at);
+        }
+        match file {
+            Value::Object(table) => table
+                .iter()
+                .map(|(key, value)| {
+                    let at = format!("{at}.{key}");
+                    let schema = schema["properties"].get(key).or(schema.get("additionalProperties"));
+                    let schema = schema.unwrap_or_else(|| panic!("{at} is not in the schema"));
+                    1 + known(root, schema, value, &at)
+                })
+                .sum(),
+            Value::Array(list) => list.iter().map(|one| known(root, &schema["items"], one, at)).sum(),
+            _ => 0,
+        }
+    }
+
+    #[test]
+    fn the_examples_are_right_by_their_schemas() {
+        let examples = [
+            (of_cluster(), include_str!("../../../../deploy/example/cluster.toml")),
+            (of_node(), include_str!("../../../../deploy/example/node.toml")),
+        ];
+        for (schema, text) in examples {
+            let schema = serde_json::to_value(schema).unwrap();
+            assert_eq!(schema["additionalProperties"], false, "a misspelt key must not pass");
+            let file: toml::Table = toml::from_str(text).unwrap();
+            let file = serde_json::to_value(file).unwrap();
+            assert!(known(&schema, &schema, &file, "") > 10);
+        }
+    }
+}

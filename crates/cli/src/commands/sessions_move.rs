@@ -1,0 +1,184 @@
+//! `twinsite sessions move`: meetings end where they are, new ones begin elsewhere, and what is left at the end is moved.
+
+use super::connect::connect;
+use super::sessions::set_drains;
+use super::sessions_arguments::SessionsMoveArguments;
+use crate::error::{CliError, Exit};
+use crate::output;
+use crate::progress::Progress;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use twinsite_api::{ApiError, Client, v1};
+
+/// How often it is looked who is there.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long people may take to come back to a room that was moved; Socket.IO tries every few seconds.
+const BACK_WITHIN: Duration = Duration::from_secs(20);
+
+/// A room by its key.
+type Room = Vec<u8>;
+
+/// What became of the rooms that were there, and of their people.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Outcome {
+    /// Ended by themselves.
+    ended: usize,
+    /// Moved, and people are in them again.
+    moved: usize,
+    /// Moved, and nobody came back.
+    lost: usize,
+    /// Still there: they could not be moved.
+    left: usize,
+    /// People who were moved.
+    people: u32,
+}
+
+/// Does it.
+pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let state = client.state().await?.state.unwrap_or_default();
+    let (there, leaving): (Vec<_>, Vec<_>) =
+        state.upstreams.iter().partition(|upstream| upstream.site == arguments.to.as_str());
+    let is_well = |upstream: &&&v1::UpstreamState| upstream.verdict() == v1::Verdict::Healthy;
+    let targets: Vec<_> = there.iter().filter(is_well).map(|upstream| upstream.name.clone()).collect();
+    if targets.is_empty() {
+        let why = format!("--to {}: no meeting instance there is well and takes rooms", arguments.to);
+        return Err(CliError::Usage(why));
+    }
+    let taking: Vec<_> = leaving.iter().copied().filter(|upstream| upstream.drain.is_none()).collect();
+    set_drains(&client, &taking, Some(arguments.within.0)).await?;
+    let leaving = leaving.into_iter().map(|upstream| upstream.name.clone()).collect();
+    let mut evacuation = Evacuation { client, leaving, targets, progress: Progress::new() };
+    let outcome = evacuation.carry_out(arguments).await?;
+    evacuation.progress.end();
+    tell(&outcome, arguments)
+}
+
+fn tell(outcome: &Outcome, arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
+    let Outcome { ended, moved, lost, left, people } = outcome;
+    if arguments.client.json {
+        output::json(
+            &json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people }),
+        )?;
+    } else {
+        let mut text = format!(
+            "{ended} rooms ended by themselves; {moved} were moved to {}, with {people} people",
+            arguments.to
+        );
+        if *lost > 0 {
+            text += &format!("; to {lost} nobody came back within {} s", BACK_WITHIN.as_secs());
+        }
+        if *left > 0 {
+            text += &format!("; {left} COULD NOT BE MOVED: run it again");
+        }
+        output::line(&format!("{text}\nno other site takes new rooms until `twinsite sessions stay`"))?;
+    }
+    Ok(if *left == 0 { Exit::Done } else { Exit::Refused })
+}
+
+struct Evacuation {
+    client: Client,
+    leaving: BTreeSet<String>,
+    targets: Vec<String>,
+    progress: Progress,
+}
+
+impl Evacuation {
+    async fn carry_out(&mut self, arguments: &SessionsMoveArguments) -> Result<Outcome, CliError> {
+        let seen = self.wait_until_empty(arguments.within.0).await?;
+        let rest = self.occupied().await?;
+        let ended = seen.iter().filter(|room| !rest.contains_key(*room)).count();
+        let mut outcome = Outcome { ended, ..Outcome::default() };
+        let moved = self.move_all(&rest, arguments, &mut outcome).await?;
+        self.wait_until_back(moved, &mut outcome).await?;
+        Ok(outcome)
+    }
+
+    /// The rooms with people in them that are to be left, and how many people.
+    async fn occupied(&self) -> Result<BTreeMap<Room, (String, u32)>, ApiError> {
+        let pins = self.client.pins().await?.into_iter();
+        let concerned = pins.filter(|pin| pin.participants > 0 && self.leaving.contains(&pin.upstream));
+        Ok(concerned.map(|pin| (pin.room, (pin.upstream, pin.participants))).collect())
+    }
+
+    /// Waits for the end of the meetings. Gives every room that was seen.
+    async fn wait_until_empty(&self, within: Duration) -> Result<BTreeSet<Room>, CliError> {
+        let deadline = Instant::now() + within;
+        let (mut seen, mut said) = (BTreeSet::new(), usize::MAX);
+        loop {
+            match self.occupied().await {
+                Ok(rooms) => {
+                    let people: u32 = rooms.values().map(|(_, people)| people).sum();
+                    let left = deadline.saturating_duration_since(Instant::now());
+                    if rooms.len() != said || self.progress.is_on_terminal() {
+                        let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
+                        let text = format!("{} rooms with {people} people; moved in {left}", rooms.len());
+                        self.progress.say(&text);
+                    }
+                    said = rooms.len();
+                    seen.extend(rooms.into_keys());
+                    if said == 0 || left.is_zero() {
+                        return Ok(seen);
+                    }
+                }
+                // A node that is asked may end; another one answers.
+                Err(error) if error.retryable() && Instant::now() < deadline => {}
+                Err(error) => return Err(error.into()),
+            }
+            sleep(LOOK_EVERY.min(deadline.saturating_duration_since(Instant::now()))).await;
+        }
+    }
+
+    /// Moves one room after the other to the instance with the fewest people.
+    async fn move_all(
+        &self,
+        rest: &BTreeMap<Room, (String, u32)>,
+        arguments: &SessionsMoveArguments,
+        outcome: &mut Outcome,
+    ) -> Result<BTreeSet<Room>, CliError> {
+        let mut load: BTreeMap<&str, u32> = self.targets.iter().map(|name| (name.as_str(), 0)).collect();
+        for pin in self.client.pins().await? {
+            if let Some(people) = load.get_mut(pin.upstream.as_str()) {
+                *people += pin.participants;
+            }
+        }
+        let mut moved = BTreeSet::new();
+        for (number, (room, (from, people))) in rest.iter().enumerate() {
+            let emptiest = load.iter().min_by_key(|(_, people)| **people).map(|(name, _)| *name);
+            let Some(to) = emptiest else { break };
+            self.progress.hint(&format!("moving room {} of {}", number + 1, rest.len()));
+            match self.client.move_room(room, from, to).await {
+                Ok(_) => {
+                    *load.entry(to).or_default() += people;
+                    outcome.people += people;
+                    moved.insert(room.clone());
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "a room could not be moved");
+                    outcome.left += 1;
+                }
+            }
+            sleep(arguments.pause(rest.len())).await;
+        }
+        Ok(moved)
+    }
+
+    async fn wait_until_back(&self, moved: BTreeSet<Room>, outcome: &mut Outcome) -> Result<(), CliError> {
+        let deadline = Instant::now() + BACK_WITHIN;
+        let all = moved.len();
+        let mut away = moved;
+        while !away.is_empty() && Instant::now() < deadline {
+            self.progress.hint(&format!("people are back in {} of {all} rooms", all - away.len()));
+            for pin in self.client.pins().await? {
+                if pin.participants > 0 && !self.leaving.contains(&pin.upstream) {
+                    away.remove(&pin.room);
+                }
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        (outcome.moved, outcome.lost) = (all - away.len(), away.len());
+        Ok(())
+    }
+}

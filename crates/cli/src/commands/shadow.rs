@@ -1,0 +1,48 @@
+//! `twinsite shadow`: what a cluster would have done, beside what stands there today.
+
+use super::arguments::duration;
+use crate::error::{CliError, Exit};
+use crate::{shadow, signals};
+use clap::Args;
+use std::path::PathBuf;
+use twinsite_host::config::read_cluster;
+use twinsite_model::spec::HumanDuration;
+
+/// `shadow`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  twinsite shadow cluster.toml                     until Ctrl-C, then a comparison
+  twinsite shadow cluster.toml --for 7d --json > shadow.jsonl
+
+Best run where the witness will be. A host counts as alive if it answers at its `peer` address, be it that nobody listens
+there: a firewall that drops packets to that port makes it look dead. Nothing is bound, written or changed; instances
+are probed as a node would.")]
+pub struct ShadowArguments {
+    /// The specification that the cluster would have
+    pub file: PathBuf,
+    /// End after so long
+    #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
+    pub within: Option<HumanDuration>,
+    /// Print JSON, an object on each line
+    #[arg(long)]
+    pub json: bool,
+}
+
+/// Watches until it is over.
+pub async fn run(arguments: &ShadowArguments) -> Result<Exit, CliError> {
+    let spec = read_cluster(&arguments.file)?;
+    let over = async {
+        match arguments.within {
+            Some(within) => tokio::time::sleep(within.0).await,
+            None => std::future::pending().await,
+        }
+    };
+    let ended = async {
+        tokio::select! {
+            () = over => {}
+            () = signals::interrupted() => {}
+        }
+    };
+    shadow::run(spec, arguments.json, ended).await?;
+    Ok(Exit::Done)
+}

@@ -1,0 +1,186 @@
+//! `twinsite simulate-provider`: a provider to rehearse with.
+
+use super::simulate_provider_arguments::{
+    SimulateProviderArguments, SimulateProviderCommand, SimulatorArguments,
+};
+use crate::error::{CliError, Exit};
+use crate::output;
+use crate::signals::Interrupts;
+use std::path::{Path, PathBuf};
+use twinsite_host::telemetry;
+use twinsite_provider_simulator::control::{Outcome, Wish, ask};
+use twinsite_provider_simulator::{
+    Config, EXAMPLE, Provider, Scheduled, ServerName, Simulator, StartError, TaskId, View,
+};
+
+/// What its folder is called, wherever that is.
+const FOLDER: &str = "twinsite-provider-simulator";
+
+/// `twinsite simulate-provider`.
+pub(super) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, CliError> {
+    let directory = match &arguments.directory {
+        Some(directory) => std::path::absolute(directory)
+            .map_err(|source| CliError::Data { path: directory.clone(), source })?,
+        None => usual_directory()?,
+    };
+    match &arguments.command {
+        SimulateProviderCommand::Ovh(arguments) => simulate(Provider::Ovh, arguments, &directory).await,
+        SimulateProviderCommand::HetznerRobot(arguments) => {
+            simulate(Provider::HetznerRobot, arguments, &directory).await
+        }
+        SimulateProviderCommand::Status { json } => status(&directory, *json),
+        SimulateProviderCommand::Trouble { kind, details } => {
+            let trouble = Scheduled::from_words(kind, details).map_err(CliError::Usage)?;
+            have_done(&directory, &Wish::Trouble(trouble))
+        }
+        SimulateProviderCommand::Heal { number } => have_done(&directory, &Wish::Heal(*number)),
+        SimulateProviderCommand::EndTask { task, status } => {
+            have_done(&directory, &Wish::EndTask { task: TaskId(*task), status: (*status).into() })
+        }
+    }
+}
+
+fn usual_directory() -> Result<PathBuf, CliError> {
+    if rustix::process::geteuid().is_root() {
+        return Ok(Path::new("/run").join(FOLDER));
+    }
+    let folder = |name: &str| std::env::var_os(name).map(PathBuf::from).filter(|folder| folder.is_absolute());
+    let found = folder("XDG_RUNTIME_DIR").or_else(|| Some(folder("HOME")?.join(".local/state")));
+    found.map(|found| found.join(FOLDER)).ok_or_else(|| {
+        CliError::Usage("there is no home for the simulator's folder: name one with --directory".to_owned())
+    })
+}
+
+async fn simulate(
+    provider: Provider,
+    arguments: &SimulatorArguments,
+    directory: &Path,
+) -> Result<Exit, CliError> {
+    if arguments.print_config {
+        return output::line(EXAMPLE.trim_end()).map(|()| Exit::Done);
+    }
+    telemetry::start(arguments.log);
+    // Before anybody learns that it runs, and ends it.
+    let mut interrupts = Interrupts::new();
+    let usage = |error: twinsite_provider_simulator::ConfigError| CliError::Usage(error.to_string());
+    let mut config = match &arguments.config {
+        Some(file) => Config::read(file).map_err(usage)?,
+        None => EXAMPLE.parse().map_err(usage)?,
+    };
+    config.listen = arguments.listen.unwrap_or(config.listen);
+    config.time_scale = arguments.time_scale.unwrap_or(config.time_scale);
+    config.seed = arguments.seed.unwrap_or(config.seed);
+    let simulator =
+        Simulator::start(provider, config, Some(directory)).await.map_err(|error| match error {
+            StartError::Config(error) => CliError::Usage(error.to_string()),
+            other => CliError::Refused(other.to_string()),
+        })?;
+    if arguments.json {
+        output::json(&serde_json::json!({
+            "provider": provider,
+            "url": simulator.url(),
+            "directory": directory,
+            "pid": std::process::id(),
+        }))?;
+    } else {
+        output::line(&simulator.introduction(directory))?;
+        output::line("Ctrl-C ends it.")?;
+    }
+    interrupts.next().await;
+    simulator.stop().await;
+    Ok(Exit::Done)
+}
+
+fn asked(directory: &Path, wish: &Wish) -> Result<Outcome, CliError> {
+    ask(directory, wish).map_err(|error| CliError::Unreachable(error.to_string()))
+}
+
+fn have_done(directory: &Path, wish: &Wish) -> Result<Exit, CliError> {
+    match asked(directory, wish)? {
+        Outcome::Done(said) => output::line(&said).map(|()| Exit::Done),
+        Outcome::Refused(why) => Err(CliError::Refused(why)),
+        Outcome::View(_) => Err(CliError::Refused("an answer to another question came back".to_owned())),
+    }
+}
+
+fn status(directory: &Path, json: bool) -> Result<Exit, CliError> {
+    let view = match asked(directory, &Wish::View)? {
+        Outcome::View(view) => view,
+        Outcome::Done(said) | Outcome::Refused(said) => return Err(CliError::Refused(said)),
+    };
+    if json {
+        output::json(&serde_json::json!(view))?;
+    } else {
+        output::line(&told(&view))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// For people.
+fn told(view: &View) -> String {
+    let place =
+        |server: Option<&ServerName>| server.map_or_else(|| "nowhere".to_owned(), ToString::to_string);
+    let mut addresses = output::table(&["ADDRESS", "ROUTED TO", ""]);
+    for address in &view.addresses {
+        let moving = if address.is_busy { "moving" } else { "" };
+        addresses.add_row([address.block.to_string(), place(address.routed_to.as_ref()), moving.to_owned()]);
+    }
+    let mut tasks = output::table(&["TASK", "ADDRESS", "TO", "STATUS", "AGE", ""]);
+    for task in &view.tasks {
+        let status = serde_json::json!(task.status);
+        tasks.add_row([
+            task.id.0.to_string(),
+            task.block.to_string(),
+            place(task.to.as_ref()),
+            status.as_str().unwrap_or_default().to_owned(),
+            task.age.to_string(),
+            task.comment.clone().unwrap_or_default(),
+        ]);
+    }
+    let mut troubles = output::table(&["TROUBLE", "WHAT", "WHEN"]);
+    for trouble in &view.troubles {
+        let begins = trouble.begins_in.map(|begins| format!("begins in {begins}"));
+        let ends = trouble.ends_in.map(|ends| format!("ends in {ends}"));
+        let when: Vec<_> = begins.into_iter().chain(ends).collect();
+        troubles.add_row([trouble.number.to_string(), trouble.what.clone(), when.join(", ")]);
+    }
+    let (calls, refused, scale) = (view.calls, view.refused, view.time_scale);
+    let head =
+        format!("{}: {calls} calls, {refused} of them refused; time scale {scale}", view.provider.title());
+    let mut parts = vec![head, addresses.to_string()];
+    parts.push(if view.tasks.is_empty() { "No tasks.".to_owned() } else { tasks.to_string() });
+    parts.push(if view.troubles.is_empty() { "No trouble.".to_owned() } else { troubles.to_string() });
+    parts.join("\n\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::simulate_provider::*;
+    use std::collections::BTreeMap;
+    use twinsite_host::config::ProvidersConfig;
+
+    /// The text between the blank lines around `[provider.NAME]`, as a person copies it.
+    fn copied(introduction: &str) -> &str {
+        introduction.split("\n\n").find(|part| part.starts_with("[provider.")).unwrap()
+    }
+
+    async fn lines_for_node_toml(provider: Provider, config: &str) -> ProvidersConfig {
+        let folder = tempfile::tempdir().unwrap();
+        let mut config: Config = config.parse().unwrap();
+        config.listen = "127.0.0.1:0".parse().unwrap();
+        let simulator = Simulator::start(provider, config, Some(folder.path())).await.unwrap();
+        let introduction = simulator.introduction(folder.path());
+        let mut read: BTreeMap<String, ProvidersConfig> = toml::from_str(copied(&introduction)).unwrap();
+        read.remove("provider").unwrap()
+    }
+
+    #[tokio::test]
+    async fn node_toml_accepts_the_printed_lines() {
+        let ovh = lines_for_node_toml(Provider::Ovh, EXAMPLE).await;
+        assert!(ovh.ovh().unwrap().is_some());
+        let account = "[[ovh.account]]\nclient_id = \"EU.1\"\nclient_secret = \"secret\"\n";
+        let ovh = lines_for_node_toml(Provider::Ovh, &format!("{EXAMPLE}\n{account}")).await;
+        assert!(ovh.ovh().unwrap().is_some());
+        assert!(lines_for_node_toml(Provider::HetznerRobot, EXAMPLE).await.hetzner_robot().is_some());
+    }
+}

@@ -1,0 +1,519 @@
+//! `status`: one truth on the first lines, however the cluster is. It never fails because the quorum is lost.
+
+use super::arguments::StatusArguments;
+use super::connect::{connect, is_out_of_reach};
+use super::live_drill_text;
+use super::quorum::{Survey, ask};
+use crate::error::{CliError, Exit};
+use crate::{output, words};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::time::Duration;
+use twinsite_api::{Client, WatchMessage, v1};
+
+/// Changes that come within so long are shown together.
+const SETTLE: Duration = Duration::from_millis(100);
+
+/// `twinsite status`.
+pub(super) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let exit = show(&client, arguments).await?;
+    if !arguments.watch {
+        return Ok(exit);
+    }
+    let mut changes = client.watch(None).await?;
+    while let Some(message) = changes.recv().await {
+        if matches!(message, WatchMessage::Bookmark(_)) {
+            continue;
+        }
+        tokio::time::sleep(SETTLE).await;
+        while changes.try_recv().is_ok() {}
+        output::line("")?;
+        show(&client, arguments).await?;
+    }
+    Ok(exit)
+}
+
+async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
+    let look = look(client, arguments.local, arguments.client.client.as_deref()).await?;
+    if arguments.client.json {
+        output::json(&look.json())?;
+    } else {
+        output::line(&look.text())?;
+    }
+    Ok(if look.answer.has_quorum { Exit::Done } else { Exit::NoQuorum })
+}
+
+/// What is known, and from whom.
+struct Look {
+    answer: v1::GetStateResponse,
+    state: v1::State,
+    health: v1::ClusterHealth,
+    explanations: Vec<v1::Explanation>,
+    /// Local states of all nodes, if the cluster did not answer.
+    survey: Option<Survey>,
+    /// Lines about certificates that end soon.
+    certificates: Vec<String>,
+}
+
+async fn look(client: &Client, local: bool, file: Option<&Path>) -> Result<Look, CliError> {
+    let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
+    let (answer, survey) = match agreed {
+        Some(Ok(Ok(answer))) => (answer, None),
+        Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
+        Some(Err(survey)) => (survey.best.1.clone(), Some(survey)),
+        Some(Ok(Err(_))) | None => {
+            let survey = Survey::take(client).await?;
+            (survey.best.1.clone(), Some(survey))
+        }
+    };
+    let state = answer.state.clone().unwrap_or_default();
+    let health = answer.health.clone().unwrap_or_default();
+    let (mut explanations, mut certificates) = (Vec::new(), Vec::new());
+    if answer.has_quorum && (local || survey.is_none()) {
+        certificates = crate::commands::certificates::due(client, file).await;
+        for ip in &state.floating_ips {
+            // A nicety: what it says is left out if the leader is just changing.
+            explanations.extend(client.explain(Some(&ip.name)).await.ok());
+        }
+    }
+    let survey = survey.filter(|survey| !local || !survey.has_quorum());
+    Ok(Look { answer, state, health, explanations, survey, certificates })
+}
+
+impl Look {
+    fn json(&self) -> Value {
+        json!({
+            "cluster": self.state.cluster,
+            "revision": self.answer.revision,
+            "generation": self.state.generation,
+            "leader": (!self.health.leader_name.is_empty()).then_some(&self.health.leader_name),
+            "term": self.health.term,
+            "quorum": self.answer.has_quorum,
+            "age_ms": self.answer.quorum_age_ms,
+            "answered_by": self.health.node_name,
+            "missing": self.survey.as_ref().map(Survey::missing).unwrap_or_default(),
+            "tolerated_failures": self.health.tolerated_failures,
+            "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
+            "certificates_due": self.certificates,
+            "drill": self.state.drill.as_ref().map(live_drill_text::drill_json),
+            "redis": self.state.redis.as_ref().map(crate::commands::redis::redis_json),
+            "last_drill": self.state.last_drill.as_ref().map(live_drill_text::drill_json),
+            "floating_ips": self.state.floating_ips.iter().map(|ip| self.ip_json(ip)).collect::<Vec<_>>(),
+            "nodes": self.state.nodes.iter().map(|node| self.node_json(node)).collect::<Vec<_>>(),
+            "upstreams": self.state.upstreams.iter().map(upstream_json).collect::<Vec<_>>(),
+        })
+    }
+
+    fn ip_json(&self, ip: &v1::FloatingIpState) -> Value {
+        let truth = self.truth(&ip.name);
+        let forecast = self.forecast(&ip.name);
+        json!({
+            "name": ip.name,
+            "address": ip.address,
+            "ports": ip.ports,
+            "owner": ip.owner.as_ref().map(|owner| json!({
+                "node": owner.node_name,
+                "site": owner.site,
+                "token": words::token(owner.token.as_ref()),
+                "since_ms": owner.since_ms,
+            })),
+            "held_by": truth.held_by.iter().map(|holder| json!({
+                "node": holder.node_name,
+                "token": words::token(holder.token.as_ref()),
+            })).collect::<Vec<_>>(),
+            "outside": truth.outside.iter().map(|probe| json!({
+                "asked_by": probe.asked_by,
+                "node": probe.node.map(|_| &probe.node_name),
+                "token": probe.token.as_ref().map(|token| words::token(Some(token))),
+                "silent": (!probe.silent.is_empty()).then_some(&probe.silent),
+            })).collect::<Vec<_>>(),
+            "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
+            "unable": truth.unable.iter().map(|unable| json!({
+                "node": unable.node_name,
+                "why": unable.why,
+            })).collect::<Vec<_>>(),
+            "pending": self.pending(&ip.name),
+            "stranger": (!truth.stranger.is_empty()).then_some(&truth.stranger),
+            "media": truth.media.iter().map(|probe| json!({
+                "asked_by": probe.asked_by,
+                "reached": probe.reached,
+                "lost": probe.lost.iter().map(|lost| &lost.upstream).collect::<Vec<_>>(),
+            })).collect::<Vec<_>>(),
+            "agree": self.disagreements(ip).is_empty(),
+            "moving": ip.operation.as_ref().map(crate::commands::events::operation_json),
+            "failover": forecast.and_then(|forecast| forecast.possible.map(|possible| json!({
+                "possible": possible,
+                "to": (!forecast.target_name.is_empty()).then_some(&forecast.target_name),
+                "after_crash_ms": possible.then_some(forecast.after_crash_ms),
+                "after_silence_ms": possible.then_some(forecast.after_silence_ms),
+                "after_crash_moves": possible.then_some(forecast.after_crash_moves),
+                "after_silence_moves": possible.then_some(forecast.after_silence_moves),
+                "why_not": forecast.why_not,
+            }))),
+        })
+    }
+
+    fn node_json(&self, node: &v1::NodeState) -> Value {
+        let member = self.health.members.iter().find(|member| member.id == node.id);
+        json!({
+            "id": node.id,
+            "name": node.name,
+            "site": node.site,
+            "kind": node.kind,
+            "version": node.version,
+            "incarnation": node.incarnation,
+            "votes": member.is_some_and(|member| member.votes),
+            "leads": member.is_some_and(|member| member.leads),
+            "heard": self.heard(node.id),
+        })
+    }
+
+    /// Whether a node is there: by the leader, or, if the cluster did not answer, by all nodes that did.
+    fn heard(&self, node: u64) -> Option<bool> {
+        let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
+        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.hears(node)))
+    }
+
+    fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
+        self.health.truths.iter().find(|truth| truth.floating_ip == ip).cloned().unwrap_or_default()
+    }
+
+    /// Why an address is not routed to its agreed owner, if it is not.
+    fn pending(&self, ip: &str) -> Option<&str> {
+        let explained = self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?;
+        let pending = explained.quiet.iter().find(|quiet| quiet.code == "failover-pending")?;
+        Some(&pending.text)
+    }
+
+    fn forecast(&self, ip: &str) -> Option<&v1::Forecast> {
+        self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?.failover.as_ref()
+    }
+
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if let Some(survey) = &self.survey {
+            text.push_str(&format!("{}\n", survey.notice()));
+        }
+        let leader = if self.health.leader_name.is_empty() || !self.answer.has_quorum {
+            "nobody"
+        } else {
+            &self.health.leader_name
+        };
+        let tolerates = self.health.tolerated_failures.filter(|_| self.answer.has_quorum);
+        let tolerates = tolerates.map_or_else(String::new, |count| match count {
+            0 => "; TOLERATES NO FURTHER FAILURE".to_owned(),
+            1 => "; tolerates 1 more failure".to_owned(),
+            count => format!("; tolerates {count} more failures"),
+        });
+        text.push_str(&format!(
+            "cluster {}, revision {}; {leader} leads{tolerates}\n",
+            self.state.cluster, self.answer.revision
+        ));
+        for line in &self.certificates {
+            text.push_str(&format!("{line}\n"));
+        }
+        for ip in &self.state.floating_ips {
+            text.push('\n');
+            text.push_str(&self.ip_text(ip));
+        }
+        for difference in self.misannounced() {
+            text.push_str(&format!("  DIFFERS    {difference}\n"));
+        }
+        if let Some(redis) = &self.state.redis {
+            text.push_str(&format!(
+                "\nredis  {}\n",
+                crate::commands::redis::summary(redis, &self.health.redis_problems)
+            ));
+        }
+        if let Some(pause) = &self.state.pause {
+            let until = words::time(pause.until_ms);
+            text.push_str(&format!("\nPAUSED until {until} by {}: {}\n", pause.by, pause.reason));
+        }
+        if let Some(drill) = live_drill_text::status_line(&self.state) {
+            text.push_str(&format!("\n{drill}\n"));
+        }
+        text.push('\n');
+        text.push_str(&self.nodes_text());
+        text.push_str("\n\n");
+        text.push_str(&upstreams_text(&self.state.upstreams));
+        text
+    }
+
+    /// The owner by every source, and where they differ.
+    fn ip_text(&self, ip: &v1::FloatingIpState) -> String {
+        let truth = self.truth(&ip.name);
+        let owner = ip.owner.as_ref().map_or_else(
+            || "nobody".to_owned(),
+            |owner| {
+                let token = words::token(owner.token.as_ref());
+                format!(
+                    "{} at {} (token {token}, for {})",
+                    owner.node_name,
+                    owner.site,
+                    words::ago(owner.since_ms)
+                )
+            },
+        );
+        let mut text = format!("{} {}\n  agreed     {owner}\n", ip.name, ip.address);
+        let list = |items: Vec<String>, none: &str| {
+            if items.is_empty() { none.to_owned() } else { items.join(", ") }
+        };
+        let unknown = if self.health.truths.is_empty() { "not known here" } else { "nobody" };
+        let held = truth
+            .held_by
+            .iter()
+            .map(|holder| format!("{} (token {})", holder.node_name, words::token(holder.token.as_ref())));
+        text.push_str(&format!("  kernel     {}\n", list(held.collect(), unknown)));
+        let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
+        for probe in &truth.outside {
+            let what = if probe.node.is_some() {
+                format!("{} (token {})", probe.node_name, words::token(probe.token.as_ref()))
+            } else {
+                probe.silent.clone()
+            };
+            seen.entry(what).or_default().push(&probe.asked_by);
+        }
+        let seen = seen.into_iter().map(|(what, by)| format!("{what}, seen by {}", by.join(" ")));
+        text.push_str(&format!("  outside    {}\n", list(seen.collect(), unknown)));
+        text.push_str(&provider_text(&truth.provider));
+        for unable in &truth.unable {
+            text.push_str(&format!("  UNABLE     {} could not serve it: {}\n", unable.node_name, unable.why));
+        }
+        if let Some(pending) = self.pending(&ip.name) {
+            text.push_str(&format!("  PENDING    {pending}\n"));
+        }
+        let mut announced = std::collections::BTreeMap::<(&str, &str), u32>::new();
+        for upstream in &self.state.upstreams {
+            *announced.entry((&upstream.site, &upstream.announced_ip)).or_default() += 1;
+        }
+        let announced = announced.into_iter().map(|((site, address), count)| {
+            let address = if address.is_empty() { "unknown" } else { address };
+            format!("{address} at {site} ({count})")
+        });
+        text.push_str(&format!("  announced  {}\n", list(announced.collect(), "nothing")));
+        let media = truth.media.iter().map(|probe| {
+            let lost = probe.lost.iter().map(|lost| format!("{}: {}", lost.upstream, lost.detail));
+            let lost = std::iter::once(format!("{} reached", probe.reached)).chain(lost).collect::<Vec<_>>();
+            format!("{} from {}", lost.join(", "), probe.asked_by)
+        });
+        if !truth.media.is_empty() {
+            text.push_str(&format!("  media      {}\n", media.collect::<Vec<_>>().join("; ")));
+        }
+        for difference in self.disagreements(ip) {
+            text.push_str(&format!("  DIFFERS    {difference}\n"));
+        }
+        if !truth.stranger.is_empty() {
+            text.push_str(&format!(
+                "  CONFLICT   a host that is no node answers for it too, hardware address {}\n",
+                truth.stranger
+            ));
+        }
+        if let Some(operation) = &ip.operation {
+            text.push_str(&format!("  MOVING     {}\n", crate::commands::events::operation_text(operation)));
+        }
+        if let Some(forecast) =
+            self.forecast(&ip.name).and_then(|forecast| Some((forecast, forecast.possible?)))
+        {
+            text.push_str(&match forecast {
+                (forecast, true) => format!(
+                    "  failover   possible now, to {}{}: about {} ms after a crash ({}), {} ms after silence ({})\n",
+                    forecast.target_name,
+                    self.site_in_words(forecast.target),
+                    forecast.after_crash_ms,
+                    words::rests_on(forecast.after_crash_moves),
+                    forecast.after_silence_ms,
+                    words::rests_on(forecast.after_silence_moves),
+                ),
+                (forecast, false) => {
+                    format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
+                }
+            });
+        }
+        text
+    }
+
+    /// Where a node is, if that is known.
+    fn site_in_words(&self, node: u64) -> String {
+        let node = self.state.nodes.iter().find(|known| known.id == node);
+        node.map_or_else(String::new, |node| format!(" at {}", node.site))
+    }
+
+    /// Where the sources do not say the same about the owner.
+    fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
+        let truth = self.truth(&ip.name);
+        let agreed = ip.owner.as_ref().map(|owner| owner.node);
+        let held = truth.held_by.iter().filter(|holder| Some(holder.node) != agreed);
+        let held = held.map(|holder| format!("{} holds it, and is not the owner", holder.node_name));
+        let answered = truth.outside.iter().filter(|probe| probe.node.is_some() && probe.node != agreed);
+        let answered =
+            answered.map(|probe| format!("{} was answered by {}", probe.asked_by, probe.node_name));
+        let silent = truth.outside.iter().filter(|probe| probe.node.is_none() && agreed.is_some());
+        let silent = silent.map(|probe| format!("{} got no answer: {}", probe.asked_by, probe.silent));
+        held.chain(answered).chain(silent).collect()
+    }
+
+    /// Instances that announce something else than who holds the addresses explains.
+    fn misannounced(&self) -> Vec<String> {
+        let wrong = self.state.upstreams.iter().filter_map(|upstream| {
+            let (v1::UpstreamState { name, expected_ip, .. }, announced) = (upstream, announcement(upstream));
+            let differs = !announced.is_empty() && !expected_ip.is_empty() && announced != *expected_ip;
+            differs.then(|| format!("{name} announces {announced}, and should announce {expected_ip}"))
+        });
+        wrong.collect()
+    }
+
+    fn nodes_text(&self) -> String {
+        let mut table = output::table(&["NODE", "SITE", "KIND", "PART", "HEARD", "VERSION", "UP FOR"]);
+        for node in &self.state.nodes {
+            let member = self.health.members.iter().find(|member| member.id == node.id);
+            let part = match member {
+                Some(member) if member.leads => "leader",
+                Some(member) if member.votes => "voter",
+                Some(_) => "learner",
+                None => "no member",
+            };
+            let heard = match self.heard(node.id) {
+                Some(true) => "yes",
+                Some(false) => "NO",
+                None => "?",
+            };
+            let up = words::ago(node.since_ms);
+            table.add_row([&*node.name, &node.site, &node.kind, part, heard, &node.version, &up]);
+        }
+        table.to_string()
+    }
+}
+
+/// Where a provider routes an address, by everybody who can ask it, and who could not move it.
+fn provider_text(sights: &[v1::ProviderSight]) -> String {
+    let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
+    for sight in sights.iter().filter(|sight| sight.answered) {
+        let to = if sight.node.is_some() { &*sight.node_name } else { "no node" };
+        let busy = if sight.busy { " (being changed)" } else { "" };
+        seen.entry(format!("routes it to {to}{busy}")).or_default().push(&sight.asked_by);
+    }
+    let mut text = String::new();
+    for (what, by) in seen {
+        text.push_str(&format!("  provider   {what}, seen by {}\n", by.join(" ")));
+    }
+    for sight in sights.iter().filter(|sight| !sight.trouble.is_empty()) {
+        text.push_str(&format!("  PROVIDER   {} could not move it: {}\n", sight.asked_by, sight.trouble));
+    }
+    text
+}
+
+fn provider_json(sight: &v1::ProviderSight) -> Value {
+    json!({
+        "asked_by": sight.asked_by,
+        "answered": sight.answered,
+        "node": sight.node.map(|_| &sight.node_name),
+        "busy": sight.busy,
+        "trouble": (!sight.trouble.is_empty()).then_some(&sight.trouble),
+    })
+}
+
+/// Announced address as the instance reports it; empty if unknown.
+pub(super) fn announcement(upstream: &v1::UpstreamState) -> String {
+    match upstream.invalid_announcement.as_deref() {
+        None => upstream.announced_ip.clone(),
+        Some("") => "nothing".to_owned(),
+        Some(text) => format!("`{text}`, which is no address"),
+    }
+}
+
+/// The upstreams, with the verdict and the evidence against it.
+pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
+    let mut table =
+        output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
+    for upstream in upstreams {
+        let verdict = words::verdict(upstream.verdict());
+        let since = words::ago(upstream.since_ms);
+        // Without the leader, the evidence is that of the last change of the verdict.
+        let age =
+            upstream.evidence_age_ms.map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
+        let evidence = if upstream.evidence.is_empty() {
+            String::new()
+        } else {
+            format!("{} [{age} ago]", by_opinion(&upstream.evidence))
+        };
+        table.add_row([
+            &*upstream.name,
+            &upstream.site,
+            &upstream.address,
+            verdict,
+            &since,
+            &announcement(upstream),
+            &evidence,
+        ]);
+    }
+    table.to_string()
+}
+
+/// Who says what, the same opinion once: `good (answers): gra-1 gra-2`. Lines of another form are left as they are.
+fn by_opinion(evidence: &[String]) -> String {
+    let mut opinions: Vec<(&str, Vec<&str>)> = Vec::new();
+    for line in evidence {
+        let (who, opinion) = line.split_once(": ").unwrap_or(("", line));
+        match opinions.iter_mut().find(|(known, _)| *known == opinion) {
+            Some((_, observers)) => observers.push(who),
+            None => opinions.push((opinion, vec![who])),
+        }
+    }
+    let texts = opinions.iter().map(|(opinion, observers)| format!("{opinion}: {}", observers.join(" ")));
+    texts.collect::<Vec<_>>().join("; ")
+}
+
+/// An upstream for programs.
+pub(super) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
+    json!({
+        "name": upstream.name,
+        "site": upstream.site,
+        "address": upstream.address,
+        "verdict": words::verdict(upstream.verdict()),
+        "since_ms": upstream.since_ms,
+        "evidence": upstream.evidence,
+        "evidence_age_ms": upstream.evidence_age_ms,
+        "invalid_announcement": upstream.invalid_announcement,
+        "drain": upstream.drain.is_some(),
+        "announced": (!upstream.announced_ip.is_empty()).then_some(&upstream.announced_ip),
+        "announced_since_ms": (upstream.announced_since_ms > 0).then_some(upstream.announced_since_ms),
+        "should_announce": (!upstream.expected_ip.is_empty()).then_some(&upstream.expected_ip),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::commands::status::{by_opinion, provider_text};
+    use twinsite_api::v1::ProviderSight;
+
+    #[test]
+    fn who_asks_a_provider_says_what_it_saw_and_what_is_wrong() {
+        let sight = |asked_by: &str, node: Option<u64>, trouble: &str| ProviderSight {
+            asked_by: asked_by.to_owned(),
+            node,
+            node_name: node.map(|node| format!("gra-{node}")).unwrap_or_default(),
+            answered: trouble.is_empty(),
+            busy: false,
+            trouble: trouble.to_owned(),
+        };
+        let all = [
+            sight("gra-1", Some(1), ""),
+            sight("wit-1", Some(1), ""),
+            sight("sbg-1", None, "the key has ended"),
+        ];
+        assert_eq!(
+            provider_text(&all),
+            "  provider   routes it to gra-1, seen by gra-1 wit-1\n  PROVIDER   sbg-1 could not move it: the key has ended\n"
+        );
+        assert_eq!(provider_text(&[]), "");
+    }
+
+    #[test]
+    fn the_same_opinion_is_shown_once() {
+        let evidence =
+            ["gra-1: good (answers)", "gra-2: bad (503)", "sbg-1: good (answers)"].map(str::to_owned);
+        assert_eq!(by_opinion(&evidence), "good (answers): gra-1 sbg-1; bad (503): gra-2");
+        assert_eq!(by_opinion(&[]), "");
+    }
+}

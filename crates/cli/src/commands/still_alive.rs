@@ -1,0 +1,52 @@
+//! Keeps `twinsite restore` from founding a second cluster beside one that lives.
+
+use crate::client_file::{ClientFile, client};
+use crate::error::CliError;
+use crate::runtime::runtime;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+/// A node that answered.
+#[derive(Debug)]
+struct Living {
+    /// Address of its API.
+    api: SocketAddr,
+    /// Revision of its state.
+    revision: u64,
+}
+
+/// Refuses if a node of this folder's cluster answers and has its state.
+///
+/// # Errors
+///
+/// [`CliError::Refused`] then. A folder without a usable client file is no error, because no node can be queried.
+pub(super) fn refuse(folder: &Path) -> Result<(), CliError> {
+    let Some((path, file)) = client_file(folder) else { return Ok(()) };
+    let runtime = runtime()?;
+    let Some(Living { api, revision }) = runtime.block_on(find_living(&file)) else { return Ok(()) };
+    Err(CliError::Refused(format!(
+        "cluster {} is not lost: the node at {api} has its state, revision {revision}. `twinsite status --client {}` \
+         shows the cluster, and `twinsite recover` on that host brings it back if its quorum is lost for good. To give \
+         it up all the same, stop twinsite-node on all hosts first",
+        file.cluster,
+        path.display()
+    )))
+}
+
+/// The first usable client file of a person.
+fn client_file(folder: &Path) -> Option<(PathBuf, ClientFile)> {
+    let people = fs::read_dir(folder.join("people")).ok()?;
+    let mut paths: Vec<_> = people.flatten().map(|person| person.path().join("client.toml")).collect();
+    paths.sort();
+    paths.into_iter().find_map(|path| Some((path.clone(), ClientFile::find(Some(&path)).ok()?)))
+}
+
+async fn find_living(file: &ClientFile) -> Option<Living> {
+    let states = client(file).ok()?.local_states().await;
+    states.into_iter().find_map(|(api, answer)| {
+        let state = answer.ok()?.state?;
+        // A node with an empty disk answers, too.
+        (!state.spec_json.is_empty()).then_some(Living { api, revision: state.revision })
+    })
+}

@@ -1,0 +1,41 @@
+//! `twinsite upstream`.
+
+use super::connect::connect;
+use super::outcome::done;
+use super::quorum::read;
+use super::status::{upstream_json, upstreams_text};
+use super::upkeep_arguments::{DrainArguments, UpstreamCommand};
+use crate::error::{CliError, Exit};
+use crate::output;
+use serde_json::Value;
+
+/// `twinsite upstream`.
+pub(super) async fn upstream(command: &UpstreamCommand) -> Result<Exit, CliError> {
+    match command {
+        UpstreamCommand::List(arguments) => {
+            let (answer, exit) =
+                read(&connect(&arguments.client)?, async |client| client.state().await).await?;
+            let upstreams = answer.state.unwrap_or_default().upstreams;
+            if arguments.client.json {
+                output::json(&Value::Array(upstreams.iter().map(upstream_json).collect()))?;
+            } else {
+                output::line(&upstreams_text(&upstreams))?;
+            }
+            Ok(exit)
+        }
+        UpstreamCommand::Drain(arguments) => drain(arguments, true).await,
+        UpstreamCommand::Undrain(arguments) => drain(arguments, false).await,
+    }
+}
+
+async fn drain(arguments: &DrainArguments, draining: bool) -> Result<Exit, CliError> {
+    let client = connect(&arguments.client)?;
+    let within = arguments.deadline.map(|deadline| deadline.0);
+    let revision = client.set_drain(&arguments.upstream, draining, within).await?;
+    let text = if draining {
+        format!("{} drains: live rooms stay, new ones go elsewhere", arguments.upstream)
+    } else {
+        format!("{} takes new rooms again", arguments.upstream)
+    };
+    done(&arguments.client, revision, &text)
+}

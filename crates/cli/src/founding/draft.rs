@@ -1,0 +1,324 @@
+//! A first specification, as a person would write it.
+
+use std::fmt::{Display, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+use twinsite_model::spec::{ProviderKind, ServerName};
+use twinsite_model::{ClusterName, InterfaceName, Profile, SiteName};
+
+/// Where nodes talk to each other, answer operators, and proxy beside the floating IP.
+const PORTS: [(&str, u16); 3] = [("peer", 7_100), ("api", 7_101), ("http", 8_080)];
+
+/// Things of one site: `gra=10.1.0.1,10.1.0.2`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Group<T> {
+    /// The site.
+    pub site: SiteName,
+    /// What is there, in its order.
+    pub members: Vec<T>,
+}
+
+impl<T: FromStr<Err: Display>> FromStr for Group<T> {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (site, members) =
+            text.split_once('=').ok_or("write SITE=ADDRESS, and more addresses behind commas")?;
+        let site = site.parse().map_err(|error| format!("{error}"))?;
+        let member = |member: &str| member.parse().map_err(|error| format!("`{member}`: {error}"));
+        Ok(Self { site, members: members.split(',').map(member).collect::<Result<_, _>>()? })
+    }
+}
+
+/// What is known of a cluster that is to be.
+#[derive(Debug, Clone)]
+pub(crate) struct Draft {
+    /// Its name.
+    pub cluster: ClusterName,
+    /// How far its sites are apart.
+    pub profile: Profile,
+    /// The hosts of the sites that serve; the preferred site first.
+    pub sites: Vec<Group<IpAddr>>,
+    /// The witness.
+    pub witness: Option<Group<IpAddr>>,
+    /// Meeting instances.
+    pub instances: Vec<Group<SocketAddr>>,
+    /// What the instances of each site announce for media.
+    pub announced: Vec<Group<IpAddr>>,
+    /// The floating IP.
+    pub floating: Option<Floating>,
+    /// The Redis that keeps rooms; without one the cluster keeps them itself.
+    pub redis: Option<String>,
+}
+
+/// The address that clients use.
+#[derive(Debug, Clone)]
+pub(crate) struct Floating {
+    /// The address.
+    pub address: IpAddr,
+    /// Who moves it.
+    pub provider: ProviderKind,
+    /// The interface on which hosts have it.
+    pub interface: Option<InterfaceName>,
+    /// What a provider that routes it calls the hosts of each site, in their order.
+    pub servers: Vec<Group<ServerName>>,
+}
+
+/// Why no specification can be written.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum DraftError {
+    /// Something is at a site that there is not.
+    #[error("--{option} {site}=...: there is no --site {site}")]
+    UnknownSite {
+        /// The option.
+        option: &'static str,
+        /// What it names.
+        site: SiteName,
+    },
+    /// Instances are to announce something.
+    #[error(
+        "--instance {0}=...: what do they announce for media? Say --announce {0}=ADDRESS, the public address of the site"
+    )]
+    NothingAnnounced(SiteName),
+    /// Nobody knows where a holder is to have the address.
+    #[error("--floating-ip: say --interface NAME, on which its holder has it")]
+    NoInterface,
+    /// The provider could not be told where to route the address.
+    #[error(
+        "--provider {provider}: say --server {site}=NAME,..., what the provider calls each of its {hosts} hosts"
+    )]
+    UnnamedServers {
+        /// Who routes it.
+        provider: &'static str,
+        /// The site.
+        site: SiteName,
+        /// How many hosts it has.
+        hosts: usize,
+    },
+    /// Redis is named by something that no TOML string can hold as it is.
+    #[error("--redis: an address like redis://10.3.0.9:6379/0 has no quotes, backslashes or spaces")]
+    Redis,
+}
+
+impl Draft {
+    /// The text of `cluster.toml`.
+    pub(crate) fn to_toml(&self) -> Result<String, DraftError> {
+        self.check()?;
+        let mut text = format!(
+            "# What the cluster `{0}` agrees on. The same file is on every host.\n\
+             # Before the first start: change it, and `twinsite init --spec {0}/cluster.toml` brings the hosts' files in line.\n\
+             # Later: `twinsite apply {0}/cluster.toml`.\n\
+             version = 1\ncluster = \"{0}\"\nprofile = \"{1}\"          # \"lan\" if the sites are about a millisecond apart\n",
+            self.cluster, self.profile,
+        );
+        // Writing to memory cannot fail.
+        let _written = self.write_parts(&mut text);
+        Ok(text)
+    }
+
+    fn check(&self) -> Result<(), DraftError> {
+        let exists = |site: &SiteName| self.sites.iter().any(|known| known.site == *site);
+        let unknown = |option, site: &SiteName| DraftError::UnknownSite { option, site: site.clone() };
+        for group in &self.instances {
+            if !exists(&group.site) {
+                return Err(unknown("instance", &group.site));
+            }
+            if !self.announced.iter().any(|announced| announced.site == group.site) {
+                return Err(DraftError::NothingAnnounced(group.site.clone()));
+            }
+        }
+        if let Some(group) = self.announced.iter().find(|group| !exists(&group.site)) {
+            return Err(unknown("announce", &group.site));
+        }
+        if let Some(floating) = &self.floating {
+            self.check_floating(floating)?;
+        }
+        let is_plain = |url: &String| url.chars().all(|c| c.is_ascii_graphic() && c != '"' && c != '\\');
+        if self.redis.as_ref().is_some_and(|url| !is_plain(url)) { Err(DraftError::Redis) } else { Ok(()) }
+    }
+
+    fn check_floating(&self, floating: &Floating) -> Result<(), DraftError> {
+        if !floating.provider.is_routed() {
+            return floating.interface.as_ref().map(|_| ()).ok_or(DraftError::NoInterface);
+        }
+        let unnamed = self.sites.iter().find(|site| {
+            let named = floating.servers.iter().find(|servers| servers.site == site.site);
+            named.is_none_or(|named| named.members.len() != site.members.len())
+        });
+        unnamed.map_or(Ok(()), |site| {
+            let (provider, hosts) = (floating.provider.as_str(), site.members.len());
+            Err(DraftError::UnnamedServers { provider, site: site.site.clone(), hosts })
+        })
+    }
+
+    /// What the provider of the floating IP calls a host.
+    fn server(&self, site: &SiteName, number: usize) -> Option<&ServerName> {
+        let floating = self.floating.as_ref().filter(|floating| floating.provider.is_routed())?;
+        floating.servers.iter().find(|servers| servers.site == *site)?.members.get(number)
+    }
+
+    fn write_parts(&self, text: &mut String) -> std::fmt::Result {
+        for group in &self.sites {
+            write!(text, "\n[[site]]\nname = \"{}\"\n", group.site)?;
+            let announced = self.announced.iter().find(|announced| announced.site == group.site);
+            if let Some(address) = announced.and_then(|group| group.members.first()) {
+                writeln!(
+                    text,
+                    "announced_ip = \"{address}\"      # what its meeting instances announce for media"
+                )?;
+            }
+        }
+        if let Some(witness) = &self.witness {
+            write!(text, "\n[[site]]\nname = \"{}\"\nwitness = true\n", witness.site)?;
+        }
+        let serving = self.sites.iter().map(|group| (group, false));
+        let mut id = 0;
+        for (group, is_witness) in serving.chain(self.witness.iter().map(|group| (group, true))) {
+            for (number, host) in group.members.iter().enumerate() {
+                id += 1;
+                let site = &group.site;
+                write!(text, "\n[[node]]\nid = {id}\nname = \"{site}-{}\"\nsite = \"{site}\"\n", number + 1)?;
+                if is_witness {
+                    text.push_str("kind = \"witness\"\n");
+                }
+                if let Some(server) = self.server(site, number) {
+                    writeln!(text, "server = \"{server}\"")?;
+                }
+                for (key, port) in PORTS {
+                    let at = SocketAddr::new(*host, port);
+                    match key {
+                        "http" if is_witness => {}
+                        "http" => writeln!(text, "http = [\"{at}\"]")?,
+                        _ => writeln!(text, "{key} = \"{at}\"")?,
+                    }
+                }
+            }
+        }
+        for group in &self.instances {
+            for (number, address) in group.members.iter().enumerate() {
+                let site = &group.site;
+                write!(
+                    text,
+                    "\n[[upstream]]\nname = \"{site}-meet-{}\"\nsite = \"{site}\"\naddress = \"{address}\"\n",
+                    number + 1
+                )?;
+            }
+        }
+        if let Some(floating) = &self.floating {
+            self.write_floating(text, floating)?;
+        }
+        text.push_str(ROUTES);
+        match &self.redis {
+            Some(url) => write!(text, "\n[sessions]\nstore = \"redis\"\nurl = \"{url}\"\n"),
+            None => write!(text, "\n[sessions]\nstore = \"embedded\"\n"),
+        }
+    }
+
+    fn write_floating(&self, text: &mut String, floating: &Floating) -> std::fmt::Result {
+        let Floating { address, provider, interface, .. } = floating;
+        let interface = interface.as_ref().map_or(LOOPBACK, InterfaceName::as_str);
+        let sites: Vec<_> = self.sites.iter().map(|group| format!("\"{}\"", group.site)).collect();
+        write!(
+            text,
+            "\n# The address that clients use. It belongs in no host's own network configuration.\n\
+             [[floating_ip]]\nname = \"public\"\naddress = \"{address}\"\nports = [80]\nprovider = \"{}\"\n\
+             interface = \"{interface}\"\nsites = [{}]\n",
+            provider.as_str(),
+            sites.join(", ")
+        )
+    }
+}
+
+/// On which interface hosts have an address that a provider routes to them.
+const LOOPBACK: &str = "lo";
+
+/// What a meeting service needs.
+const ROUTES: &str = r#"
+# Everybody of a room has to meet on one instance: the room is named in the query.
+[[route]]
+name = "signalling"
+path = "/socket.io/*"
+room_query = "roomId"
+sticky = "websocket"
+
+# A login during a meeting must reach the instance of that meeting.
+[[route]]
+name = "all"
+path = "/*"
+balance = "ip_hash"
+room_query = "roomId"
+sticky = "websocket"
+
+# Socket.IO answers this probe without the session store. The service's own /health fails when Redis does.
+[health]
+probe = "socket.io"
+"#;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::spec;
+
+    fn group<T: FromStr<Err: Display>>(text: &str) -> Group<T> {
+        text.parse().unwrap()
+    }
+
+    fn draft() -> Draft {
+        Draft {
+            cluster: ClusterName::new("meet").unwrap(),
+            profile: Profile::Wan,
+            sites: vec![group("gra=10.1.0.1,10.1.0.2"), group("sbg=10.2.0.1,10.2.0.2")],
+            witness: Some(group("wit=10.3.0.1")),
+            instances: vec![group("gra=10.1.0.1:3443"), group("sbg=10.2.0.1:3443,10.2.0.2:3443")],
+            announced: vec![group("gra=192.0.2.10"), group("sbg=198.51.100.10")],
+            floating: Some(Floating {
+                address: "203.0.113.10".parse().unwrap(),
+                provider: ProviderKind::Netlink,
+                interface: Some("eth0".parse().unwrap()),
+                servers: Vec::new(),
+            }),
+            redis: Some("redis://10.3.0.9:6379/0".to_owned()),
+        }
+    }
+
+    #[test]
+    fn a_few_words_become_a_whole_specification() {
+        let spec = spec::from_toml(&draft().to_toml().unwrap()).unwrap();
+        let names: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+        assert_eq!(names, ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"]);
+        assert_eq!((spec.upstreams.len(), spec.floating_ips.len(), spec.routes.len()), (3, 1, 2));
+        assert!(!spec.nodes[4].kind.serves() && spec.nodes[4].http.is_empty());
+        assert_eq!(spec::validate::warnings(&spec), []);
+
+        let small =
+            Draft { instances: Vec::new(), announced: Vec::new(), floating: None, redis: None, ..draft() };
+        assert!(spec::from_toml(&small.to_toml().unwrap()).is_ok());
+
+        let servers = vec![group("gra=ns1.example,ns2.example"), group("sbg=ns3.example,ns4.example")];
+        let floating = draft().floating.unwrap();
+        let routed = Floating { provider: ProviderKind::Ovh, interface: None, servers, ..floating };
+        let routed = Draft { floating: Some(routed), ..draft() };
+        let spec = spec::from_toml(&routed.to_toml().unwrap()).unwrap();
+        assert_eq!(spec.nodes[3].server.as_ref().unwrap().to_string(), "ns4.example");
+        assert_eq!(spec::validate::warnings(&spec), []);
+    }
+
+    #[test]
+    fn what_does_not_fit_together_is_said_in_the_words_of_the_command() {
+        let said = |change: &dyn Fn(&mut Draft)| {
+            let mut draft = draft();
+            change(&mut draft);
+            draft.to_toml().unwrap_err().to_string()
+        };
+        assert!(said(&|draft| draft.instances[0].site = "rbx".parse().unwrap()).contains("no --site rbx"));
+        assert!(said(&|draft| draft.announced.truncate(1)).contains("--announce sbg="));
+        let floating =
+            |draft: &mut Draft, change: &dyn Fn(&mut Floating)| change(draft.floating.as_mut().unwrap());
+        let provider = ProviderKind::Ovh;
+        assert!(said(&|draft| floating(draft, &|ip| ip.provider = provider)).contains("--server gra="));
+        assert!(said(&|draft| floating(draft, &|ip| ip.interface = None)).contains("--interface"));
+        assert!(said(&|draft| draft.redis = Some("redis://a\"b".to_owned())).contains("--redis"));
+        for wrong in ["gra", "gra=", "gra=10.1.0", "Gra=10.1.0.1", "gra=10.1.0.1,"] {
+            assert!(wrong.parse::<Group<IpAddr>>().is_err(), "{wrong}");
+        }
+    }
+}

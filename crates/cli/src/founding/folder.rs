@@ -1,0 +1,445 @@
+//! The folder of a cluster, on the machine of whoever runs it. Writing it again brings it in line with the specification, and
+//! keeps every key and every file that a person may have changed.
+
+use crate::client_file::ClientFile;
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use twinsite_agents::Machine;
+use twinsite_certificates::{Authority, CertificateError, Identity};
+use twinsite_consensus::TokioRuntime;
+use twinsite_host::certificate_status::CertificateStatus;
+use twinsite_host::config::TlsConfig;
+use twinsite_model::dial::DialMap;
+use twinsite_model::spec::{self, NodeSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, Generation, Holder, NodeName, PersonName, Role};
+
+/// The file with the generation of the last backup.
+const GENERATION: &str = "generation";
+/// Where a node says how it is.
+const METRICS_PORT: u16 = 7_102;
+/// Whoever reads it may act for the cluster.
+pub(super) const SECRET: u32 = 0o600;
+pub(super) const PLAIN: u32 = 0o644;
+/// Mode of /etc/twinsite.
+const HOST_FOLDER: u32 = 0o750;
+
+/// What a host gets, by name; `credentials` is root's alone, and the service manager hands it to the services.
+pub(crate) const HOST_FILES: [(&str, u32); 6] = [
+    ("node.toml", PLAIN),
+    ("cluster.toml", PLAIN),
+    ("client.toml", PLAIN),
+    ("credentials/ca.pem", PLAIN),
+    (HOST_CERTIFICATE, PLAIN),
+    (HOST_KEY, SECRET),
+];
+/// The certificate of a host's node.
+pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
+/// Its private key.
+pub(super) const HOST_KEY: &str = "credentials/node.key";
+
+/// The folder.
+pub struct Folder {
+    pub(super) root: PathBuf,
+}
+
+/// What is in it.
+pub struct Founded {
+    /// Each host's folder.
+    pub hosts: Vec<(NodeSpec, PathBuf)>,
+    /// How its owner reaches the cluster.
+    pub client: PathBuf,
+}
+
+/// Why it cannot be written.
+#[derive(Debug, thiserror::Error)]
+pub enum FoundingError {
+    /// A file or folder cannot be read or written.
+    #[error("{}: {source}; check the space and the permissions there", path.display())]
+    File {
+        /// Which.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// There is a specification already, which somebody may have changed.
+    #[error(
+        "{} exists already: change it by hand, and `twinsite init --spec` it; or name another folder with --out",
+        .0.display()
+    )]
+    Exists(PathBuf),
+    /// The authority is another cluster's, or damaged.
+    #[error("{}: {source}; if the authority is lost, found the cluster in another folder", path.display())]
+    Authority {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: CertificateError,
+    },
+    /// A certificate cannot be made.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// What `backup` writes is damaged.
+    #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
+    NoGeneration(PathBuf),
+    /// The folder has no authority.
+    #[error("{}: not found; this takes the folder with the authority's key, as `twinsite init` made it", .0.display())]
+    NoAuthority(PathBuf),
+    /// The authority was made elsewhere.
+    #[error("{}: it ends on {ends}, and twinsite did not make it: renew it where it was made", path.display())]
+    OtherAuthority {
+        /// The file.
+        path: PathBuf,
+        /// The day.
+        ends: String,
+    },
+    /// No holder of this name has a certificate.
+    #[error("{} has no certificate of `{name}`; there are: {known}", root.display())]
+    UnknownHolder {
+        /// The folder.
+        root: PathBuf,
+        /// The name.
+        name: String,
+        /// Those that it has.
+        known: String,
+    },
+    /// The client's file cannot be put into words.
+    #[error("cannot write client.toml: {0}")]
+    Client(#[from] toml::ser::Error),
+    /// The folder has nothing for this host.
+    #[error("{} has no host `{name}`; there are: {known}", root.display())]
+    UnknownHost {
+        /// The folder.
+        root: PathBuf,
+        /// The name.
+        name: NodeName,
+        /// Those that it has.
+        known: String,
+    },
+}
+
+impl Folder {
+    /// The folder at this path, whether it is there or not.
+    pub fn at(root: impl Into<PathBuf>) -> Self {
+        Self { root: root.into() }
+    }
+
+    /// Its specification.
+    pub fn spec_file(&self) -> PathBuf {
+        self.root.join("cluster.toml")
+    }
+
+    /// Writes a first specification.
+    pub fn begin(&self, text: &str) -> Result<(), FoundingError> {
+        folder(&self.root)?;
+        let path = self.spec_file();
+        match OpenOptions::new().write(true).create_new(true).open(&path) {
+            Ok(mut file) => {
+                file.write_all(text.as_bytes()).map_err(|source| FoundingError::File { path, source })
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(FoundingError::Exists(path)),
+            Err(source) => Err(FoundingError::File { path, source }),
+        }
+    }
+
+    /// Writes all that follows from a specification, for its owner and for each host.
+    pub fn found(
+        &self,
+        spec: &ClusterSpec,
+        text: &str,
+        owner: &PersonName,
+    ) -> Result<Founded, FoundingError> {
+        folder(&self.root)?;
+        let client = self.write_person(spec, &self.authority(spec)?, Role::Admin, owner)?;
+        Ok(Founded { hosts: self.found_hosts(spec, text)?, client: client.join("client.toml") })
+    }
+
+    /// Writes what follows from a specification for each host. Returns the hosts with their folders.
+    pub fn found_hosts(
+        &self,
+        spec: &ClusterSpec,
+        text: &str,
+    ) -> Result<Vec<(NodeSpec, PathBuf)>, FoundingError> {
+        let authority = self.authority(spec)?;
+        let bootstrap = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
+        let mut hosts = Vec::new();
+        for node in &spec.nodes {
+            let home = self.host(&node.name);
+            let credentials = home.join("credentials");
+            folder(&credentials)?;
+            // `scp -r HOST/.` gives the folder's mode to /etc/twinsite, which the service's group has to enter.
+            fs::set_permissions(&home, Permissions::from_mode(HOST_FOLDER))
+                .map_err(|source| FoundingError::File { path: home.clone(), source })?;
+            write(&home.join("cluster.toml"), text, PLAIN)?;
+            write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
+            let (holder, addresses) = (Holder::Node(node.id), addresses(node));
+            self.keep_identity(spec, &credentials, "node", &holder, || authority.node(node.id, &addresses))?;
+            // For whoever is root there.
+            write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
+            let config = home.join("node.toml");
+            if !config.exists() {
+                write(&config, &node_toml(spec, node, Some(node.id) == bootstrap), PLAIN)?;
+            }
+            hosts.push((node.clone(), home));
+        }
+        Ok(hosts)
+    }
+
+    /// Has a host join the cluster that there is: only the first start of a cluster brings one to life.
+    pub fn join_only(&self, name: &NodeName) -> Result<(), FoundingError> {
+        let config = self.host(name).join("node.toml");
+        let text = read(&config)?;
+        let kept: Vec<_> = text.lines().filter(|line| !line.starts_with("bootstrap")).collect();
+        write(&config, &(kept.join("\n") + "\n"), PLAIN)
+    }
+
+    /// Keeps what a cluster agrees on now, and how often it was recovered or founded anew.
+    pub fn keep(&self, spec: &str, generation: Generation) -> Result<(), FoundingError> {
+        folder(&self.root)?;
+        // A file with the same values stays as it is, with its comments.
+        let says = |text: &str| spec::from_toml(text).ok();
+        let present = fs::read_to_string(self.spec_file()).ok().as_deref().and_then(says);
+        if present.is_none() || present != says(spec) {
+            write(&self.spec_file(), spec, PLAIN)?;
+        }
+        write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
+    }
+
+    /// Has every host begin the next generation with a new data directory, and the first of them bring the cluster to life.
+    pub fn begin_anew(&self, spec: &ClusterSpec) -> Result<Generation, FoundingError> {
+        let path = self.root.join(GENERATION);
+        let last: u64 = read(&path)?.trim().parse().map_err(|_| FoundingError::NoGeneration(path))?;
+        let next = Generation(last.saturating_add(1));
+        let first = spec.nodes.iter().find(|node| node.kind.serves()).map(|node| node.id);
+        for node in &spec.nodes {
+            let config = self.host(&node.name).join("node.toml");
+            let text = read(&config)?;
+            // They stand before the first table, where TOML has what belongs to none.
+            let is_old =
+                |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
+            let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
+            let at = kept.iter().position(|line| line.starts_with("node ")).map_or(0, |at| at + 1);
+            kept.insert(at, format!("first_generation = {next}             # the cluster was founded anew"));
+            if Some(node.id) == first {
+                kept.insert(at, "bootstrap = true".to_owned());
+            }
+            write(&config, &(kept.join("\n") + "\n"), PLAIN)?;
+        }
+        Ok(next)
+    }
+
+    /// Where the files of a host are.
+    pub fn host(&self, name: &NodeName) -> PathBuf {
+        self.root.join("hosts").join(name.as_str())
+    }
+
+    /// The files of a host that are no secret, by their names.
+    pub fn files_of(
+        &self,
+        spec: &ClusterSpec,
+        name: &NodeName,
+    ) -> Result<Vec<(&'static str, String)>, FoundingError> {
+        if spec.node_named(name).is_none() {
+            let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
+            let (root, known) = (self.root.clone(), known.join(", "));
+            return Err(FoundingError::UnknownHost { root, name: name.clone(), known });
+        }
+        let open = HOST_FILES.iter().map(|(file, _)| *file);
+        // It makes these itself.
+        let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
+        open.map(|file| Ok((file, read(&self.host(name).join(file))?))).collect()
+    }
+
+    /// The authority that is there, or a new one.
+    pub fn authority(&self, spec: &ClusterSpec) -> Result<Authority, FoundingError> {
+        let home = self.root.join("authority");
+        folder(&home)?;
+        let (pem, key) = (home.join("ca.pem"), home.join("ca.key"));
+        if key.exists() {
+            return Authority::from_pem(&spec.cluster, &read(&pem)?, &read(&key)?)
+                .map_err(|source| FoundingError::Authority { path: key, source });
+        }
+        let authority = Authority::new(&spec.cluster)?;
+        write(&pem, authority.pem(), PLAIN)?;
+        write(&key, &authority.key_pem(), SECRET)?;
+        Ok(authority)
+    }
+
+    /// Lets a person, or a program of one, in. Its folder.
+    pub fn certify(
+        &self,
+        spec: &ClusterSpec,
+        role: Role,
+        name: &PersonName,
+    ) -> Result<PathBuf, FoundingError> {
+        let home = self.person(name);
+        // A certificate of another role would be kept otherwise.
+        for file in ["client.pem", "client.key"] {
+            match fs::remove_file(home.join(file)) {
+                Err(source) if source.kind() != io::ErrorKind::NotFound => {
+                    return Err(FoundingError::File { path: home.join(file), source });
+                }
+                _ => {}
+            }
+        }
+        self.write_person(spec, &self.authority(spec)?, role, name)
+    }
+
+    pub(super) fn person(&self, name: &PersonName) -> PathBuf {
+        self.people().join(name.as_str())
+    }
+
+    pub(super) fn people(&self) -> PathBuf {
+        self.root.join("people")
+    }
+
+    /// Writes a new identity if the present one is missing or unusable for this holder: another node's, or expired. Any
+    /// other identity stays, because others know it.
+    fn keep_identity(
+        &self,
+        spec: &ClusterSpec,
+        home: &Path,
+        name: &str,
+        holder: &Holder,
+        make: impl FnOnce() -> Result<Identity, CertificateError>,
+    ) -> Result<(), FoundingError> {
+        let (certificate, key) = (home.join(format!("{name}.pem")), home.join(format!("{name}.key")));
+        if certificate.exists() && key.exists() {
+            let has_ended = |status: &CertificateStatus| TokioRuntime::wall_now() > status.ends;
+            let text = read(&certificate)?;
+            let status = CertificateStatus::alone(&text);
+            let is_useless = |status: &CertificateStatus| {
+                has_ended(status) || !status.names.contains(&holder.uri(&spec.cluster))
+            };
+            if !status.as_ref().is_some_and(is_useless) {
+                return Ok(());
+            }
+        }
+        self.write_identity(home, name, holder, &make()?)
+    }
+
+    /// Writes a new identity, and notes that it was issued.
+    pub(super) fn write_identity(
+        &self,
+        home: &Path,
+        name: &str,
+        holder: &Holder,
+        identity: &Identity,
+    ) -> Result<(), FoundingError> {
+        write(&home.join(format!("{name}.key")), &identity.key, SECRET)?;
+        write(&home.join(format!("{name}.pem")), &identity.certificate, PLAIN)?;
+        self.note_issued(holder, &identity.certificate)
+    }
+
+    fn write_person(
+        &self,
+        spec: &ClusterSpec,
+        authority: &Authority,
+        role: Role,
+        name: &PersonName,
+    ) -> Result<PathBuf, FoundingError> {
+        let home = self.person(name);
+        folder(&home)?;
+        write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
+        let holder = Holder::Person(role, name.clone());
+        self.keep_identity(spec, &home, "client", &holder, || authority.person(role, name))?;
+        write(&home.join("client.toml"), &client_toml(spec, "", "client")?, PLAIN)?;
+        Ok(home)
+    }
+}
+
+/// Where others reach a node.
+pub(super) fn addresses(node: &NodeSpec) -> Vec<IpAddr> {
+    let mut addresses = vec![node.peer.ip(), node.api.ip()];
+    addresses.dedup();
+    addresses
+}
+
+/// How the cluster is reached with the certificate of this name.
+fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, toml::ser::Error> {
+    let at = |file: &str| format!("{folder}{file}").into();
+    toml::to_string(&ClientFile {
+        cluster: spec.cluster.clone(),
+        endpoints: spec.nodes.iter().map(|node| node.api).collect(),
+        namespace: None,
+        tls: TlsConfig {
+            ca: at("ca.pem"),
+            cert: at(&format!("{name}.pem")),
+            key: at(&format!("{name}.key")),
+        },
+        dial: DialMap::default(),
+    })
+}
+
+/// What a host knows by itself.
+fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
+    let mut text = format!(
+        "# {0}: what this host knows by itself. Paths are relative to this file.\n\
+         node = \"{0}\"\ncluster_file = \"cluster.toml\"\n",
+        node.name
+    );
+    if bootstrap {
+        text += "bootstrap = true                 # on exactly one node of a new cluster\n";
+    }
+    text += "data = \"/var/lib/twinsite\"\n\n[tls]\nca = \"credentials/ca.pem\"\n";
+    text += &format!("cert = \"{HOST_CERTIFICATE}\"\nkey = \"{HOST_KEY}\"\n\n");
+    text += &format!("[metrics]\nlisten = \"{}\"\n", SocketAddr::new(node.peer.ip(), METRICS_PORT));
+    let is_here = |address: &str| address.parse().is_ok_and(|at: SocketAddr| at.ip() == node.peer.ip());
+    for upstream in spec.upstreams.iter().filter(|upstream| is_here(&upstream.address)) {
+        let name = &upstream.name;
+        text += &format!(
+            "\n[[instance]]                     # a meeting instance on this host, and where it reads its announcedIp\n\
+             upstream = \"{name}\"\nannounced_file = \"/run/twinsite/announced/{name}\"\n"
+        );
+    }
+    let asks = |kind| spec.floating_ips.iter().any(|ip| ip.provider == kind);
+    for (kind, section) in PROVIDERS.into_iter().filter(|(kind, _)| asks(*kind)) {
+        text += &format!("\n{ABOUT_PROVIDERS}# [provider.{}]\n{section}", kind.as_str());
+    }
+    text
+}
+
+const ABOUT_PROVIDERS: &str = "\
+# Who moves the floating IP at its provider. Take the # away and fill in, on hosts at both sites and on the witness: whichever
+# reaches the provider calls it for the others.
+";
+const PROVIDERS: [(ProviderKind, &str); 3] = [
+    (
+        ProviderKind::Ovh,
+        "# application_key = \"...\"\n# application_secret_file = \"credentials/ovh.secret\"\n\
+         # consumer_key_file = \"credentials/ovh.consumer\"\n",
+    ),
+    (ProviderKind::HetznerRobot, "# user = \"...\"\n# password_file = \"credentials/hetzner.password\"\n"),
+    (ProviderKind::Exec, "# program = \"/etc/twinsite/route-address\"\n"),
+];
+
+pub(super) fn folder(path: &Path) -> Result<(), FoundingError> {
+    let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
+    made.map_err(|source| FoundingError::File { path: path.to_owned(), source })
+}
+
+pub(super) fn read(path: &Path) -> Result<String, FoundingError> {
+    fs::read_to_string(path).map_err(|source| FoundingError::File { path: path.to_owned(), source })
+}
+
+pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), FoundingError> {
+    write_whole(path, text, mode).map_err(|source| FoundingError::File { path: path.to_owned(), source })
+}
+
+/// Writes a file with these permissions from its first byte on: all of it, or nothing.
+pub(crate) fn write_whole(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let mut name = path.file_name().unwrap_or_default().to_owned();
+    name.push(".new");
+    let new = path.with_file_name(name);
+    // One that was left half done may have other permissions.
+    match fs::remove_file(&new) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        _ => {}
+    }
+    let mut file: File = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&new, path)
+}

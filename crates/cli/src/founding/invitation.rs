@@ -1,0 +1,376 @@
+//! How a host gets its files over the network, before it has a certificate to be known by.
+//!
+//! Whoever has the cluster's folder invites one host, and waits for it. The token that the invited host is given names the address,
+//! the certificate that it will find there, by its hash, and a secret that works once. So neither side talks to a stranger. The
+//! host makes its private key itself and sends a request to certify it.
+
+use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
+use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use ring::digest::{SHA256, digest};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{ClientConfig, ServerConfig};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::net::SocketAddr;
+use std::str::FromStr;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::timeout;
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+use twinsite_certificates::{Authority, CertificateError, KeyRequest};
+use twinsite_model::Holder;
+use twinsite_model::spec::NodeSpec;
+
+/// How long one side waits for the other once they are connected.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Wrong secrets before an invitation is taken back: it is being guessed.
+const WRONG_MAX: u32 = 5;
+/// A request for a certificate has some five hundred bytes.
+const REQUEST_BYTES_MAX: u64 = 16 * 1024;
+/// A specification may have two million.
+const FILES_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The name in the certificate that the inviting side shows.
+const SERVER_NAME: &str = "invitation.twinsite.internal";
+
+const SECRET_BYTES: usize = 16;
+const HASH_BYTES: usize = 32;
+
+/// What the invited host is given: `10.1.0.1:7109/` and 64 characters.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Token {
+    at: SocketAddr,
+    secret: [u8; SECRET_BYTES],
+    certificate: [u8; HASH_BYTES],
+}
+
+impl fmt::Display for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let secret = [&self.secret[..], &self.certificate].concat();
+        write!(f, "{}/{}", self.at, URL_SAFE_NO_PAD.encode(secret))
+    }
+}
+
+/// It is a secret.
+impl fmt::Debug for Token {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Token({}/...)", self.at)
+    }
+}
+
+/// This is no token.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("this is no whole token: `twinsite invite` prints ADDRESS:PORT/ and 64 characters")]
+pub struct NoToken;
+
+impl FromStr for Token {
+    type Err = NoToken;
+    fn from_str(text: &str) -> Result<Self, NoToken> {
+        let (at, rest) = text.trim().split_once('/').ok_or(NoToken)?;
+        let rest = URL_SAFE_NO_PAD.decode(rest).map_err(|_| NoToken)?;
+        let (secret, certificate) = rest.split_at_checked(SECRET_BYTES).ok_or(NoToken)?;
+        Ok(Self {
+            at: at.parse().map_err(|_| NoToken)?,
+            secret: secret.try_into().map_err(|_| NoToken)?,
+            certificate: certificate.try_into().map_err(|_| NoToken)?,
+        })
+    }
+}
+
+/// Why a host did not get its files.
+#[derive(Debug, thiserror::Error)]
+pub enum InvitationError {
+    /// The address cannot be listened on.
+    #[error("cannot listen on {at}: {source}; choose another address or port with --listen")]
+    Listen {
+        /// The address.
+        at: SocketAddr,
+        /// Why.
+        source: io::Error,
+    },
+    /// Nobody came.
+    #[error("nobody came within {}; invite again", humantime::format_duration(*.0))]
+    Nobody(Duration),
+    /// Somebody guesses.
+    #[error(
+        "{WRONG_MAX} wrong tokens: the invitation is taken back; see who can reach this address, and invite again"
+    )]
+    Guessed,
+    /// There is nobody at the address.
+    #[error(
+        "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this host reach it?"
+    )]
+    Unreachable {
+        /// The address.
+        at: SocketAddr,
+        /// Why.
+        why: String,
+    },
+    /// Somebody else is there.
+    #[error("{0} is not who invited this host: nothing was told or written; invite again")]
+    Stranger(SocketAddr),
+    /// The token was used, or is another invitation's.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// What was said makes no sense.
+    #[error("not understood: {0}; run the same version of twinsite on both sides")]
+    Unclear(String),
+    /// A certificate cannot be made.
+    #[error(transparent)]
+    Certificate(#[from] CertificateError),
+    /// There is no randomness, or no TLS.
+    #[error("cannot prepare TLS: {0}")]
+    Tls(String),
+}
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    secret: String,
+    request: String,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Reply {
+    Files(BTreeMap<String, String>),
+    Refused(String),
+}
+
+/// One host that is waited for.
+pub(crate) struct Invitation {
+    listener: TcpListener,
+    acceptor: TlsAcceptor,
+    token: Token,
+}
+
+impl Invitation {
+    /// Listens there.
+    pub(crate) async fn new(authority: &Authority, at: SocketAddr) -> Result<Self, InvitationError> {
+        let tls = |error: &dyn fmt::Display| InvitationError::Tls(error.to_string());
+        let shown = authority.server(SERVER_NAME)?;
+        let certificate =
+            CertificateDer::from_pem_slice(shown.certificate.as_bytes()).map_err(|error| tls(&error))?;
+        let key = PrivateKeyDer::from_pem_slice(shown.key.as_bytes()).map_err(|error| tls(&error))?;
+        let mut secret = [0; SECRET_BYTES];
+        getrandom::fill(&mut secret).map_err(|error| tls(&error))?;
+        let hash = hash(&certificate);
+        let config = ServerConfig::builder_with_provider(Arc::new(twinsite_connector::crypto_provider()))
+            .with_protocol_versions(&[&rustls::version::TLS13])
+            .map_err(|error| tls(&error))?
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate], key)
+            .map_err(|error| tls(&error))?;
+        let listen = |source| InvitationError::Listen { at, source };
+        let listener = TcpListener::bind(at).await.map_err(listen)?;
+        let at = listener.local_addr().map_err(listen)?;
+        let token = Token { at, secret, certificate: hash };
+        Ok(Self { listener, acceptor: TlsAcceptor::from(Arc::new(config)), token })
+    }
+
+    /// What the invited host is given.
+    pub(crate) const fn token(&self) -> &Token {
+        &self.token
+    }
+
+    /// Waits for the host, and gives it these files and a certificate for its key. Returns its address and the certificate.
+    pub(crate) async fn wait(
+        self,
+        authority: &Authority,
+        node: &NodeSpec,
+        files: Vec<(&'static str, String)>,
+        within: Duration,
+    ) -> Result<(SocketAddr, String), InvitationError> {
+        let guests = async {
+            let mut wrong = 0;
+            while wrong < WRONG_MAX {
+                let Ok((stream, from)) = self.listener.accept().await else { continue };
+                match timeout(PATIENCE, self.serve(stream, authority, node, &files)).await {
+                    Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
+                    Ok(Ok(None)) => wrong += 1,
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "a guest went away"),
+                    Err(_) => tracing::debug!(%from, "a guest said nothing"),
+                }
+            }
+            Err(InvitationError::Guessed)
+        };
+        timeout(within, guests).await.map_err(|_| InvitationError::Nobody(within))?
+    }
+
+    /// The certificate of the invited host, if it was that.
+    async fn serve(
+        &self,
+        stream: TcpStream,
+        authority: &Authority,
+        node: &NodeSpec,
+        files: &[(&'static str, String)],
+    ) -> io::Result<Option<String>> {
+        let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
+        let asked: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
+        let given = URL_SAFE_NO_PAD.decode(&asked.secret).unwrap_or_default();
+        // Hashes are compared, so that the time it takes says nothing of the secret.
+        let is_right = hash(&given) == hash(&self.token.secret);
+        let reply = if is_right {
+            match authority.sign(&asked.request, &Holder::Node(node.id), &addresses(node)) {
+                Ok(certificate) => {
+                    let files = files.iter().map(|(name, text)| ((*name).to_owned(), text.clone()));
+                    Reply::Files(files.chain([(HOST_CERTIFICATE.to_owned(), certificate)]).collect())
+                }
+                Err(error) => Reply::Refused(error.to_string()),
+            }
+        } else {
+            Reply::Refused("the token is another invitation's, or was used already".to_owned())
+        };
+        let mut line = serde_json::to_vec(&reply)?;
+        line.push(b'\n');
+        stream.write_all(&line).await?;
+        stream.shutdown().await?;
+        Ok(match reply {
+            Reply::Files(mut files) => files.remove(HOST_CERTIFICATE),
+            Reply::Refused(_) => None,
+        })
+    }
+}
+
+/// Accepts an invitation: the host's files, by their names, its private key among them.
+pub(crate) async fn accept(token: &Token) -> Result<BTreeMap<String, String>, InvitationError> {
+    let unreachable = |why: String| InvitationError::Unreachable { at: token.at, why };
+    let late = |_| unreachable("no answer".to_owned());
+    let made = KeyRequest::new()?;
+    let connecting = within(TcpStream::connect(token.at));
+    let stream = connecting.await.map_err(late)?.map_err(|error| unreachable(error.to_string()))?;
+    let provider = Arc::new(twinsite_connector::crypto_provider());
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .map_err(|error| InvitationError::Tls(error.to_string()))?
+        .dangerous()
+        // Who it is shows in the hash of the certificate, which is looked at before anything is said.
+        .with_custom_certificate_verifier(twinsite_connector::anybody(provider))
+        .with_no_client_auth();
+    let name = ServerName::try_from(SERVER_NAME).map_err(|error| InvitationError::Tls(error.to_string()))?;
+    let shaking = within(TlsConnector::from(Arc::new(config)).connect(name, stream));
+    let stream = shaking.await.map_err(late)?.map_err(|error| unreachable(error.to_string()))?;
+    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    if shown.is_none_or(|shown| hash(shown) != token.certificate) {
+        return Err(InvitationError::Stranger(token.at));
+    }
+    let asked = Request { secret: URL_SAFE_NO_PAD.encode(token.secret), request: made.request };
+    let talk = async {
+        let mut stream = BufReader::new(stream);
+        let mut line = serde_json::to_vec(&asked)?;
+        line.push(b'\n');
+        stream.write_all(&line).await?;
+        stream.flush().await?;
+        read_line::<Reply>(&mut stream, FILES_BYTES_MAX).await
+    };
+    let reply = within(talk).await.map_err(late)?;
+    match reply.map_err(|error| InvitationError::Unclear(error.to_string()))? {
+        Reply::Files(mut files) => {
+            files.insert(HOST_KEY.to_owned(), made.key);
+            Ok(files)
+        }
+        Reply::Refused(why) => Err(InvitationError::Refused(why)),
+    }
+}
+
+fn within<T>(what: impl Future<Output = T>) -> impl Future<Output = Result<T, tokio::time::error::Elapsed>> {
+    timeout(PATIENCE, what)
+}
+
+fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {
+    let mut hash = [0; HASH_BYTES];
+    hash.copy_from_slice(digest(&SHA256, bytes).as_ref()); // SHA-256 has 32 bytes
+    hash
+}
+
+/// One line of JSON, of so many bytes at most.
+async fn read_line<T: for<'a> Deserialize<'a>>(
+    stream: &mut BufReader<impl AsyncRead + Unpin>,
+    bytes_max: u64,
+) -> io::Result<T> {
+    let mut line = Vec::new();
+    stream.take(bytes_max).read_until(b'\n', &mut line).await?;
+    Ok(serde_json::from_slice(&line)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::spec;
+
+    const SPEC: &str = include_str!("../../../../deploy/example/cluster.toml");
+    const SOON: Duration = Duration::from_secs(20);
+
+    async fn invited() -> (Authority, NodeSpec, Invitation) {
+        let spec = spec::from_toml(SPEC).unwrap();
+        let authority = Authority::new(&spec.cluster).unwrap();
+        let invitation = Invitation::new(&authority, "127.0.0.1:0".parse().unwrap()).await.unwrap();
+        (authority, spec.nodes[2].clone(), invitation)
+    }
+
+    #[tokio::test]
+    async fn the_invited_host_gets_its_files_once() {
+        let (authority, node, invitation) = invited().await;
+        let token: Token = invitation.token().to_string().parse().unwrap();
+        let files = vec![("node.toml", "node = \"sbg-1\"".to_owned())];
+        let waiting = invitation.wait(&authority, &node, files, SOON);
+        let (served, files) = tokio::join!(waiting, accept(&token));
+        let files = files.unwrap();
+        let (from, certificate) = served.unwrap();
+        assert!(from.ip().is_loopback());
+        let names: Vec<_> = files.keys().map(String::as_str).collect();
+        assert_eq!(names, [HOST_KEY, HOST_CERTIFICATE, "node.toml"]);
+        assert_eq!(files[HOST_CERTIFICATE], certificate);
+        let certificate = CertificateDer::from_pem_slice(files[HOST_CERTIFICATE].as_bytes()).unwrap();
+        assert_eq!(twinsite_host::identity::uri_names(&certificate), ["twinsite://meet/node/3"]);
+        assert!(matches!(accept(&token).await, Err(InvitationError::Unreachable { .. })), "once");
+    }
+
+    #[tokio::test]
+    async fn guessing_ends_an_invitation_and_a_stranger_learns_nothing() {
+        let (authority, node, invitation) = invited().await;
+        let right = invitation.token().clone();
+        let guesses = async {
+            for guess in 0..WRONG_MAX {
+                let guessed = Token { secret: [guess as u8; SECRET_BYTES], ..right.clone() };
+                assert!(matches!(accept(&guessed).await, Err(InvitationError::Refused(_))));
+            }
+        };
+        let stranger = Token { certificate: [0; HASH_BYTES], ..right.clone() };
+        let waiting = invitation.wait(&authority, &node, Vec::new(), SOON);
+        let visits = async {
+            assert!(matches!(accept(&stranger).await, Err(InvitationError::Stranger(_))));
+            guesses.await;
+        };
+        let (served, ()) = tokio::join!(waiting, visits);
+        assert!(matches!(served, Err(InvitationError::Guessed)));
+    }
+
+    #[tokio::test]
+    async fn nobody_is_waited_for_without_end() {
+        let (authority, node, invitation) = invited().await;
+        let short = Duration::from_millis(20);
+        let waited = invitation.wait(&authority, &node, Vec::new(), short).await;
+        assert!(matches!(waited, Err(InvitationError::Nobody(_))));
+    }
+
+    #[test]
+    fn a_token_is_whole_or_none_and_no_log_has_it() {
+        let token = Token {
+            at: "[2001:db8::1]:7109".parse().unwrap(),
+            secret: [7; SECRET_BYTES],
+            certificate: [9; HASH_BYTES],
+        };
+        let text = token.to_string();
+        assert_eq!(text.parse(), Ok(token.clone()));
+        assert_eq!(format!(" {text}\n").parse(), Ok(token.clone()));
+        for end in 0..text.len() {
+            assert_eq!(text[..end].parse::<Token>(), Err(NoToken), "{end}");
+        }
+        assert!(!format!("{token:?}").contains(&text[text.len() - 20..]));
+    }
+}

@@ -1,0 +1,192 @@
+//! New certificates for all who have one of the cluster's authority, and the list of those that were issued.
+
+use super::folder::{Folder, FoundingError, PLAIN, addresses, folder, read, write};
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::time::Duration;
+use twinsite_agents::Machine;
+use twinsite_certificates::{Authority, Identity};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::RENEWAL_DUE;
+use twinsite_host::certificate_status::{CertificateStatus, day};
+use twinsite_model::{ClusterName, ClusterSpec, Holder, NodeId, Role, WallTime};
+
+/// File with a line for each certificate that was issued.
+const ISSUED: &str = "issued";
+/// The authority gets a new certificate while it still lasts longer than any that it signs now.
+const AUTHORITY_DUE: Duration = Duration::from_secs(3 * 366 * 24 * 3_600);
+
+/// A certificate that was renewed.
+pub struct Renewed {
+    /// Its holder.
+    pub holder: Holder,
+    /// Name of the node or person.
+    pub name: String,
+    /// Folder with the new files.
+    pub home: PathBuf,
+    /// The new certificate and its key.
+    pub identity: Identity,
+    /// Details read from the certificate.
+    pub status: CertificateStatus,
+}
+
+/// A certificate that was issued.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Issued {
+    /// Serial number, in hexadecimal.
+    pub serial: String,
+    /// Its holder, as `node 3` or `operator ada`.
+    pub holder: String,
+    /// End of its validity.
+    pub ends: WallTime,
+}
+
+impl Folder {
+    /// The authority that the folder has.
+    pub fn present_authority(&self, spec: &ClusterSpec) -> Result<Authority, FoundingError> {
+        let key = self.root.join("authority").join("ca.key");
+        if key.exists() { self.authority(spec) } else { Err(FoundingError::NoAuthority(key)) }
+    }
+
+    /// Makes new certificates and keys for all nodes and people, or for those that are named. The authority itself gets a new
+    /// certificate years before its end; its key stays, so that old and new certificates go on fitting together.
+    pub fn renew(
+        &self,
+        spec: &ClusterSpec,
+        only: &[String],
+    ) -> Result<(Authority, Vec<Renewed>), FoundingError> {
+        let authority = self.renewed_authority(spec)?;
+        let mut holders: Vec<_> =
+            spec.nodes.iter().map(|node| (Holder::Node(node.id), node.name.to_string())).collect();
+        holders.extend(self.known_people()?);
+        if let Some(unknown) = only.iter().find(|name| !holders.iter().any(|(_, known)| known == *name)) {
+            let known: Vec<_> = holders.iter().map(|(_, name)| name.as_str()).collect();
+            let (root, known) = (self.root.clone(), known.join(", "));
+            return Err(FoundingError::UnknownHolder { root, name: unknown.clone(), known });
+        }
+        holders.retain(|(_, name)| only.is_empty() || only.contains(name));
+        let renewed = holders.into_iter().map(|(holder, name)| {
+            let (home, file, identity) = match &holder {
+                Holder::Node(id) => {
+                    let addresses = spec.node(*id).map(addresses).unwrap_or_default();
+                    let home = self.root.join("hosts").join(&name).join("credentials");
+                    (home, "node", authority.node(*id, &addresses)?)
+                }
+                Holder::Person(role, person) => {
+                    (self.person(person), "client", authority.person(*role, person)?)
+                }
+            };
+            folder(&home)?;
+            write(&home.join("ca.pem"), authority.pem(), PLAIN)?;
+            self.write_identity(&home, file, &holder, &identity)?;
+            let status = CertificateStatus::read(authority.pem().as_bytes(), identity.certificate.as_bytes())
+                .ok_or_else(|| FoundingError::NoAuthority(home.join("ca.pem")))?;
+            Ok(Renewed { holder, name, home, identity, status })
+        });
+        let renewed = renewed.collect::<Result<Vec<_>, FoundingError>>()?;
+        Ok((authority, renewed))
+    }
+
+    fn renewed_authority(&self, spec: &ClusterSpec) -> Result<Authority, FoundingError> {
+        let present = self.present_authority(spec)?;
+        let path = self.root.join("authority").join("ca.pem");
+        let status = CertificateStatus::alone(present.pem());
+        let Some(ends) = status.map(|status| status.ends) else { return Ok(present) };
+        let left = ends.since(TokioRuntime::wall_now());
+        if left > AUTHORITY_DUE {
+            return Ok(present);
+        }
+        let renewed = present.renewed()?;
+        let signed = present.node(NodeId(0), &[])?;
+        let fits = CertificateStatus::read(renewed.pem().as_bytes(), signed.certificate.as_bytes());
+        if fits.is_some_and(|status| status.signed) {
+            write(&path, renewed.pem(), PLAIN)?;
+            return Ok(renewed);
+        }
+        // Another name: certificates that it signed before would be refused. There is time as long as its end is far.
+        if left > RENEWAL_DUE {
+            Ok(present)
+        } else {
+            Err(FoundingError::OtherAuthority { path, ends: day(ends) })
+        }
+    }
+
+    /// The `client.toml` of an admin, if the folder has one.
+    pub fn admin(&self) -> Option<PathBuf> {
+        let people = self.known_people().unwrap_or_default();
+        let (_, admin) = people.into_iter().find(|(holder, _)| holder.role() == Role::Admin)?;
+        Some(self.people().join(admin).join("client.toml")).filter(|file| file.exists())
+    }
+
+    /// People with a certificate in the folder, and the names of their folders.
+    fn known_people(&self) -> Result<Vec<(Holder, String)>, FoundingError> {
+        let people = self.people();
+        let failed = |source| FoundingError::File { path: people.clone(), source };
+        let entries = match fs::read_dir(&people) {
+            Ok(entries) => entries.collect::<Result<Vec<_>, _>>().map_err(failed)?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+            Err(error) => return Err(failed(error)),
+        };
+        let mut known = Vec::new();
+        for entry in entries {
+            let Ok(text) = read(&entry.path().join("client.pem")) else { continue };
+            let status = CertificateStatus::alone(&text);
+            let names = status.map(|status| status.names).unwrap_or_default();
+            let holder = names.iter().find_map(|name| holder_of(name));
+            if let Some(holder @ Holder::Person(..)) = holder {
+                known.push((holder, entry.file_name().to_string_lossy().into_owned()));
+            }
+        }
+        known.sort_by(|(_, one), (_, other)| one.cmp(other));
+        Ok(known)
+    }
+
+    /// Notes a certificate, so that it can be withdrawn when its files are gone.
+    pub fn note_issued(&self, holder: &Holder, certificate: &str) -> Result<(), FoundingError> {
+        let path = self.root.join("authority").join(ISSUED);
+        let Some(status) = CertificateStatus::alone(certificate) else {
+            return Ok(());
+        };
+        let line = format!("{}\t{holder}\t{}\n", status.serial, status.ends.0);
+        let noted = OpenOptions::new().append(true).create(true).open(&path);
+        noted
+            .and_then(|mut file| file.write_all(line.as_bytes()))
+            .map_err(|source| FoundingError::File { path, source })
+    }
+
+    /// Certificates that the authority issued, the oldest first. Those of before the list was kept are missing, unless their
+    /// files are in the folder.
+    pub fn issued(&self, spec: &ClusterSpec) -> Result<Vec<Issued>, FoundingError> {
+        let path = self.root.join("authority").join(ISSUED);
+        let text = if path.exists() { read(&path)? } else { String::new() };
+        let mut issued: Vec<_> = text.lines().filter_map(issued_line).collect();
+        let hosts = spec.nodes.iter().map(|node| {
+            let file = self.host(&node.name).join(super::folder::HOST_CERTIFICATE);
+            (Holder::Node(node.id), file)
+        });
+        let people = self.known_people()?.into_iter();
+        let people = people.map(|(holder, name)| (holder, self.people().join(name).join("client.pem")));
+        for (holder, file) in hosts.chain(people) {
+            let Ok(text) = read(&file) else { continue };
+            let Some(status) = CertificateStatus::alone(&text) else { continue };
+            let serial = status.serial.to_string();
+            if !issued.iter().any(|known| known.serial == serial) {
+                issued.insert(0, Issued { serial, holder: holder.to_string(), ends: status.ends });
+            }
+        }
+        Ok(issued)
+    }
+}
+
+/// Holder in a URI name, of whichever cluster.
+fn holder_of(uri: &str) -> Option<Holder> {
+    let cluster = uri.strip_prefix("twinsite://")?.split('/').next()?;
+    Holder::of_uri(&ClusterName::new(cluster).ok()?, uri)
+}
+
+fn issued_line(line: &str) -> Option<Issued> {
+    let mut fields = line.split('\t').map(str::to_owned);
+    let (serial, holder, ends) = (fields.next()?, fields.next()?, fields.next()?);
+    Some(Issued { serial, holder, ends: WallTime(ends.parse().ok()?) })
+}

@@ -1,0 +1,34 @@
+//! The command line. See `OVERVIEW.md`.
+
+pub mod client_file;
+pub mod commands;
+pub mod error;
+mod founding;
+pub mod local_cluster;
+pub mod output;
+mod progress;
+pub mod runtime;
+mod scenarios;
+mod shadow;
+pub mod signals;
+mod words;
+
+use clap::Parser;
+use commands::tree::Arguments;
+use error::{CliError, Exit};
+use std::process::ExitCode;
+
+/// Parses the arguments of this process, passes them to `dispatch`, and prints its error.
+pub fn run(dispatch: fn(Arguments) -> Result<Exit, CliError>) -> ExitCode {
+    // tonic and the other libraries use the provider of the process. No other one is installed yet.
+    twinsite_connector::crypto_provider().install_default().ok();
+    let result = dispatch(Arguments::parse());
+    twinsite_host::telemetry::flush();
+    match result {
+        Ok(exit) => exit.into(),
+        Err(error) => {
+            anstream::eprintln!("twinsite: {error}");
+            ExitCode::from(error.code())
+        }
+    }
+}

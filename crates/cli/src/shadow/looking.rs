@@ -1,0 +1,103 @@
+//! What can be seen from this host, by opening connections and closing them.
+
+use super::would_be::Seen;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use twinsite_controller::UpstreamView;
+use twinsite_health::{Opinions, UpstreamProbes, UpstreamTarget};
+use twinsite_model::dial::DialMap;
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+
+/// The pause after an attempt that was answered.
+const PAUSE: Duration = Duration::from_millis(250);
+/// The first packet of a connection may get lost, and is sent again only after a second.
+const ATTEMPTS: u32 = 2;
+
+/// All that is looked at.
+pub(super) struct Doors {
+    hosts: BTreeMap<NodeId, Door>,
+    addresses: BTreeMap<FloatingIpName, Door>,
+    opinions: watch::Receiver<Opinions>,
+    _upstreams: UpstreamProbes,
+    _tasks: JoinSet<()>,
+}
+
+/// Whether somebody is there; nothing before that is known.
+type Door = watch::Receiver<Option<bool>>;
+
+/// What counts as an answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    /// That nobody listens, too: the host lives that says so.
+    Any,
+    /// A connection.
+    Connection,
+}
+
+impl Doors {
+    /// Looks from now on at what the specification names.
+    pub(super) fn open(spec: &ClusterSpec) -> Self {
+        let patience =
+            (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
+        let mut tasks = JoinSet::new();
+        let mut door = |address, answer| {
+            let (known, door) = watch::channel(None);
+            tasks.spawn(knock(address, patience, answer, known));
+            door
+        };
+        let hosts = spec.nodes.iter().map(|node| (node.id, door(node.peer, Answer::Any))).collect();
+        let addresses = spec.floating_ips.iter().filter_map(|ip| {
+            let port = ip.ports.first()?;
+            Some((ip.name.clone(), door(SocketAddr::new(ip.address, *port), Answer::Connection)))
+        });
+        let addresses = addresses.collect();
+        let upstreams = UpstreamProbes::start(DialMap::default(), u64::from(std::process::id()));
+        upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
+        Self { hosts, addresses, opinions: upstreams.opinions(), _upstreams: upstreams, _tasks: tasks }
+    }
+
+    /// What is seen now; nothing before every door was tried.
+    pub(super) fn look(&mut self) -> Option<Seen> {
+        let hosts: Option<BTreeMap<_, _>> =
+            self.hosts.iter().map(|(node, door)| Some((*node, (*door.borrow())?))).collect();
+        let addresses = self.addresses.iter().map(|(ip, door)| Some((ip.clone(), (*door.borrow())?)));
+        let opinions = self.opinions.borrow();
+        let upstreams = opinions.iter().map(|(upstream, opinion)| UpstreamView {
+            upstream: upstream.clone(),
+            healthy: opinion.healthy,
+            detail: opinion.detail.clone(),
+            age: opinion.probed_at.elapsed(),
+        });
+        Some(Seen {
+            hosts: hosts?
+                .into_iter()
+                .filter(|(_, lives)| *lives)
+                .map(|(node, _)| node)
+                .collect::<BTreeSet<_>>(),
+            upstreams: upstreams.collect(),
+            addresses: addresses.collect::<Option<_>>()?,
+        })
+    }
+}
+
+async fn knock(address: SocketAddr, patience: Duration, answer: Answer, known: watch::Sender<Option<bool>>) {
+    let mut unanswered = 0;
+    while !known.is_closed() {
+        let there = match timeout(patience, TcpStream::connect(address)).await {
+            Ok(Ok(_)) => true,
+            Ok(Err(error)) => answer == Answer::Any && error.kind() == io::ErrorKind::ConnectionRefused,
+            Err(_) => false,
+        };
+        unanswered = if there { 0 } else { unanswered + 1 };
+        if there || unanswered >= ATTEMPTS {
+            known.send_if_modified(|known| known.replace(there) != Some(there));
+        }
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,60 @@
+//! Errors of PEM files in words that hold nothing of the file: it may be a private key, and the error goes to logs.
+
+use rustls::pki_types::pem::Error;
+
+/// What is wrong with a PEM file.
+pub fn pem_problem(error: &Error) -> String {
+    match error {
+        // These two say what stands there, which may be the whole of a key without line ends.
+        Error::MissingSectionEnd { .. } => {
+            "a section begins and does not end; are the ends of its lines missing?".to_owned()
+        }
+        Error::IllegalSectionStart { .. } => "a section begins with a line that makes no sense".to_owned(),
+        Error::Base64Decode(_) => "what is between BEGIN and END is not base64".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::KeyPair;
+    use rustls::pki_types::PrivateKeyDer;
+    use rustls::pki_types::pem::PemObject;
+
+    #[test]
+    fn a_key_without_line_ends_is_not_told_to_anybody() {
+        let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
+        let secret = pem.lines().nth(1).unwrap().to_owned();
+        for damaged in [pem.replace('\n', ""), pem.replace('\n', "\\n"), pem.replace("-----END", "----END")] {
+            let error = PrivateKeyDer::from_pem_slice(damaged.as_bytes()).unwrap_err();
+            let problem = pem_problem(&error);
+            assert!(!problem.contains(&secret), "{problem}");
+            let bytes = secret.bytes().take(8).map(|byte| byte.to_string()).collect::<Vec<_>>().join(", ");
+            assert!(!problem.contains(&bytes), "{problem}");
+        }
+    }
+
+    /// The same key for all, so that a failure can be repeated.
+    const KEY: &str = "-----BEGIN PRIVATE KEY-----\n\
+        MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
+        -----END PRIVATE KEY-----\n";
+
+    proptest::proptest! {
+        #![proptest_config(twinsite_fuzz::config())]
+
+        /// However a file is damaged: what is said of it holds nothing of the key, as text or as numbers.
+        #[test]
+        fn fuzz_pem(bytes in twinsite_fuzz::mutated(vec![KEY.as_bytes().to_vec()])) {
+            if let Err(error) = PrivateKeyDer::from_pem_slice(&bytes) {
+                let problem = pem_problem(&error);
+                let secret = KEY.lines().nth(1).unwrap().as_bytes();
+                for part in secret.windows(6) {
+                    let numbers = part.iter().map(u8::to_string).collect::<Vec<_>>().join(", ");
+                    proptest::prop_assert!(!problem.contains(str::from_utf8(part).unwrap()), "{}", problem);
+                    proptest::prop_assert!(!problem.contains(&numbers), "{}", problem);
+                }
+            }
+        }
+    }
+}

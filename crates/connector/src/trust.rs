@@ -1,0 +1,159 @@
+//! Verification of server certificates.
+
+use crate::pem::pem_problem;
+use crate::target::Target;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::ring::kx_group;
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use std::collections::HashMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use twinsite_model::spec::UpstreamTlsSpec;
+
+/// How long files of authorities are believed to be as they were read.
+const BELIEVED: Duration = Duration::from_secs(60);
+
+/// Configurations of TLS clients, by what was specified.
+#[derive(Debug, Default)]
+pub(crate) struct Trust(Mutex<HashMap<UpstreamTlsSpec, (Instant, Arc<ClientConfig>)>>);
+
+impl Trust {
+    /// How to shake hands with a target, and the name that it must have.
+    pub(crate) fn of(&self, target: &Target) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
+        let host = target.tls.name.as_deref().unwrap_or(target.host());
+        let name =
+            ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is no name of a server"))?;
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let now = Instant::now();
+        if let Some((since, config)) = known.get(&target.tls)
+            && now < *since + BELIEVED
+        {
+            return Ok((Arc::clone(config), name));
+        }
+        let config = Arc::new(config(&target.tls).map_err(|error| error.to_string())?);
+        known.retain(|_, (since, _)| now < *since + BELIEVED);
+        known.insert(target.tls.clone(), (now, Arc::clone(&config)));
+        Ok((config, name))
+    }
+}
+
+/// Reasons for which a TLS client cannot be set up.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsSetupError {
+    /// A file of authorities cannot be used.
+    #[error("{}: {problem}; name a PEM file with the certificates of authorities", path.display())]
+    Authorities {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        problem: String,
+    },
+    /// This host has none.
+    #[error(
+        "this host knows no certificate authorities; install the package `ca-certificates`, or name a file"
+    )]
+    NoAuthorities,
+    /// TLS cannot be set up.
+    #[error("TLS: {0}")]
+    Tls(#[from] rustls::Error),
+}
+
+fn config(spec: &UpstreamTlsSpec) -> Result<ClientConfig, TlsSetupError> {
+    let mut config = if spec.verify {
+        client_config(spec.authorities.as_deref())?
+    } else {
+        let provider = Arc::new(crypto_provider());
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_safe_default_protocol_versions()?;
+        builder.dangerous().with_custom_certificate_verifier(anybody(provider)).with_no_client_auth()
+    };
+    config.alpn_protocols = vec![b"http/1.1".to_vec()];
+    Ok(config)
+}
+
+/// The cryptography of all TLS clients and servers.
+#[allow(deprecated, reason = "ring has no post-quantum key exchange; see SECURITY.md")]
+pub fn crypto_provider() -> CryptoProvider {
+    // rustls prefers P-384, which ring computes slowly enough that a burst of handshakes can cost a lease.
+    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
+    CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
+}
+
+/// Configures a TLS client that trusts the authorities in a PEM file, or else those of this host.
+pub fn client_config(authorities: Option<&Path>) -> Result<ClientConfig, TlsSetupError> {
+    let builder = ClientConfig::builder_with_provider(Arc::new(crypto_provider()))
+        .with_safe_default_protocol_versions()?;
+    Ok(builder.with_root_certificates(roots(authorities)?).with_no_client_auth())
+}
+
+fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
+    let mut roots = RootCertStore::empty();
+    let Some(path) = authorities else {
+        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        return if roots.is_empty() { Err(TlsSetupError::NoAuthorities) } else { Ok(roots) };
+    };
+    let told = |problem: String| TlsSetupError::Authorities { path: path.to_owned(), problem };
+    let found = CertificateDer::pem_file_iter(path).map_err(|error| told(pem_problem(&error)))?;
+    for certificate in found {
+        let certificate = certificate.map_err(|error| told(format!("not PEM: {}", pem_problem(&error))))?;
+        roots.add(certificate).map_err(|error| told(error.to_string()))?;
+    }
+    if roots.is_empty() { Err(told("there is no certificate in it".to_owned())) } else { Ok(roots) }
+}
+
+/// What takes anybody's certificate.
+pub fn anybody(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Anybody(provider))
+}
+
+/// Takes anybody's certificate, as `verify = false` says: what is said is hidden from listeners, and who hears it is not known.
+#[derive(Debug)]
+struct Anybody(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, cert, signed, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn clients_offer_x25519_first() {
+        assert_eq!(super::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
+    }
+}

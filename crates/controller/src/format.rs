@@ -1,0 +1,21 @@
+//! Raises the stored format when all members can read a newer one.
+
+use crate::tenure::Subject;
+use crate::view::View;
+use twinsite_model::{Command, Fault, Faults, Format};
+
+/// The encoding is raised when every member reads the newer one.
+pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
+    let format = common_format(view, Format::NEWEST)?;
+    (format > view.state.format).then_some((Subject::Format, Command::RaiseFormat { format }))
+}
+
+/// The newest format that every member reads, and this program too.
+fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
+    if Faults::here().has(Fault::FormatRaisedTooEarly) {
+        return Some(newest);
+    }
+    let lives = view.spec.nodes.iter().map(|node| view.state.nodes.get(&node.id));
+    let common = lives.map(|life| life.map_or(Format::FIRST, |life| life.format_max)).min()?;
+    Some(common.min(newest))
+}

@@ -1,0 +1,56 @@
+//! Records the incarnations and announced addresses that nodes report.
+
+use crate::report::{AnnouncedView, NodeReport};
+use crate::tenure::Subject;
+use crate::view::View;
+use twinsite_model::Command;
+
+/// What follows from one node's report.
+pub(crate) fn from_report(view: &View<'_>, report: &NodeReport) -> Vec<(Subject, Command)> {
+    life(view, report).into_iter().chain(announced(view, report)).collect()
+}
+
+/// A life that is not yet the recorded one. A report of an earlier life than the recorded one is late.
+fn life(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
+    view.node(report.node)?;
+    if view.state.retired_nodes.contains(&report.node) {
+        return None;
+    }
+    if report.format_max < view.state.format {
+        return None; // it would be refused; `rules::unfit` says so to people
+    }
+    let known = view.state.nodes.get(&report.node);
+    known.is_none_or(|life| life.incarnation < report.incarnation).then(|| {
+        let command = Command::RecordLife {
+            node: report.node,
+            incarnation: report.incarnation,
+            format_max: report.format_max,
+            version: report.version.clone(),
+        };
+        (Subject::Life(report.node), command)
+    })
+}
+
+/// What instances announce, where the state says something else. An instance may be read back by several nodes of its
+/// site, one a moment before a change and one after it: only what all of them say is recorded.
+fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
+    view.heard(report.node)?;
+    let differs = |seen: &&AnnouncedView| {
+        let known = view.state.announced.get(&seen.upstream);
+        known.is_none_or(|known| {
+            seen.token > known.token || (seen.token == known.token && seen.address != known.address)
+        })
+    };
+    let differing = report.announced.iter().filter(differs);
+    let known = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
+    let news: Vec<_> = known
+        .filter(|seen| {
+            let reports = view.tenure.reports().filter_map(|(_, other)| view.heard(other.node));
+            let mut others = reports.flat_map(|other| &other.announced);
+            others.all(|other| other.upstream != seen.upstream || other.address == seen.address)
+        })
+        .map(|seen| (seen.upstream.clone(), seen.address, seen.token))
+        .collect();
+    (!news.is_empty())
+        .then_some((Subject::Announced, Command::RecordAnnounced { by: report.node, announced: news }))
+}

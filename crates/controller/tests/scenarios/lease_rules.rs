@@ -1,0 +1,170 @@
+//! The safety rules of the lease. Each property holds for the real code, and fails when its rule is left out.
+
+use crate::cluster::{Cluster, GRA_1, ip, wanted};
+use std::time::Duration;
+use twinsite_controller::in_memory::release;
+use twinsite_controller::{
+    CallId, Effect, Holder, HolderInput, HolderOutput, Input, OperatorAction, OperatorRequest, ReleasedBy,
+    RenewalAnswer,
+};
+use twinsite_model::{
+    BootTime, Fault, Faults, Incarnation, MoveKind, MoveTarget, Owner, Profile, Timing, Token, WallTime,
+};
+
+/// A rule, and a property that depends on it.
+type Case = (Fault, fn() -> bool);
+
+const CASES: [Case; Fault::OF_CONTROLLER] = [
+    (Fault::GrantWithoutRound, grant_waits_for_a_quorum_round),
+    (Fault::GrantFromOlderRound, round_grants_only_earlier_renewals),
+    (Fault::GrantAfterProposedRevoke, proposed_revocation_stops_grants),
+    (Fault::GrantAfterRevoke, committed_revocation_binds_the_next_leader),
+    (Fault::OldIncarnationRenews, other_incarnation_gets_no_grant),
+    (Fault::ReleasedGrantedAgain, released_token_gets_no_grant),
+    (Fault::SkipWait, || takeover_waits_for_the_lease(false)),
+    (Fault::WaitWithoutDrift, || takeover_waits_for_the_lease(false)),
+    (Fault::NewTermDoesNotWait, || takeover_waits_for_the_lease(true)),
+    (Fault::LeaseFromReceipt, lease_counts_from_the_request),
+    (Fault::IgnoreSuspend, expired_lease_stops_at_the_first_input),
+    (Fault::ReleasedBeforeStopped, release_waits_for_the_last_stop),
+    (Fault::AnyStopCounts, release_waits_for_the_last_stop),
+];
+
+#[test]
+fn every_lease_rule_holds_and_is_needed() {
+    assert_eq!(CASES.map(|(fault, _)| fault), Fault::ALL[..Fault::OF_CONTROLLER]);
+    for (fault, holds) in CASES {
+        Faults::set_here(None);
+        assert!(holds(), "the code has the mistake {fault:?}");
+        Faults::set_here(Some(fault));
+        assert_eq!(holds(), !Faults::AVAILABLE, "{fault:?} is not noticed");
+    }
+}
+
+/// A settled cluster and its owner.
+fn cluster() -> (Cluster, Owner) {
+    let mut cluster = Cluster::new(|spec| spec.timing.drift_ppm = Some(100_000));
+    cluster.run(Duration::from_secs(2));
+    let owner = cluster.owner().unwrap();
+    (cluster, owner)
+}
+
+fn renew(cluster: &mut Cluster, owner: &Owner) -> Vec<Effect> {
+    let renewal = cluster.core.renewal(&ip(), owner);
+    cluster.decide(renewal)
+}
+
+/// Completes the quorum round that these effects start. No proposal commits.
+fn finish_round(cluster: &mut Cluster, effects: &[Effect]) -> Vec<Effect> {
+    let round = effects
+        .iter()
+        .find_map(|effect| if let Effect::StartRound { round } = effect { Some(*round) } else { None });
+    cluster.decide(Input::RoundDone { round: round.unwrap(), outcome: Ok(()) })
+}
+
+fn grants(effects: &[Effect]) -> usize {
+    effects
+        .iter()
+        .filter(|effect| {
+            matches!(effect, Effect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. })
+        })
+        .count()
+}
+
+fn is_granted(cluster: &mut Cluster, owner: &Owner) -> bool {
+    let effects = renew(cluster, owner);
+    grants(&finish_round(cluster, &effects)) > 0
+}
+
+fn failover() -> Input {
+    let action = OperatorAction::Move(wanted(MoveKind::Failover, MoveTarget::Best, &[]));
+    let request = OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
+    Input::Operator { call: CallId(0), request }
+}
+
+fn grant_waits_for_a_quorum_round() -> bool {
+    let (mut cluster, owner) = cluster();
+    grants(&renew(&mut cluster, &owner)) == 0
+}
+
+fn round_grants_only_earlier_renewals() -> bool {
+    let (mut cluster, owner) = cluster();
+    let first = renew(&mut cluster, &owner);
+    renew(&mut cluster, &owner);
+    grants(&finish_round(&mut cluster, &first)) == 1
+}
+
+fn proposed_revocation_stops_grants() -> bool {
+    let (mut cluster, owner) = cluster();
+    cluster.decide(failover());
+    !is_granted(&mut cluster, &owner)
+}
+
+fn committed_revocation_binds_the_next_leader() -> bool {
+    let (mut cluster, owner) = cluster();
+    cluster.tell(failover());
+    cluster.elect();
+    !is_granted(&mut cluster, &owner)
+}
+
+fn other_incarnation_gets_no_grant() -> bool {
+    let (mut cluster, owner) = cluster();
+    !is_granted(&mut cluster, &Owner { incarnation: Incarnation(owner.incarnation.0 + 1), ..owner })
+}
+
+fn released_token_gets_no_grant() -> bool {
+    let (mut cluster, owner) = cluster();
+    // This prevents a move, whose revocation would stop grants too.
+    let mut spec = cluster.core.state.spec.clone().unwrap();
+    std::sync::Arc::make_mut(&mut spec).policy.observe_only = true;
+    cluster.ask(OperatorAction::ApplySpec(spec)).unwrap();
+    cluster.decide(release(&ip(), &owner, ReleasedBy::Holder));
+    !is_granted(&mut cluster, &owner)
+}
+
+fn takeover_waits_for_the_lease(with_election: bool) -> bool {
+    let (mut cluster, owner) = cluster();
+    let last_grant = cluster.granted_at;
+    cluster.lets_go = false;
+    cluster.tell(failover());
+    if with_election {
+        cluster.elect();
+    }
+    cluster.run_until("another node owns the address", |cluster| cluster.owner_node() != Some(owner.node));
+    cluster.since(last_grant) >= cluster.wait()
+}
+
+fn at(millis: u64) -> BootTime {
+    BootTime(Duration::from_millis(millis))
+}
+
+/// A holder that requested a lease of 300 ms at time 0, and received it at 100 ms.
+fn holder() -> (Holder, Token) {
+    let (token, incarnation) = (Token::new(1, 1), Incarnation(1));
+    let mut holder = Holder::new(ip(), GRA_1, incarnation, Timing::of(Profile::Lan));
+    let owner = Owner { node: GRA_1, incarnation, token, since: WallTime(0), revoked: false };
+    holder.step(at(0), HolderInput::State { owner: Some(owner) });
+    holder.step(at(100), HolderInput::Granted { token, seq: 1, lease: Duration::from_millis(300) });
+    (holder, token)
+}
+
+fn lease_counts_from_the_request() -> bool {
+    let (holder, token) = holder();
+    holder.holding(at(100)) == Some((token, at(300)))
+}
+
+fn expired_lease_stops_at_the_first_input() -> bool {
+    let stops = |now, input| matches!(holder().0.step(now, input).first(), Some(HolderOutput::Stop { .. }));
+    stops(at(300), HolderInput::NewLeader)
+        && stops(at(150), HolderInput::Suspended { gap: Duration::from_secs(1) })
+}
+
+fn release_waits_for_the_last_stop() -> bool {
+    let (mut holder, token) = holder();
+    // Stop 1 follows from the expiry, and stop 2 from `LetGo`.
+    let stopped = |number| HolderInput::Stopped { token, number };
+    let releases = [HolderInput::Tick, HolderInput::LetGo, stopped(1), stopped(2)].map(|input| {
+        holder.step(at(400), input).iter().any(|output| matches!(output, HolderOutput::SendReleased(_)))
+    });
+    releases == [false, false, false, true]
+}

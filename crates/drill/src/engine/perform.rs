@@ -1,0 +1,329 @@
+//! The course of a run: steps, the way back, and the report.
+
+use super::report::{RunReport, TimelineEntry};
+use super::run::{QUIET_BEFORE, Run, TEND_EVERY};
+use super::{ClusterStatus, EngineError, WatchItem, hosts, phases, spans};
+use crate::audit;
+use crate::audit::Audit;
+use crate::check::Check;
+use crate::scenario::{Condition, WayBackKind};
+use crate::time::{since, wall_now, whole_ms};
+use std::time::{Duration, Instant};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use twinsite_model::{SiteName, WallTime};
+use twinsite_testbed::lab::Prober;
+use twinsite_testbed::layout::{Ground, Layout};
+use twinsite_testbed::measure::announced::Settled;
+use twinsite_testbed::measure::hosts::{Period, find as who_answered};
+use twinsite_testbed::measure::{Kind, Recording, gap};
+use twinsite_testbed::process::ProcessName;
+
+/// How long after the end of a move the last instance may take to announce the right address.
+const ANNOUNCE_GRACE: Duration = Duration::from_millis(500);
+/// How long clients go on after the way back, so that the audit covers the healed cluster too.
+const HEALED_HOLD: Duration = Duration::from_millis(1_500);
+
+fn gaps(ground: Ground, seen: &Recording, from: Instant, to: Instant) -> super::GapMs {
+    let lasts = |gap: Option<Period>| gap.map(|gap| gap.lasts());
+    let connections = lasts(gap::http(&seen.answers, Kind::NewConnection, from, to));
+    let keep_alive = lasts(gap::http(&seen.answers, Kind::KeepAlive, from, to));
+    let http = match ground {
+        Ground::Loopback => connections.max(keep_alive),
+        // What a client waits on a connection whose other end fell silent is its own kernel's doing: it asks again after
+        // doubled pauses, and learns only then that somebody else is there.
+        Ground::Lab => connections,
+    };
+    super::GapMs {
+        http: http.map(whole_ms),
+        keep_alive: keep_alive.map(whole_ms),
+        websocket: lasts(gap::websocket(&seen.answers, from, to)).map(whole_ms),
+        own: None,
+    }
+}
+
+fn timeline(
+    layout: &Layout,
+    seen: &Recording,
+    fault: Instant,
+    fault_wall: WallTime,
+    actions: &[(Instant, String)],
+    journal: &[WatchItem],
+) -> Vec<TimelineEntry> {
+    let mut entries = Vec::new();
+    for (at, what) in actions {
+        entries.push(TimelineEntry { at_ms: since(fault, *at), source: "drill".into(), what: what.clone() });
+    }
+    let name = |id| {
+        let node = layout.nodes.iter().find(|node| node.id == id);
+        node.map_or_else(|| format!("node {id}"), |node| node.name.to_string())
+    };
+    for item in journal {
+        if let Some(what) = phases::in_words(&item.event, name) {
+            let at_ms = item.at.0.cast_signed() - fault_wall.0.cast_signed();
+            entries.push(TimelineEntry { at_ms, source: "cluster".into(), what });
+        }
+    }
+    for (at, what) in phases::who_answered(&seen.answers, fault) {
+        entries.push(TimelineEntry { at_ms: since(fault, at), source: "clients".into(), what });
+    }
+    entries.sort_by_key(|entry| entry.at_ms);
+    entries
+}
+
+impl Run<'_> {
+    /// The steps, the outcome, the way back and the audit.
+    pub(super) async fn perform(mut self, number: u32) -> Result<(RunReport, Audit), EngineError> {
+        let began = Instant::now();
+        // Long enough before the first step to see what the instances announce in peace.
+        self.pause(QUIET_BEFORE).await;
+        let fault = Instant::now();
+        let fault_wall = wall_now();
+        let journal_before = self.journal.items().len();
+        self.perform_steps().await;
+
+        if !self.is_aborted() {
+            self.tell_now("watching it settle");
+        }
+        let settle = self.scenario.observe.settle.in_timing(&self.timing);
+        self.wait_settled(settle).await;
+        let settled_at = Instant::now();
+        self.pause(self.scenario.observe.hold.0).await;
+        let observed_at = Instant::now();
+        let after = self.status().await;
+        let aborted = self.is_aborted();
+        if aborted {
+            self.did("aborted".to_owned());
+        }
+        // Nothing was promised of a drill that was cut short, but the audit.
+        let expectations = if aborted { Vec::new() } else { self.look_at_outcome(after.as_ref()) };
+        let (settled_site, silent_sites) = (self.owner_site(after.as_ref()), self.sites_without_nodes());
+        let seen = self.recorder.recording();
+        let own_gap = self.own_gap(&seen, fault, observed_at);
+
+        let mut windows = vec![
+            self.window(began, fault, Some(&self.roles.owner_site.clone()), &[]),
+            self.window(settled_at + ANNOUNCE_GRACE, observed_at, settled_site.as_ref(), &silent_sites),
+        ];
+        let journal = self.journal.items();
+        let of_fault = journal.get(journal_before..).unwrap_or_default().to_vec();
+        self.abort = CancellationToken::new();
+        let healed_at = self.way_back().await?;
+        if let Some(healed_at) = healed_at {
+            let healed = self.status().await;
+            sleep(HEALED_HOLD).await;
+            let site = self.owner_site(healed.as_ref());
+            windows.push(self.window(healed_at + ANNOUNCE_GRACE, Instant::now(), site.as_ref(), &[]));
+        }
+        let clients_ended = self.end_clients().await;
+        let unserved = self.unserved(Period { from: began, to: clients_ended });
+        let Self { recorder, sampler, prober, journal, store, layout, actions, broken, before, .. } = self;
+        // Ended here, so that its last period is in the recording.
+        drop(sampler);
+
+        let mut whole = recorder.recording();
+        if layout.provider.is_some() {
+            // An older call that is carried out late may bring the former owner back, until that is repaired. It can never be
+            // asked at the same time as the new one; what must not be is that it stays.
+            let is_settled =
+                |at: &Instant| windows.iter().any(|window| (window.from..window.to).contains(at));
+            whole.answers.retain(|answer| is_settled(&answer.received));
+        }
+        let writes = store.map(|store| store.writes()).unwrap_or_default();
+        let mut audit = audit::audit(&whole, &journal.items(), &writes, &windows, fault);
+        audit.take_unserved(unserved.as_ref(), fault);
+        let observed = Period { from: fault, to: observed_at };
+        let probing = prober.map(Prober::finish).transpose().map_err(super::BackendError::new)?;
+        let answering = probing.map(|probing| who_answered(&probing, observed));
+        let mut timeline = timeline(&layout, &seen, fault, fault_wall, &actions, &of_fault);
+        if let Some(answering) = &answering {
+            audit.take_hosts(answering, fault);
+            let entry = |(at, what)| TimelineEntry { at_ms: since(fault, at), source: "probes".into(), what };
+            timeline.extend(hosts::lines(answering, observed).into_iter().map(entry));
+            timeline.sort_by_key(|entry| entry.at_ms);
+        }
+        let mut spans = spans::of_clients(&seen, observed, |at| since(fault, at));
+        spans.phases = phases::spans(&of_fault, fault_wall);
+        let report = RunReport {
+            run: number,
+            gap_ms: super::GapMs { own: own_gap, ..gaps(layout.ground, &seen, fault, observed_at) },
+            phases_ms: phases::of(&spans.phases),
+            requests: (&seen.requests).into(),
+            connects: (&seen.connects).into(),
+            attempts: super::report::Attempts::of(&seen.requests, &seen.connects),
+            tunnels: gap::tunnels(&seen.tunnels, fault, observed_at).into(),
+            logins_lost: seen.logins_lost.len() as u64,
+            participants_lost: seen.participants_lost.len() as u64,
+            answering: answering.map(|answering| hosts::report(&answering, |at| since(fault, at))),
+            owner_before: before.owner.as_ref().map(|(node, token)| format!("{node} ({token})")),
+            owner_after: after
+                .as_ref()
+                .and_then(|after| after.owner.as_ref())
+                .map(|(n, t)| format!("{n} ({t})")),
+            expectations,
+            broken,
+            // Known to whoever watched the machine.
+            machine_stalled_ms: None,
+            aborted,
+            spans,
+            timeline,
+            // Known to whoever has the processes.
+            logs: Vec::new(),
+        };
+        Ok((report, audit))
+    }
+
+    async fn wait_settled(&mut self, within: Duration) {
+        let deadline = Instant::now() + within;
+        for condition in [Condition::Answering, Condition::MovesEnded, Condition::ParticipantsBack] {
+            let left = deadline.saturating_duration_since(Instant::now());
+            if !self.wait(condition, left).await && !self.is_aborted() {
+                self.broken
+                    .push(format!("not so within {within:?} after the last step: {}", condition.as_str()));
+            }
+        }
+        self.wait_announced(deadline.saturating_duration_since(Instant::now())).await;
+    }
+
+    /// Where a provider routes the address, nodes learn of it when they look, and instances after them.
+    async fn wait_announced(&mut self, within: Duration) {
+        if self.backend.provider().is_none() {
+            return;
+        }
+        let deadline = Instant::now() + within;
+        loop {
+            let status = self.status().await;
+            let (site, silent) = (self.owner_site(status.as_ref()), self.sites_without_nodes());
+            let now = Instant::now();
+            let expected = self.window(now, now, site.as_ref(), &silent).expected;
+            let last = self.recorder.announced_last(expected.keys());
+            if expected.iter().all(|(name, address)| last.get(name) == Some(&Some(*address))) {
+                return;
+            }
+            if now >= deadline || self.is_aborted() {
+                return; // the audit has it
+            }
+            self.pause(TEND_EVERY).await;
+        }
+    }
+
+    /// The longest time in which no new connection got an answer, without that in which the provider was at work.
+    fn own_gap(&self, seen: &Recording, from: Instant, to: Instant) -> Option<u64> {
+        let provider = self.backend.provider()?;
+        let gap = gap::http(&seen.answers, Kind::NewConnection, from, to)?;
+        Some(whole_ms(gap.lasts().saturating_sub(provider.worked_in(gap))))
+    }
+
+    fn owner_site(&self, status: Option<&ClusterStatus>) -> Option<SiteName> {
+        let (owner, _) = status?.owner.as_ref()?;
+        Some(self.layout.node(owner)?.site.clone())
+    }
+
+    /// Sites at which nobody lives who could tell the instances what to announce.
+    fn sites_without_nodes(&mut self) -> Vec<SiteName> {
+        let mut silent = Vec::new();
+        for site in &self.layout.sites {
+            let mut nodes = self.layout.nodes_at(site);
+            if !nodes.any(|node| self.backend.runs(&ProcessName::Node(node.name.clone()))) {
+                silent.push(site.clone());
+            }
+        }
+        silent
+    }
+
+    fn window(
+        &self,
+        from: Instant,
+        to: Instant,
+        owner_site: Option<&SiteName>,
+        silent: &[SiteName],
+    ) -> Settled {
+        let instances = self.layout.instances.iter().filter(|instance| !silent.contains(&instance.site));
+        let expected = instances
+            .map(|instance| (instance.name.clone(), self.layout.announced(&instance.site, owner_site)))
+            .collect();
+        Settled { from, to: to.max(from), expected }
+    }
+
+    /// Makes the cluster whole again; says since when it is, or nothing for a new cluster.
+    pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
+        self.tell_now("the way back");
+        let within = self.scenario.way_back.within.in_timing(&self.timing);
+        if self.scenario.way_back.by == WayBackKind::Rebuild {
+            self.rebuild().await?;
+            return Ok(None);
+        }
+        self.backend.mend()?;
+        for process in self.backend.processes() {
+            self.backend.thaw(&process)?;
+            self.backend.start(&process)?;
+        }
+        let healed = match self.backend.wait_healthy(within).await {
+            Ok(()) => self.wait_restored(within).await,
+            Err(error) => Err(error.into()),
+        };
+        if let Err(error) = healed {
+            // Reported as what it is, a broken promise, and the next run gets a new cluster.
+            self.broken.push(format!("the cluster did not heal: {error}"));
+            self.rebuild().await?;
+            return Ok(None);
+        }
+        if !self.wait(Condition::ParticipantsBack, within).await {
+            self.broken.push("not all participants came back after the way back".to_owned());
+        }
+        self.wait_announced(within).await;
+        Ok(Some(Instant::now()))
+    }
+
+    /// What was changed in what lives on is changed back, and then all is well.
+    async fn wait_restored(&mut self, within: Duration) -> Result<(), EngineError> {
+        if self.redis_refuses {
+            self.backend.set_redis_replica(false).await?;
+        }
+        super::conditions::wait_healthy(self.backend, self.api, within).await?;
+        if let Some(spec) = self.spec_before.take() {
+            self.ask(|api| api.apply(&spec)).await?;
+        }
+        self.forget_excuses();
+        Ok(())
+    }
+
+    /// Ends the clients, if they go on. Returns when they ended.
+    async fn end_clients(&mut self) -> Instant {
+        self.look();
+        let ended = *self.clients_ended.get_or_insert_with(Instant::now);
+        self.load.stop().await;
+        ended
+    }
+
+    /// A new cluster. Its tokens begin anew, which whoever still looks would take for a step back.
+    async fn rebuild(&mut self) -> Result<(), EngineError> {
+        self.end_clients().await;
+        if let Some(prober) = &self.prober {
+            prober.stop();
+        }
+        self.journal.close();
+        if let Some(store) = &self.store {
+            store.close();
+        }
+        self.backend.rebuild().await.map_err(EngineError::from)
+    }
+
+    fn look_at_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
+        let Some(after) = after else {
+            self.broken.push("the cluster could not be asked for its state afterwards".to_owned());
+            return Vec::new();
+        };
+        let moves = super::verdict::moves(&self.journal.items());
+        let checks = super::verdict::expectations(
+            &self.scenario.expect,
+            |node| self.layout.node(node).map(|node| &node.site),
+            &self.before,
+            after,
+            &self.roles.other_site,
+            moves,
+        );
+        self.broken.extend(checks.iter().filter(|check| !check.holds).map(|check| check.line.clone()));
+        checks
+    }
+}

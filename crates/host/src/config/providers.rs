@@ -1,0 +1,197 @@
+//! `[provider.*]` in `node.toml`: as whom this host calls the providers of routed addresses. Secrets are in files of their
+//! own, or among the credentials of the service.
+
+use crate::config::secret;
+use schemars::JsonSchema;
+use serde::Deserialize;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use twinsite_floating_ip::routed::{Endpoint, ExecConfig, HetznerConfig, OvhConfig, OvhLogin, Secret};
+use twinsite_model::spec::HumanDuration;
+
+/// The providers that this host can call.
+#[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
+pub struct ProvidersConfig {
+    /// OVH.
+    ovh: Option<OvhSection>,
+    /// Hetzner's Robot.
+    hetzner_robot: Option<HetznerSection>,
+    /// A program of the operators'.
+    exec: Option<ExecSection>,
+}
+
+/// `[provider.ovh]`: an application with a customer's key, or a service account.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct OvhSection {
+    #[serde(default = "ovh_endpoint")]
+    #[schemars(with = "String")]
+    endpoint: Endpoint,
+    ca_file: Option<PathBuf>,
+    application_key: Option<String>,
+    application_secret_file: Option<PathBuf>,
+    consumer_key_file: Option<PathBuf>,
+    client_id: Option<String>,
+    client_secret_file: Option<PathBuf>,
+    #[serde(default = "ovh_tokens")]
+    #[schemars(with = "String")]
+    token_endpoint: Endpoint,
+}
+
+/// `[provider.hetzner-robot]`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct HetznerSection {
+    #[serde(default = "hetzner_endpoint")]
+    #[schemars(with = "String")]
+    endpoint: Endpoint,
+    ca_file: Option<PathBuf>,
+    user: String,
+    password_file: PathBuf,
+}
+
+/// `[provider.exec]`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct ExecSection {
+    program: PathBuf,
+    #[serde(default)]
+    arguments: Vec<String>,
+    #[serde(default = "exec_timeout")]
+    timeout: HumanDuration,
+}
+
+#[allow(clippy::expect_used)] // see the message; a test reads each
+fn constant(endpoint: &str) -> Endpoint {
+    endpoint.parse().expect("it is written as an endpoint is")
+}
+
+fn ovh_endpoint() -> Endpoint {
+    constant("https://eu.api.ovh.com/1.0")
+}
+
+fn ovh_tokens() -> Endpoint {
+    constant("https://www.ovh.com/auth/oauth2/token")
+}
+
+fn hetzner_endpoint() -> Endpoint {
+    constant("https://robot-ws.your-server.de")
+}
+
+const fn exec_timeout() -> HumanDuration {
+    HumanDuration(Duration::from_secs(10))
+}
+
+impl ProvidersConfig {
+    /// Makes paths absolute, by the folder of the file that names them.
+    pub(super) fn absolutize(&mut self, base: &Path, credentials: Option<&Path>) {
+        let secret = |path: &mut PathBuf| *path = secret(path, base, credentials);
+        if let Some(ovh) = &mut self.ovh {
+            let files =
+                [&mut ovh.application_secret_file, &mut ovh.consumer_key_file, &mut ovh.client_secret_file];
+            files.into_iter().flatten().for_each(secret);
+            ovh.ca_file.iter_mut().for_each(secret);
+        }
+        if let Some(hetzner) = &mut self.hetzner_robot {
+            secret(&mut hetzner.password_file);
+            hetzner.ca_file.iter_mut().for_each(secret);
+        }
+        if let Some(exec) = &mut self.exec {
+            exec.program = base.join(&exec.program);
+        }
+    }
+
+    /// As whom OVH is called.
+    ///
+    /// # Errors
+    ///
+    /// What is missing or too much, and what to do.
+    pub fn ovh(&self) -> Result<Option<OvhConfig>, String> {
+        let Some(section) = self.ovh.clone() else { return Ok(None) };
+        let application =
+            (section.application_key, section.application_secret_file, section.consumer_key_file);
+        let login = match (application, (section.client_id, section.client_secret_file)) {
+            ((Some(key), Some(secret), Some(consumer)), (None, None)) => OvhLogin::Application {
+                key,
+                secret: Secret::in_file(secret),
+                consumer: Secret::in_file(consumer),
+            },
+            ((None, None, None), (Some(id), Some(secret))) => OvhLogin::ServiceAccount {
+                id,
+                secret: Secret::in_file(secret),
+                tokens: section.token_endpoint,
+            },
+            _ => {
+                return Err("write `application_key`, `application_secret_file` and `consumer_key_file`, or `client_id` \
+                            and `client_secret_file` of a service account"
+                    .to_owned());
+            }
+        };
+        Ok(Some(OvhConfig { endpoint: section.endpoint, authorities: section.ca_file, login }))
+    }
+
+    /// As whom Hetzner's Robot is called.
+    pub fn hetzner_robot(&self) -> Option<HetznerConfig> {
+        let section = self.hetzner_robot.clone()?;
+        Some(HetznerConfig {
+            endpoint: section.endpoint,
+            authorities: section.ca_file,
+            user: section.user,
+            password: Secret::in_file(section.password_file),
+        })
+    }
+
+    /// Which program is called.
+    pub fn exec(&self) -> Option<ExecConfig> {
+        let section = self.exec.clone()?;
+        Some(ExecConfig {
+            program: section.program,
+            arguments: section.arguments,
+            timeout: section.timeout.0.clamp(Duration::from_millis(100), Duration::from_mins(10)),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::providers::*;
+
+    fn read(text: &str) -> ProvidersConfig {
+        toml::from_str(text).unwrap()
+    }
+
+    #[test]
+    fn ovh_is_called_by_an_application_or_a_service_account() {
+        let application =
+            "[ovh]\napplication_key = \"AK\"\napplication_secret_file = \"as\"\nconsumer_key_file = \"ck\"\n";
+        let mut config = read(application);
+        config.absolutize(Path::new("/etc/twinsite"), None);
+        let ovh = config.ovh().unwrap().unwrap();
+        assert_eq!(ovh.endpoint.to_string(), "https://eu.api.ovh.com/1.0");
+        let OvhLogin::Application { key, consumer, .. } = ovh.login else { panic!("{:?}", ovh.login) };
+        assert_eq!((key.as_str(), consumer.path()), ("AK", Path::new("/etc/twinsite/ck")));
+
+        let account =
+            read("[ovh]\nclient_id = \"EU.1\"\nclient_secret_file = \"s\"\n").ovh().unwrap().unwrap();
+        let OvhLogin::ServiceAccount { tokens, .. } = account.login else { panic!("{:?}", account.login) };
+        assert_eq!(tokens.to_string(), "https://www.ovh.com/auth/oauth2/token");
+        for half in
+            ["[ovh]\n", "[ovh]\napplication_key = \"AK\"\n", &format!("{application}client_id = \"x\"\n")]
+        {
+            assert!(read(half).ovh().is_err(), "{half}");
+        }
+        assert!(read("").ovh().unwrap().is_none());
+    }
+
+    #[test]
+    fn the_others_need_little() {
+        let hetzner =
+            read("[hetzner-robot]\nuser = \"#ws+x\"\npassword_file = \"p\"\n").hetzner_robot().unwrap();
+        assert_eq!(hetzner.endpoint.to_string(), "https://robot-ws.your-server.de");
+        let exec = read("[exec]\nprogram = \"/bin/route\"\n").exec().unwrap();
+        assert_eq!(exec.timeout, Duration::from_secs(10));
+        assert!(toml::from_str::<ProvidersConfig>("[exec]\nprogram = \"x\"\npassword = \"y\"\n").is_err());
+        assert!(toml::from_str::<ProvidersConfig>("[ovh]\nendpoint = \"http://x\"\n").is_err());
+    }
+}

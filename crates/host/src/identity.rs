@@ -1,0 +1,175 @@
+//! Who this node is to others, by its certificate. Every channel between nodes, and of the API, is mutual TLS.
+
+use crate::config::TlsConfig;
+use rustls::server::WebPkiClientVerifier;
+use rustls::{RootCertStore, ServerConfig};
+use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+use twinsite_api::{ApiError, ClientTls, Reason};
+use twinsite_consensus::grpc::{PeerTls, TlsError};
+use twinsite_model::{ClusterName, Holder, NodeId};
+
+/// HTTP/2, the only protocol of gRPC.
+const ALPN_HTTP2: &[u8] = b"h2";
+
+/// The certificates of one process.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Credentials {
+    ca: Vec<u8>,
+    cert: Vec<u8>,
+    key: Vec<u8>,
+}
+
+/// Why the certificates cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// A file cannot be read.
+    #[error("{}: {source}; check tls.ca, tls.cert and tls.key", path.display())]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: io::Error,
+    },
+    /// A file holds no usable certificate or key.
+    #[error("{}: {problem}", path.display())]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong, and what to do.
+        problem: String,
+    },
+    /// The certificate is somebody else's.
+    #[error("{}: the certificate belongs to {found}, this node is {expected}; give it its own certificate", path.display())]
+    Other {
+        /// The file.
+        path: PathBuf,
+        /// What the certificate says.
+        found: String,
+        /// What it should say.
+        expected: String,
+    },
+}
+
+/// The DNS name under which every node of a cluster can be verified, whatever address it was reached at.
+pub fn server_name(cluster: &ClusterName) -> String {
+    format!("{cluster}.twinsite.internal")
+}
+
+impl Credentials {
+    /// Reads the three files.
+    pub fn load(tls: &TlsConfig) -> Result<Self, IdentityError> {
+        let read = |path: &Path| {
+            fs::read(path).map_err(|source| IdentityError::Read { path: path.to_owned(), source })
+        };
+        Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
+    }
+
+    /// The same out of PEM texts. Errors name them `authority`, `certificate` and `key`.
+    pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, IdentityError> {
+        let names = TlsConfig { ca: "authority".into(), cert: "certificate".into(), key: "key".into() };
+        Self { ca, cert, key }.checked(&names)
+    }
+
+    fn checked(self, tls: &TlsConfig) -> Result<Self, IdentityError> {
+        for (path, pem) in [(&tls.ca, &self.ca), (&tls.cert, &self.cert)] {
+            first_certificate(path, pem)?;
+        }
+        if PrivateKeyDer::from_pem_slice(&self.key).is_err() {
+            let problem = "there is no private key in this PEM file".to_owned();
+            return Err(IdentityError::Unusable { path: tls.key.clone(), problem });
+        }
+        Ok(self)
+    }
+
+    /// Checks that the certificate is this node's.
+    pub fn check_node(&self, path: &Path, cluster: &ClusterName, node: NodeId) -> Result<(), IdentityError> {
+        let names = uri_names(&first_certificate(path, &self.cert)?);
+        let expected = Holder::Node(node).uri(cluster);
+        if names.contains(&expected) {
+            Ok(())
+        } else {
+            let found = if names.is_empty() { "nobody (no URI name)".to_owned() } else { names.join(", ") };
+            Err(IdentityError::Other { path: path.to_owned(), found, expected })
+        }
+    }
+
+    /// The authority's certificate, PEM.
+    pub fn ca(&self) -> &[u8] {
+        &self.ca
+    }
+
+    /// This process's certificate, PEM.
+    pub fn cert(&self) -> &[u8] {
+        &self.cert
+    }
+
+    /// Its private key, PEM.
+    pub fn key(&self) -> &[u8] {
+        &self.key
+    }
+
+    /// For servers: only clients with a certificate of the same authority get in.
+    pub fn server(&self) -> Result<Arc<ServerConfig>, TlsError> {
+        let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
+        let authority = |error: &dyn std::fmt::Display| TlsError::Authority(error.to_string());
+        let mut roots = RootCertStore::empty();
+        let authorities = CertificateDer::pem_slice_iter(&self.ca).collect::<Result<Vec<_>, _>>();
+        roots.add_parsable_certificates(authorities.map_err(|error| authority(&error))?);
+        let provider = Arc::new(twinsite_connector::crypto_provider());
+        let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
+        let verifier = verifier.build().map_err(|error| authority(&error))?;
+        let chain = CertificateDer::pem_slice_iter(&self.cert).collect::<Result<Vec<_>, _>>();
+        let key = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| own(&error))?;
+        let mut config = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| own(&error))?
+            .with_client_cert_verifier(verifier)
+            .with_single_cert(chain.map_err(|error| own(&error))?, key)
+            .map_err(|error| own(&error))?;
+        config.alpn_protocols.push(ALPN_HTTP2.to_vec());
+        Ok(Arc::new(config))
+    }
+
+    /// For clients of the public API.
+    pub fn client(&self) -> ClientTls {
+        ClientTls { ca: self.ca.clone(), cert: self.cert.clone(), key: self.key.clone() }
+    }
+
+    /// For connections to one node each, whose certificate must name it.
+    pub fn peer_tls(&self) -> Result<PeerTls, TlsError> {
+        PeerTls::from_pem(&self.ca, &self.cert, &self.key)
+    }
+}
+
+fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>, IdentityError> {
+    CertificateDer::from_pem_slice(pem).map_err(|_| IdentityError::Unusable {
+        path: path.to_owned(),
+        problem: "there is no certificate in this PEM file".to_owned(),
+    })
+}
+
+/// The URI names of a certificate.
+pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    use x509_parser::extensions::GeneralName;
+    use x509_parser::prelude::{FromDer, X509Certificate};
+    let Ok((_, parsed)) = X509Certificate::from_der(certificate) else { return Vec::new() };
+    let Ok(Some(names)) = parsed.subject_alternative_name() else { return Vec::new() };
+    let uris = names.value.general_names.iter().filter_map(|name| match name {
+        GeneralName::URI(uri) => Some((*uri).to_owned()),
+        _ => None,
+    });
+    uris.collect()
+}
+
+/// Whoever calls the public API: a node or a person of this cluster, by the certificate.
+pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
+    let names = certificates.first().map(uri_names).unwrap_or_default();
+    names.iter().find_map(|name| Holder::of_uri(cluster, name)).ok_or_else(|| {
+        let problem = format!("the certificate names no node and nobody of cluster {cluster}");
+        ApiError::new(Reason::PermissionDenied, problem)
+    })
+}

@@ -1,0 +1,84 @@
+//! Settings of the Redis endpoint. The node copies them from the agreed specification into its data directory, where the running
+//! endpoint finds them. An endpoint may be older than its node, so unknown fields are ignored.
+
+use crate::sealed_file;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::time::Duration;
+use twinsite_model::{ClusterSpec, NodeId};
+
+/// File in the data directory.
+const FILE: &str = "redis-endpoint";
+
+/// Source of the primary's address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PrimarySource {
+    /// The cluster manages the servers.
+    Cluster,
+    /// A fixed server.
+    Url(String),
+    /// Sentinels.
+    Sentinels {
+        /// Name of the primary at the Sentinels.
+        name: String,
+        /// Addresses of the Sentinels.
+        addresses: Vec<SocketAddr>,
+    },
+}
+
+/// The part of the specification that an endpoint needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EndpointSettings {
+    /// Source of the primary's address.
+    pub source: PrimarySource,
+    /// Time that a command may wait for a primary.
+    pub patience: Duration,
+    /// Greatest age of a cached value that is served without a primary.
+    pub serve_stale: Option<Duration>,
+    /// Validity of a permit.
+    pub permit: Duration,
+    /// The voters and their peer addresses.
+    pub voters: Vec<(NodeId, SocketAddr)>,
+}
+
+impl EndpointSettings {
+    /// The settings of a specification; none if it names no Redis.
+    pub fn of(spec: &ClusterSpec) -> Option<Self> {
+        let source = match (spec.redis.sentinel.clone(), spec.redis.url.clone()) {
+            (Some(sentinel), _) => {
+                PrimarySource::Sentinels { name: sentinel.name, addresses: sentinel.addresses }
+            }
+            (None, Some(url)) => PrimarySource::Url(url),
+            (None, None) if spec.redis.servers.is_empty() => return None,
+            (None, None) => PrimarySource::Cluster,
+        };
+        Some(Self {
+            source,
+            patience: spec.redis.patience.0,
+            serve_stale: spec.redis.serve_stale.map(|duration| duration.0),
+            permit: spec.timing().permit(),
+            voters: spec
+                .nodes
+                .iter()
+                .filter(|node| node.kind.votes())
+                .map(|node| (node.id, node.peer))
+                .collect(),
+        })
+    }
+
+    /// The stored settings; none if the file is missing, damaged or names no Redis.
+    pub fn read(data: &Path) -> Option<Self> {
+        serde_json::from_str(&sealed_file::read(data, FILE).ok()??).ok()?
+    }
+
+    /// Stores settings, unless the file has them already.
+    pub fn store(settings: Option<&Self>, data: &Path) -> io::Result<()> {
+        if Self::read(data).as_ref() == settings {
+            return Ok(());
+        }
+        sealed_file::write(data, FILE, &serde_json::to_string(&settings)?)
+    }
+}

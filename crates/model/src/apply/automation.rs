@@ -1,0 +1,32 @@
+//! Commands that pause and resume automatic moves.
+
+use super::Effect;
+use crate::event::Event;
+use crate::failures::FailedOwners;
+use crate::state::{FloatingIpState, Pause, State};
+
+impl State {
+    pub(super) fn begin_pause(&mut self, pause: Pause) -> (Effect, Vec<Event>) {
+        let event = Event::Paused { until: pause.until, by: pause.by.clone(), reason: pause.reason.clone() };
+        self.pause = Some(pause);
+        (Effect::Done, vec![event])
+    }
+
+    pub(super) fn resume(&mut self, expired: bool, by: &str) -> (Effect, Vec<Event>) {
+        match self.pause.take() {
+            Some(_) => (Effect::Done, vec![Event::Resumed { expired, by: by.to_owned() }]),
+            None => (Effect::Unchanged, Vec::new()),
+        }
+    }
+
+    pub(super) fn reset_breaker(&mut self, by: &str) -> (Effect, Vec<Event>) {
+        let has_failed = |ip: &FloatingIpState| ip.failed_owners != FailedOwners::default();
+        if self.automatic_failovers.is_empty() && !self.floating_ips.values().any(has_failed) {
+            return (Effect::Unchanged, Vec::new());
+        }
+        self.automatic_failovers.clear();
+        self.lost_lives.clear();
+        self.forget_failed_owners();
+        (Effect::Done, vec![Event::BreakerReset { by: by.to_owned() }])
+    }
+}

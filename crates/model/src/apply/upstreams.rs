@@ -1,0 +1,88 @@
+//! Commands about upstreams: verdicts, drains and announced addresses.
+
+use super::refusal::Refusal;
+use super::{Effect, Handled, upstream_names};
+use crate::command::NewVerdict;
+use crate::event::Event;
+use crate::format::Format;
+use crate::ids::{NodeId, Token, UpstreamName};
+use crate::state::{AnnouncedRecord, Drain, EVIDENCE_MAX, State, Verdict, VerdictRecord};
+use crate::time::WallTime;
+use std::net::IpAddr;
+
+impl State {
+    pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> Handled {
+        let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
+        let named = upstream_names(&spec);
+        let mut events = Vec::new();
+        for new in verdicts {
+            if !named.contains(&new.upstream) {
+                continue; // removed by a specification that overtook the verdict
+            }
+            let from = self.verdict(&new.upstream);
+            let health = if new.health == Verdict::Draining { Verdict::Healthy } else { new.health };
+            let evidence: Vec<_> = new.evidence.iter().take(EVIDENCE_MAX).cloned().collect();
+            let known = self.verdicts.get(&new.upstream).map_or(Verdict::Unknown, |record| record.health);
+            if known == health {
+                continue;
+            }
+            let record = VerdictRecord { health, since: now, evidence: evidence.clone() };
+            self.verdicts.insert(new.upstream.clone(), record);
+            let to = self.verdict(&new.upstream);
+            events.push(Event::VerdictChanged { upstream: new.upstream.clone(), from, to, evidence });
+        }
+        Ok(if events.is_empty() { (Effect::Unchanged, events) } else { (Effect::Done, events) })
+    }
+
+    pub(super) fn set_drain(&mut self, upstream: &UpstreamName, drain: Option<Drain>) -> Handled {
+        let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
+        if spec.upstream(upstream).is_none() {
+            return Err(Refusal::UnknownUpstream(upstream.clone()));
+        }
+        let deadline = |drain: &Drain| drain.deadline;
+        let known = self.drains.get(upstream);
+        if known.is_some() == drain.is_some() && known.map(deadline) == drain.as_ref().map(deadline) {
+            return Ok((Effect::Unchanged, Vec::new()));
+        }
+        let from = self.verdict(upstream);
+        let evidence = match &drain {
+            Some(drain) => vec![format!("drain wanted by {}", drain.by)],
+            None => vec!["drain ended".to_owned()],
+        };
+        match drain {
+            Some(drain) => self.drains.insert(upstream.clone(), drain),
+            None => self.drains.remove(upstream),
+        };
+        let to = self.verdict(upstream);
+        Ok((Effect::Done, vec![Event::VerdictChanged { upstream: upstream.clone(), from, to, evidence }]))
+    }
+
+    pub(super) fn record_announced(
+        &mut self,
+        now: WallTime,
+        by: NodeId,
+        announced: &[(UpstreamName, IpAddr, Token)],
+    ) -> (Effect, Vec<Event>) {
+        let Some(spec) = self.spec.clone() else { return (Effect::Unchanged, Vec::new()) };
+        let named = upstream_names(&spec);
+        let mut events = Vec::new();
+        for (upstream, address, token) in announced {
+            let known = self.announced.get(upstream);
+            let same = known.is_some_and(|record| record.address == *address && record.token == *token);
+            if same || !named.contains(upstream) {
+                continue;
+            }
+            // Since when it is this address, whatever else has moved meanwhile.
+            let since = known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
+            let since = since.map_or(now, |known| known.since);
+            let record = AnnouncedRecord { address: *address, token: *token, since, by };
+            self.announced.insert(upstream.clone(), record);
+            events.push(Event::AnnouncedChanged {
+                upstream: upstream.clone(),
+                address: *address,
+                token: *token,
+            });
+        }
+        if events.is_empty() { (Effect::Unchanged, events) } else { (Effect::Done, events) }
+    }
+}

@@ -1,0 +1,90 @@
+//! `twinsite guardian`: watches one node, and tells the cluster what ended with it.
+
+use crate::error::NodeError;
+use crate::exit::{ended_by_signal, exit_with_stdin};
+use crate::peer::Peers;
+use crate::tasks::follow_renewals;
+use futures_util::FutureExt;
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Peers as _, tell};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{Release, ReleasedBy};
+use twinsite_floating_ip::guardian::{self, Ended, GuardianConfig, Releases};
+use twinsite_floating_ip::raise_thread_priority;
+use twinsite_host::live_credentials::{self, LiveCredentials};
+use twinsite_host::telemetry::LogFormat;
+use twinsite_host::{config, service_manager, telemetry};
+use twinsite_model::NodeId;
+
+/// How long one node may take to answer.
+const ANSWER_WITHIN: Duration = Duration::from_millis(500);
+/// How often connections are kept warm, so that a release costs no handshake.
+const WARM_EVERY: Duration = Duration::from_secs(1);
+
+/// Runs until it is told to end.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let credentials = live_credentials::load(&loaded)?;
+    telemetry::start(log);
+    let data = loaded.node.data.clone();
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+    // This thread does everything: it must see in time that a node is silent, and that one has ended.
+    raise_thread_priority();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|source| NodeError::System { what: "start the runtime", source })?;
+    runtime.block_on(async {
+        let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+        let stop = ended_by_signal()?;
+        let credentials = LiveCredentials::new(&loaded, credentials);
+        tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
+        tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+        tokio::spawn(service_manager::show_life().boxed());
+        tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
+        let releases = Arc::new(ToCluster { me: loaded.me.id, peers });
+        guardian::run(&GuardianConfig { data }, releases, stop).await?;
+        Ok(())
+    })
+}
+
+/// Tells the cluster.
+struct ToCluster {
+    me: NodeId,
+    peers: Peers,
+}
+
+impl Releases for ToCluster {
+    fn guarding(&self) {
+        service_manager::ready("guarding");
+    }
+
+    fn ended(&self, ended: Ended) {
+        let release = Release {
+            ip: ended.ip,
+            node: self.me,
+            incarnation: ended.incarnation,
+            token: ended.token,
+            by: ReleasedBy::Guardian,
+        };
+        tracing::warn!(ip = %release.ip, token = %release.token, "the node's process has ended; telling the cluster");
+        tokio::spawn(tell::<TokioRuntime, _>(self.peers.clone(), release).boxed());
+    }
+}
+
+async fn keep_warm(peers: Peers, stop: CancellationToken) {
+    loop {
+        let nodes = peers.everybody().into_iter();
+        let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_WITHIN)).collect();
+        drop(pinged.collect::<Vec<_>>().await);
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(WARM_EVERY) => {}
+        }
+    }
+}

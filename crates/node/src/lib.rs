@@ -1,0 +1,12 @@
+//! The daemons of a host: node, guardian and Redis endpoint. See `OVERVIEW.md`.
+
+mod error;
+pub mod exit;
+pub mod guardian;
+mod incident;
+pub mod peer;
+pub mod redis_endpoint;
+mod redis_guide;
+pub mod tasks;
+
+pub use error::NodeError;

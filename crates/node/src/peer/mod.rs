@@ -1,0 +1,23 @@
+//! What nodes tell each other beside the consensus: observations, renewals, releases, and the places of rooms.
+
+mod client;
+mod drill_wire;
+#[cfg(test)]
+mod fuzz;
+mod server;
+#[cfg(test)]
+pub(crate) mod tests;
+mod wire;
+
+pub use client::{Echo, PeerError, Peers};
+pub use drill_wire::{DrillWish, EndedDrill};
+pub use server::{Local, serve};
+
+/// Metadata that marks a refusal of a node that was removed from the cluster.
+const REMOVED: &str = "twinsite-removed";
+
+/// The wire types, generated from `proto/twinsite/internal/v1/node.proto`.
+mod pb {
+    #![allow(missing_docs, unreachable_pub, unused_qualifications, clippy::all, clippy::pedantic)]
+    include!("../../generated/twinsite.internal.v1.rs");
+}

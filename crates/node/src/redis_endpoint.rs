@@ -1,0 +1,130 @@
+//! `twinsite redis-endpoint`: what the meeting servers of this host use as their Redis.
+
+mod node_link;
+mod router;
+
+use crate::error::NodeError;
+use crate::exit::{ended_by_signal, exit_with_stdin};
+use crate::peer::Peers;
+use crate::redis_guide;
+use crate::tasks::follow_renewals;
+use futures_util::FutureExt;
+use router::Router;
+use rustix::fs::{FlockOperation, flock};
+use std::fs::{File, Permissions};
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
+use std::path::Path;
+use tokio::net::{TcpListener, UnixListener};
+use tokio::runtime::{Builder, LocalOptions};
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Machine, renew_from_peers};
+use twinsite_consensus::TokioRuntime;
+use twinsite_host::config::{self, Loaded, RedisEndpointConfig};
+use twinsite_host::live_credentials::{self, LiveCredentials};
+use twinsite_host::redis_settings::{EndpointSettings, PrimarySource};
+use twinsite_host::telemetry::LogFormat;
+use twinsite_host::{service_manager, telemetry};
+use twinsite_redis_endpoint::{Endpoint, Listener, Options};
+
+/// How many connections are looked at before what they said goes on: the server works while the next ones are read.
+const CLIENTS_PER_TURN: usize = 8;
+
+/// Runs until it is told to end.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let Some(RedisEndpointConfig { listen, socket }) = loaded.node.redis.clone() else {
+        let problem = "there is no [redis] section; write `listen = \"127.0.0.1:6379\"` into one";
+        return Err(NodeError::Usage(format!("{}: {problem}", config_file.display())));
+    };
+    telemetry::start(log);
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+    let _alone = be_alone(&loaded.node.data)?;
+    let system = |what| move |source| NodeError::System { what, source };
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .max_io_events_per_tick(CLIENTS_PER_TURN)
+        .build_local(LocalOptions::default());
+    runtime.map_err(system("start the runtime"))?.block_on(async {
+        let listener = TcpListener::bind(listen).await.map_err(|source| NodeError::Bind {
+            key: "redis.listen",
+            address: listen,
+            source,
+        })?;
+        let in_files = socket.as_deref().map(listen_in_files).transpose()?;
+        let stop = ended_by_signal()?;
+        let endpoint = start(loaded, &stop)?;
+        if let Some(in_files) = in_files {
+            let endpoint = endpoint.clone();
+            tokio::task::spawn_local(async move { endpoint.serve(Listener::Unix(in_files)).await });
+        }
+        service_manager::ready("serving");
+        tracing::info!(%listen, ?socket, "Redis for this host");
+        stop.run_until_cancelled(endpoint.serve(Listener::Tcp(listener))).await;
+        Ok(())
+    })
+}
+
+/// Starts the endpoint and the tasks that route it. The agreed settings have priority over the host's `cluster.toml`.
+fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError> {
+    let (file, socket) = (loaded.node.cluster_file.clone(), redis_guide::socket(&loaded.node.data));
+    let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
+    let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
+    let settings =
+        settings.ok_or_else(|| invalid("it names no Redis; write a [redis] section".to_owned()))?;
+    let peers = connect_peers(&loaded, stop);
+    if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
+        tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
+    }
+    let mut options = Options::new(TokioRuntime::boot_now);
+    (options.patience, options.serve_stale) = (settings.patience, settings.serve_stale);
+    let router =
+        Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
+    let endpoint = Endpoint::start(router.route(), options);
+    let handle = endpoint.clone();
+    tokio::task::spawn_local(async move {
+        tokio::join!(
+            node_link::run(&socket, &router, &endpoint),
+            renew_from_peers::<TokioRuntime>(&router),
+            router.follow_settings(&endpoint),
+            router.follow_sentinels(),
+        )
+    });
+    Ok(handle)
+}
+
+/// Listens at a path. Only a socket that an earlier endpoint has left is replaced.
+fn listen_in_files(path: &Path) -> Result<UnixListener, NodeError> {
+    let failed = |source| NodeError::Socket { key: "redis.socket", path: path.to_owned(), source };
+    let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
+    if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
+        std::fs::remove_file(path).map_err(failed)?;
+    }
+    let listener = UnixListener::bind(path).map_err(failed)?;
+    // As with a port of this host: everybody. Its folder can say otherwise.
+    std::fs::set_permissions(path, Permissions::from_mode(0o666)).map_err(failed)?;
+    Ok(listener)
+}
+
+/// Two endpoints of one node would have to stop both, and the node would hear of one.
+fn be_alone(data: &Path) -> Result<File, NodeError> {
+    let failed = |source| NodeError::Data { path: data.to_owned(), source };
+    std::fs::create_dir_all(data).map_err(failed)?;
+    let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
+    flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(|error| match error {
+        rustix::io::Errno::WOULDBLOCK => {
+            NodeError::Usage(format!("{}: another endpoint runs for this node; end it first", data.display()))
+        }
+        error => failed(error.into()),
+    })?;
+    Ok(lock)
+}
+
+/// Connections to the nodes, with the certificate of this host's node. Without it, only that node can grant permits.
+fn connect_peers(loaded: &Loaded, stop: &CancellationToken) -> Result<Peers, NodeError> {
+    let credentials = live_credentials::load(loaded)?;
+    let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    let credentials = LiveCredentials::new(loaded, credentials);
+    tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
+    tokio::spawn(credentials.follow_files(stop.clone()).boxed());
+    Ok(peers)
+}

@@ -1,0 +1,172 @@
+//! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
+
+use crate::peer::Peers;
+use crate::tasks::{redis_credentials, redis_server};
+use std::cell::{Cell, RefCell};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_agents::{Guidance, HeldPermit, PermitClient, PermitGrant, PermitHolder};
+use twinsite_host::config::Loaded;
+use twinsite_host::redis_settings::{EndpointSettings, PrimarySource};
+use twinsite_model::NodeId;
+use twinsite_redis_endpoint::{Endpoint, Permit, Route};
+use twinsite_sessions::{RedisConfigError, RedisServer, primary_by_sentinels};
+
+/// Time between two reads of the settings, and between two queries of the Sentinels.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Publishes the endpoint's route. It runs on the endpoint's thread, so a change applies before the next response is read.
+pub(super) struct Router {
+    loaded: Loaded,
+    settings: RefCell<EndpointSettings>,
+    route: watch::Sender<Route>,
+    holder: Cell<PermitHolder>,
+    /// URL of the server that the Sentinels named last.
+    named_by_sentinels: RefCell<Option<String>>,
+    /// `None` if this process has no certificate.
+    peers: Option<Peers>,
+}
+
+impl Router {
+    pub(super) fn new(
+        loaded: Loaded,
+        settings: EndpointSettings,
+        peers: Option<Peers>,
+    ) -> Result<Self, RedisConfigError> {
+        let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
+        let (holder, named_by_sentinels) = (Cell::default(), RefCell::default());
+        let router =
+            Self { loaded, settings: RefCell::new(settings), route, holder, named_by_sentinels, peers };
+        router.update_peers();
+        Ok(router)
+    }
+
+    pub(super) fn route(&self) -> watch::Receiver<Route> {
+        self.route.subscribe()
+    }
+
+    /// Applies every change of the agreed settings. Client connections stay open.
+    pub(super) async fn follow_settings(&self, endpoint: &Endpoint) {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let data = self.loaded.node.data.clone();
+            let read = tokio::task::spawn_blocking(move || EndpointSettings::read(&data)).await;
+            let Some(new) = read.ok().flatten().filter(|new| *new != *self.settings.borrow()) else {
+                continue;
+            };
+            endpoint.configure(new.patience, new.serve_stale);
+            let source = new.source.clone();
+            if self.settings.replace(new).source != source {
+                self.named_by_sentinels.take();
+                let route = first_route(&self.loaded, &source);
+                self.route
+                    .send_replace(route.unwrap_or_else(|error| nowhere(&format!("redis.url: {error}"))));
+            }
+            self.update_peers();
+            tracing::info!("new settings in use");
+        }
+    }
+
+    fn update_peers(&self) {
+        if let Some(peers) = &self.peers {
+            peers.set_addresses(self.settings.borrow().voters.iter().copied().collect());
+        }
+    }
+
+    /// Follows the Sentinels, if the settings name any. While none answers, the last server stays.
+    pub(super) async fn follow_sentinels(&self) {
+        loop {
+            let source = self.settings.borrow().source.clone();
+            if let PrimarySource::Sentinels { name, addresses } = &source
+                && let Some((host, port)) =
+                    primary_by_sentinels(addresses, name, &self.loaded.node.dial).await
+                && self.settings.borrow().source == source
+            {
+                self.use_sentinel_primary(&host, port);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn use_sentinel_primary(&self, host: &str, port: u16) {
+        let url = if host.contains(':') {
+            format!("redis://[{host}]:{port}")
+        } else {
+            format!("redis://{host}:{port}")
+        };
+        if self.named_by_sentinels.replace(Some(url.clone())).as_ref() == Some(&url) {
+            return;
+        }
+        match unmanaged(&self.loaded, &url) {
+            Ok(route) => {
+                tracing::info!(%host, port, "the Sentinels name this server as primary");
+                self.route.send_replace(route);
+            }
+            Err(error) => tracing::error!(%host, port, %error, "the Sentinels name this server"),
+        }
+    }
+
+    fn is_managed(&self) -> bool {
+        self.settings.borrow().source == PrimarySource::Cluster
+    }
+
+    /// The route of a permit. A renewal keeps the server, and with it the open connection.
+    fn route_of(&self, permit: HeldPermit, before: Option<HeldPermit>) -> Option<Route> {
+        let server = match &*self.route.borrow() {
+            Route::To { server, .. } if before.is_some_and(|before| before.server == permit.server) => {
+                Arc::clone(server)
+            }
+            _ => Arc::new(redis_server(&self.loaded.node, permit.server)?),
+        };
+        Some(Route::To { server, under: Some(Permit { token: permit.token, until: permit.until }) })
+    }
+}
+
+impl PermitClient for Router {
+    fn nodes(&self) -> Vec<NodeId> {
+        self.settings.borrow().voters.iter().map(|(node, _)| *node).filter(|_| self.is_managed()).collect()
+    }
+
+    fn permit_duration(&self) -> Duration {
+        self.settings.borrow().permit
+    }
+
+    fn permit(&self) -> Option<HeldPermit> {
+        self.holder.get().permit()
+    }
+
+    async fn request(&self, node: NodeId, timeout: Duration) -> Option<PermitGrant> {
+        self.peers.as_ref()?.redis_permit(node, timeout).await.ok()?
+    }
+
+    fn apply(&self, guidance: &Guidance) {
+        let mut holder = self.holder.get();
+        holder.apply(guidance);
+        let before = self.holder.replace(holder).permit();
+        if self.is_managed() && holder.permit() != before {
+            let route = holder.permit().and_then(|permit| self.route_of(permit, before));
+            self.route
+                .send_replace(route.unwrap_or_else(|| nowhere("which Redis is primary is being decided")));
+        }
+    }
+}
+
+fn first_route(loaded: &Loaded, source: &PrimarySource) -> Result<Route, RedisConfigError> {
+    match source {
+        PrimarySource::Cluster => Ok(nowhere("no node has said yet which Redis is primary")),
+        PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has said yet which Redis is primary")),
+        PrimarySource::Url(url) => unmanaged(loaded, url),
+    }
+}
+
+/// The route to a server that this cluster does not manage.
+fn unmanaged(loaded: &Loaded, url: &str) -> Result<Route, RedisConfigError> {
+    let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
+    (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());
+    Ok(Route::To { server: Arc::new(server), under: None })
+}
+
+fn nowhere(why: &str) -> Route {
+    Route::Nowhere { why: why.to_owned() }
+}

@@ -1,0 +1,293 @@
+//! Starts the tasks of a node, and waits for the first reason to end.
+
+use super::announcing::{Announced, Probed};
+use super::follow::Here;
+use super::guard::Patience;
+use super::media::{Media, Rejoining};
+use super::observe::Sources;
+use super::preflight::Preflight;
+use super::providers::Runners;
+use super::readiness::{Readiness, Watcher};
+use super::redis::{Beside, RedisHere, guide, publish_settings};
+use super::restarting::Restarting;
+use super::servers::Listeners;
+use super::shared::Shared;
+use super::shutdown::end;
+use super::{Raft, connections, notifying, servers};
+use crate::error::NodeError;
+use crate::incident::{Incidents, Life};
+use futures_util::FutureExt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{
+    Announcing, Keeper, Luggage, Permits, RecoveryNote, Reporter, Routes, ServerKeeper, listen_to_peers,
+    urgent_runtime,
+};
+use twinsite_announce::Announcer;
+use twinsite_api::WatchHub;
+use twinsite_consensus::{MembershipError, StopReason, TokioRuntime};
+use twinsite_health::{MediaProbes, OutsideProbes, ReadBack, UpstreamProbes};
+use twinsite_host::config::Loaded;
+use twinsite_host::service_manager;
+
+/// How long a node waits for its guardian, at its start and when it has gone.
+pub(super) const GUARDIAN_PATIENCE: Duration = Duration::from_secs(10);
+/// Changes that the public API remembers, so that a watch can resume.
+const CHANGES_KEPT: usize = 4_096;
+/// How long a clean end may take before it is made an unclean one.
+const END_WITHIN: Duration = Duration::from_secs(20);
+/// The same for a node that something vital has ended of: the guardian says better what was held.
+const BROKEN_END_WITHIN: Duration = Duration::from_secs(2);
+
+/// Runs everything until a signal, the loss of the guardian, or the end of the consensus.
+pub(super) async fn attend(
+    loaded: Loaded,
+    recovery: Option<RecoveryNote>,
+    shared: Arc<Shared>,
+    listeners: Listeners,
+    ended: CancellationToken,
+    stop: CancellationToken,
+) -> Result<(), NodeError> {
+    let data = loaded.node.data.clone();
+    let dial = loaded.node.dial.clone();
+    let upstreams = shared.proxy.as_ref().map(|_| Arc::new(UpstreamProbes::start(dial.clone(), shared.me.0)));
+    let outside = Arc::new(OutsideProbes::start(dial.clone()));
+    let instances: Vec<_> = loaded
+        .node
+        .instances
+        .iter()
+        .map(|instance| (instance.upstream.clone(), instance.announced_file.clone()))
+        .collect();
+    let names = instances.iter().map(|(name, _)| name.clone()).collect();
+    let timing = loaded.spec.timing();
+    let read_every = (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
+    let read_back = Arc::new(ReadBack::start(dial.clone(), read_every));
+    let announced = Announced::new(read_back, names);
+    let media = Media::new(&loaded.me, MediaProbes::start(dial.clone()));
+    let announced_token = Arc::new(Mutex::default());
+    let hub = WatchHub::new(shared.raft.state(), CHANGES_KEPT);
+    let draining = Arc::new(AtomicBool::new(false));
+    let peers_heard = Arc::clone(&shared.peers_heard);
+    let (preflight, obstacles) = Preflight::new(Arc::clone(&shared), loaded.node.clone());
+
+    let mut tasks = JoinSet::new();
+    let supervisor = shared.supervisor.clone();
+    let life = Life { node: shared.me, incarnation: shared.incarnation };
+    let (incidents, reports) = Incidents::new(&data, life, shared.raft.state());
+    // Not supervised: whatever goes wrong with a report, the node lives on.
+    tasks.spawn(reports.run(outside.answers(), shared.brain.notices(), stop.clone()).boxed());
+    let follow_stop = CancellationToken::new();
+    let here = Here {
+        shared: Arc::clone(&shared),
+        config: loaded.node.clone(),
+        upstreams: upstreams.clone(),
+        outside: Arc::clone(&outside),
+        announced: announced.clone(),
+        media: media.clone(),
+        rejoining: Rejoining::default(),
+        hub: hub.clone(),
+        incidents,
+        providers: Runners::new(shared.customers.clone()),
+        stop: stop.clone(),
+    };
+    let follower = here.follow(shared.quorum.clone());
+    let mut following =
+        tokio::spawn(supervisor.passing("what follows the state", follower.run(follow_stop.clone())));
+    let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
+    let routes = Routes::default();
+    let announcing = Announcing {
+        me: shared.me,
+        raft: shared.raft.clone(),
+        quorum: shared.quorum.clone(),
+        hands: shared.hands.clone(),
+        errands: shared.errands.clone(),
+        routes: routes.clone(),
+        instances: announced.files(Announcer::new(instances)),
+        outside: Probed(outside.answers()),
+        under: Arc::clone(&announced_token),
+        again: Arc::clone(&announced.again),
+    };
+    tasks.spawn(supervisor.lasting("the delivery of announced addresses", announcing.run(stop.clone())));
+    tasks.spawn(supervisor.lasting("the rules for media", media.clone().keep(stop.clone())));
+    let restarting = Restarting::new(
+        shared.me,
+        shared.raft.clone(),
+        shared.sessions.clone(),
+        announced.endpoint.clone(),
+        dial,
+        &loaded.node.instances,
+    );
+    tasks.spawn(supervisor.lasting("the restarts of meeting instances", restarting.run(stop.clone())));
+    notifying::start(
+        &loaded.node.notify,
+        shared.name.clone(),
+        &shared.raft,
+        &shared.quorum,
+        shared.brain.notices(),
+        &mut tasks,
+        &stop,
+    );
+    let nothing = tokio::sync::watch::Sender::new(Arc::default());
+    let reporter = Reporter {
+        me: shared.me,
+        raft: shared.raft.clone(),
+        brain: shared.brain.clone(),
+        peers: shared.peers.clone(),
+        quorum: shared.quorum.clone(),
+        routes,
+        observations: Sources {
+            me: shared.me,
+            incarnation: shared.incarnation,
+            upstreams: upstreams.as_ref().map_or_else(|| nothing.subscribe(), |probes| probes.opinions()),
+            outside: outside.answers(),
+            announced: announced.seen(),
+            media: media.answers(),
+            announced_token,
+            hands: shared.hands.clone(),
+            errands: shared.errands.clone(),
+            sessions: shared.sessions.clone(),
+            proxy: shared.proxy.clone(),
+            obstacles: obstacles.clone(),
+            peers_heard: Arc::clone(&peers_heard),
+            draining: Arc::clone(&draining),
+            redis,
+            changed: Arc::clone(&shared.report_soon),
+            credentials: shared.credentials.clone(),
+        },
+    };
+    tasks.spawn(supervisor.lasting("the reporter", reporter.run(stop.clone())));
+    // Not supervised: without it, only what it finds is missing.
+    tasks.spawn(preflight.run(stop.clone()).boxed());
+    let listening =
+        listen_to_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
+    tasks.spawn(supervisor.lasting("listening to the other nodes", listening));
+    let keeper = Keeper {
+        me: shared.me,
+        name: shared.name.clone(),
+        raft: shared.raft.clone(),
+        brain: shared.brain.clone(),
+        luggage: Luggage { spec: loaded.spec.clone(), recovery },
+    };
+    tasks.spawn(supervisor.lasting("the keeper of the membership", keeper.run(stop.clone())));
+    let rotating = super::ticket_keys::rotate(shared.raft.clone(), stop.clone());
+    tasks.spawn(supervisor.lasting("the keys of session tickets", rotating));
+    if let Some(proxy) = shared.proxy.clone() {
+        let spreading = connections::spreading(&shared, proxy).run::<TokioRuntime>(stop.clone());
+        tasks.spawn(supervisor.lasting("the roll of connections", spreading));
+    }
+    if let (Some(proxy), Some(probes)) = (shared.proxy.clone(), upstreams.clone()) {
+        let passive = super::passive::run(proxy, probes, shared.sessions.clone(), stop.clone());
+        tasks.spawn(supervisor.lasting("the evidence of real traffic", passive));
+    }
+    let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
+    if let Some(guard) = shared.guard.clone() {
+        // Nothing is held, and no lease extended, while there is none. While there is still something left of a lease
+        // it is given up; then there is time to wait.
+        let patience = Patience { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
+        let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
+        let missing = move |missing| {
+            if !ending.is_cancelled() {
+                unfit.store(missing, Ordering::Relaxed);
+                soon.notify_one();
+            }
+        };
+        let keeping = guard.keep(data, shared.incarnation, patience, missing, unguarded.clone());
+        tasks.spawn_on(supervisor.passing("the line to the guardian", keeping), &urgent_runtime());
+    }
+    let readiness = Readiness::default();
+    servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)
+        .await?;
+    shared.raft.take_part();
+    if loaded.node.bootstrap {
+        bootstrap(&loaded, &shared.raft).await?;
+    }
+    readiness.set(true);
+    let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
+    service_manager::ready(&about);
+    let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
+    let watcher = Watcher { shared: of_node, readiness: ready, loaded, obstacles, about };
+    tasks.spawn(watcher.run(stop.clone()).boxed());
+    tracing::info!("ready");
+
+    let why = tokio::select! {
+        () = ended.cancelled() => Ok(()),
+        () = unguarded.cancelled() => Err(NodeError::NoGuardian),
+        reason = shared.raft.stopped() => Err(NodeError::Stopped(reason)),
+        task = supervisor.failed() => Err(NodeError::Task(task)),
+        _ = &mut following => Err(NodeError::Stopped(StopReason::Internal("the follower ended".to_owned()))),
+    };
+    ending.cancel();
+    draining.store(true, Ordering::Relaxed);
+    shared.report_soon.notify_one();
+    readiness.set(false);
+    service_manager::ending();
+    let end = end(&shared, follow_stop, following);
+    let within = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
+    if tokio::time::timeout(within, end).await.is_err() {
+        tracing::warn!("the end took too long; the guardian says what was held");
+    }
+    stop.cancel();
+    media.end().await;
+    why
+}
+
+/// The server beside this node, and the endpoint of this host.
+fn start_redis(
+    loaded: &Loaded,
+    shared: &Shared,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) -> (Option<Permits>, RedisHere) {
+    let supervisor = &shared.supervisor;
+    tasks.spawn(
+        publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()).boxed(),
+    );
+    if loaded.me.kind.serves() {
+        let keeper = ServerKeeper {
+            me: shared.me,
+            raft: shared.raft.clone(),
+            control: Beside::new(loaded.node.clone(), shared.redis.clone()),
+            beside: shared.redis.beside.clone(),
+            changed: Arc::clone(&shared.report_soon),
+        };
+        tasks.spawn(supervisor.lasting("the Redis beside this node", keeper.run(stop.clone())));
+    }
+    if loaded.node.redis.is_none() {
+        return (None, shared.redis.clone());
+    }
+    let permits = Permits::new(Arc::clone(&shared.report_soon));
+    let asking = permits.clone().run(
+        (shared.me, shared.incarnation),
+        shared.raft.clone(),
+        shared.peers.clone(),
+        stop.clone(),
+    );
+    tasks.spawn(supervisor.lasting("permits for the primary Redis", asking));
+    let (data, guided, stop) = (loaded.node.data.clone(), permits.clone(), stop.clone());
+    let here = shared.redis.clone();
+    tasks.spawn(
+        async move {
+            // Without it the endpoint stops by itself, and the node lives on.
+            if let Err(error) = guide(&data, guided, here, stop).await {
+                tracing::error!(%error, "the line to the Redis endpoint cannot be offered");
+            }
+        }
+        .boxed(),
+    );
+    (Some(permits), shared.redis.clone())
+}
+
+/// Brings a new cluster to life. A node that has ever been a member does nothing.
+async fn bootstrap(loaded: &Loaded, raft: &Raft) -> Result<(), NodeError> {
+    let voters = loaded.spec.nodes.iter().filter(|node| node.kind.votes());
+    let members = voters.map(|node| (node.id, node.peer.to_string())).collect();
+    match raft.initialize(&members).await {
+        Ok(()) => tracing::info!(voters = members.len(), "a new cluster begins"),
+        Err(MembershipError::AlreadyInitialised) => {}
+        Err(error) => return Err(NodeError::Usage(format!("bootstrap: {error}"))),
+    }
+    Ok(())
+}

@@ -1,0 +1,113 @@
+//! Refuses valid certificates that have lost their permissions: withdrawn ones, and on the public API those of removed nodes.
+//! Between nodes a removed one may still report that it has released an address; `peer` decides that.
+
+use super::Raft;
+use rustls_pki_types::CertificateDer;
+use tonic::service::Interceptor;
+use tonic::{Request, Status};
+use twinsite_api::{ApiError, Reason};
+use twinsite_host::certificate_status::serial;
+use twinsite_host::identity::caller;
+use twinsite_model::{ClusterName, Holder, NodeId, State};
+
+/// Rules for callers of one server.
+#[derive(Clone)]
+pub(super) struct Callers {
+    cluster: ClusterName,
+    raft: Raft,
+}
+
+impl Callers {
+    /// Checks callers against the state that this node has applied.
+    pub(super) fn new(cluster: ClusterName, raft: Raft) -> Self {
+        Self { cluster, raft }
+    }
+
+    /// Holder of the caller's certificate, if it may call the public API.
+    pub(super) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
+        not_withdrawn(&self.raft.state(), certificates)?;
+        let holder = caller(&self.cluster, certificates)?;
+        not_removed(&holder, |node| self.raft.is_retired(node))?;
+        Ok(holder)
+    }
+
+    /// For all services of the public API. Those that only describe it take any certificate of the authority.
+    pub(super) fn for_api(self) -> impl Interceptor + Clone {
+        move |request: Request<()>| -> Result<Request<()>, Status> {
+            let certificates = request.peer_certs().unwrap_or_default();
+            not_withdrawn(&self.raft.state(), &certificates)?;
+            if let Ok(holder) = caller(&self.cluster, &certificates) {
+                not_removed(&holder, |node| self.raft.is_retired(node))?;
+            }
+            Ok(request)
+        }
+    }
+
+    /// For all services between nodes.
+    pub(super) fn for_peers(self) -> impl Interceptor + Clone {
+        move |request: Request<()>| -> Result<Request<()>, Status> {
+            let certificates = request.peer_certs().unwrap_or_default();
+            not_withdrawn(&self.raft.state(), &certificates)
+                .map_err(|error| Status::permission_denied(error.message))?;
+            Ok(request)
+        }
+    }
+}
+
+fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(), ApiError> {
+    if state.withdrawn_certificates.is_empty() {
+        return Ok(()); // most clusters, and each message between nodes comes here
+    }
+    let Some(serial) = certificates.first().and_then(serial) else { return Ok(()) };
+    let Some(withdrawal) = state.withdrawn_certificates.get(&serial) else { return Ok(()) };
+    let problem = format!(
+        "certificate {serial} was withdrawn by {}: `twinsite certify`, where the cluster's folder is, makes a new one",
+        withdrawal.by
+    );
+    Err(ApiError::new(Reason::PermissionDenied, problem))
+}
+
+fn not_removed(holder: &Holder, is_removed: impl Fn(NodeId) -> bool) -> Result<(), ApiError> {
+    match holder {
+        Holder::Node(node) if is_removed(*node) => {
+            let problem =
+                format!("node {node} was removed from the cluster: its certificate may do nothing any more");
+            Err(ApiError::new(Reason::PermissionDenied, problem))
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustls_pki_types::pem::PemObject;
+    use twinsite_certificates::Authority;
+    use twinsite_model::{PersonName, Role, WallTime, Withdrawal};
+
+    #[test]
+    fn a_withdrawn_certificate_is_refused_and_another_of_the_same_person_is_not() {
+        let authority = Authority::new(&ClusterName::new("meet").unwrap()).unwrap();
+        let certificate = || {
+            let ada = authority.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
+            CertificateDer::from_pem_slice(ada.certificate.as_bytes()).unwrap()
+        };
+        let (stolen, new) = (certificate(), certificate());
+        let mut state = State::default();
+        assert_eq!(not_withdrawn(&state, std::slice::from_ref(&stolen)), Ok(()));
+        let withdrawal = Withdrawal { since: WallTime(1), by: "admin bob".to_owned(), reason: String::new() };
+        state.withdrawn_certificates.insert(serial(&stolen).unwrap(), withdrawal);
+        assert_eq!(not_withdrawn(&state, &[new]), Ok(()));
+        let refused = not_withdrawn(&state, &[stolen]).unwrap_err();
+        assert_eq!(refused.reason, Reason::PermissionDenied);
+        assert!(refused.message.contains("withdrawn by admin bob"), "{refused}");
+    }
+
+    #[test]
+    fn a_removed_node_may_do_nothing_over_the_public_api() {
+        let is_removed = |node| node == NodeId(6);
+        assert_eq!(not_removed(&Holder::Node(NodeId(5)), is_removed), Ok(()));
+        let refused = not_removed(&Holder::Node(NodeId(6)), is_removed).unwrap_err();
+        assert!(refused.message.contains("node 6 was removed"), "{refused}");
+    }
+}

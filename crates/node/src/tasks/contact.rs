@@ -1,0 +1,220 @@
+//! Contact with the other nodes: whether they accept this one, and if not, why.
+//!
+//! A node that is cut off sees only that no peer answers. So it probes each peer in three steps, from the outside in:
+//! a TLS handshake (clocks and certificates), a ping (whether the cluster knows this node), and the greeting of the consensus
+//! (whether its disk is the one that the others met).
+
+use super::handshake::{Handshake, Mismatch};
+use super::shared::Shared;
+use crate::peer::PeerError;
+use futures_util::future::join_all;
+use std::time::Duration;
+use twinsite_agents::{Machine, Peers as _};
+use twinsite_consensus::grpc::GrpcTransport;
+use twinsite_consensus::pb::{Blank, ExchangeRequest, exchange_request::Body};
+use twinsite_consensus::{Destination, Lane, TokioRuntime, Transport, TransportError};
+use twinsite_host::certificate_status::{CertificateProblem, CertificateStatus, day};
+use twinsite_host::config::Loaded;
+use twinsite_host::live_credentials::CertificateFiles;
+use twinsite_model::WallTime;
+use twinsite_model::dial::DialMap;
+use twinsite_model::spec::NodeSpec;
+
+/// Time that another node has for each answer.
+const WITHIN: Duration = Duration::from_secs(2);
+/// Maximum number of nodes probed in one round. This many are representative of all.
+const ASKED_MAX: usize = 8;
+
+/// Result of probing another node.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// It accepts this node.
+    Accepted,
+    /// It refuses this node, with its reason.
+    Refused(String),
+    /// There is no connection that both take for good.
+    NoConnection(Mismatch),
+}
+
+/// Why this node cannot take part, or why no other node accepts it. `None`: at least one does, and none objects.
+///
+/// Reloads the certificate on each call: it may have been the cause, and may have been replaced since.
+pub(super) async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> {
+    let credentials = match CertificateFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
+        Ok(credentials) => credentials,
+        Err(error) => return Some(error.to_string()),
+    };
+    let (cluster, dial) = (&loaded.spec.cluster, &loaded.node.dial);
+    let ways = Ways {
+        handshake: Handshake::new(&credentials, cluster).ok(),
+        transport: GrpcTransport::new(cluster.clone(), dial.clone(), credentials.peer_tls().ok()),
+        dial,
+    };
+    let state = shared.raft.state();
+    let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
+    let leader = shared.raft.status().borrow().leader;
+    let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.me).collect();
+    // The leader has met every member.
+    others.sort_by_key(|node| Some(node.id) != leader);
+    let asked = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.ask(shared, node).await));
+    let answers = join_all(asked).await;
+    let now = TokioRuntime::wall_now();
+    let own = CertificateStatus::of(&credentials)
+        .map_or_else(Some, |own| own.problem(cluster, shared.me, now))
+        .map(|problem| match problem {
+            // A clock that is years ahead looks the same.
+            CertificateProblem::Ended(_) => format!("{problem}; the clock of this host is at {}", day(now)),
+            _ => problem.to_string(),
+        });
+    reason(shared.name.as_str(), &answers, own, now)
+}
+
+/// Ways to the other nodes.
+struct Ways<'a> {
+    handshake: Option<Handshake>,
+    transport: GrpcTransport,
+    dial: &'a DialMap,
+}
+
+impl Ways<'_> {
+    async fn ask(&self, shared: &Shared, node: &NodeSpec) -> Answer {
+        if let Some(handshake) = &self.handshake
+            && let Err(mismatch) = handshake.try_with(self.dial.resolve(node.peer), WITHIN).await
+        {
+            return Answer::NoConnection(mismatch);
+        }
+        if let Err(PeerError::Refused { why, .. }) = shared.peers.ping(node.id, WITHIN).await {
+            return Answer::Refused(why);
+        }
+        let greeting = ExchangeRequest {
+            header: Some(shared.raft.header(node.id)),
+            body: Some(Body::Greeting(Blank {})),
+        };
+        let to = Destination { node: node.id, address: node.peer.to_string() };
+        match self.transport.exchange(&to, Lane::Urgent, greeting, WITHIN).await {
+            Err(TransportError::Refused(why)) => Answer::Refused(why),
+            // Silence is no answer: the node is asked again.
+            Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
+                Answer::NoConnection(Mismatch::Unreachable(error.to_string()))
+            }
+            // The consensus itself finds out about a newer generation, and stops.
+            _ => Answer::Accepted,
+        }
+    }
+}
+
+/// The reason that all answers have in common, or the gravest one: one line with the remedy. `own`: the problem with this
+/// node's certificate.
+fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: WallTime) -> Option<String> {
+    let refused = answers.iter().find_map(|(node, answer)| match answer {
+        Answer::Refused(why) => Some(refused(me, node.name.as_str(), why)),
+        _ => None,
+    });
+    if let Some(refused) = refused {
+        return Some(refused);
+    }
+    if answers.is_empty() || answers.iter().any(|(_, answer)| *answer == Answer::Accepted) {
+        return None;
+    }
+    if own.is_some() {
+        return own;
+    }
+    let mismatches = answers.iter().filter_map(|(node, answer)| match answer {
+        Answer::NoConnection(mismatch) => Some((node, mismatch)),
+        _ => None,
+    });
+    // A refusal is more informative than an unreachable node.
+    let (node, mismatch) =
+        mismatches.min_by_key(|(_, mismatch)| matches!(mismatch, Mismatch::Unreachable(_)))?;
+    if !matches!(mismatch, Mismatch::Unreachable(_)) {
+        return Some(mismatch.in_words(node.name.as_str(), now));
+    }
+    let each = answers.iter().filter_map(|(node, answer)| match answer {
+        Answer::NoConnection(Mismatch::Unreachable(why)) => {
+            Some(format!("{} at {} ({why})", node.name, node.peer))
+        }
+        _ => None,
+    });
+    Some(format!(
+        "no other node is reached: {}; `twinsite check --network` looks at the ways to them",
+        each.collect::<Vec<_>>().join(", ")
+    ))
+}
+
+/// The remedy for another node's refusal. The text may come from any version, so this matches the known wordings.
+pub fn refused(me: &str, other: &str, why: &str) -> String {
+    if why.contains("another disk") {
+        another_disk(me, other)
+    } else if why.contains("removed") {
+        format!(
+            "this node was removed from the cluster, says {other}: stop its services, or move its data directory away \
+             and add this host under a new node id"
+        )
+    } else if why.contains("not in the specification") {
+        format!("the cluster does not know this node, says {other}: `twinsite members add` adds it")
+    } else {
+        format!("{other} refuses this node: {why}")
+    }
+}
+
+/// The remedy for a node whose data directory was emptied or replaced.
+pub fn another_disk(me: &str, other: &str) -> String {
+    format!(
+        "{other} knows this node with another disk, so what it had agreed to is lost here: stop it, move the data \
+         directory away, and give it a new node id with `twinsite members replace {me}`"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_consensus::Refused;
+    use twinsite_model::NodeId;
+
+    fn nodes() -> Vec<NodeSpec> {
+        let spec = include_str!("../../../../deploy/example/cluster.toml");
+        twinsite_model::spec::from_toml(spec).unwrap().nodes
+    }
+
+    fn found(answers: &[Answer], own: Option<&str>) -> Option<String> {
+        let nodes = nodes();
+        let answers: Vec<_> = nodes.iter().skip(1).zip(answers.iter().cloned()).collect();
+        reason("gra-1", &answers, own.map(str::to_owned), WallTime(86_400_000))
+    }
+
+    fn unreachable() -> Answer {
+        Answer::NoConnection(Mismatch::Unreachable("connection refused".to_owned()))
+    }
+
+    #[test]
+    fn one_node_that_hears_this_one_is_enough_unless_another_refuses_it() {
+        assert_eq!(found(&[], None), None, "a node alone");
+        assert_eq!(found(&[unreachable(), Answer::Accepted], Some("ended")), None);
+        let disk = Refused::OtherDisk(NodeId(1)).to_string();
+        let said = found(&[Answer::Accepted, Answer::Refused(disk)], None).unwrap();
+        assert!(said.contains("another disk") && said.contains("members replace gra-1"), "{said}");
+    }
+
+    #[test]
+    fn words_of_a_refusal_lead_to_its_remedy() {
+        let removed = [Refused::Retired(NodeId(1)).to_string(), "node 1 was removed for good".to_owned()];
+        for why in removed {
+            let said = found(&[Answer::Refused(why)], None).unwrap();
+            assert!(said.contains("this node was removed") && said.contains("new node id"), "{said}");
+        }
+        let said = found(&[Answer::Refused("node 9 is not in the specification".to_owned())], None).unwrap();
+        assert!(said.contains("`twinsite members add`"), "{said}");
+        let said = found(&[Answer::Refused("something new".to_owned())], None).unwrap();
+        assert!(said.contains("something new"), "{said}");
+    }
+
+    #[test]
+    fn a_reason_goes_before_silence() {
+        let said = found(&[unreachable(), unreachable()], None).unwrap();
+        assert!(said.contains("no other node is reached") && said.contains("connection refused"), "{said}");
+        let clock = Answer::NoConnection(Mismatch::TheirsBeginsLater);
+        let said = found(&[unreachable(), clock.clone()], None).unwrap();
+        assert!(said.contains("1970-01-02") && said.contains("set the clock"), "{said}");
+        assert_eq!(found(&[unreachable(), clock], Some("it has ended")).unwrap(), "it has ended");
+    }
+}

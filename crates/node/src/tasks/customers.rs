@@ -1,0 +1,54 @@
+//! Clients of the providers for which this host has credentials.
+
+use std::sync::Arc;
+use twinsite_floating_ip::routed::{Destination, Exec, HetznerRobot, Ovh, RoutedApi, TlsSetupError};
+use twinsite_host::config::ProvidersConfig;
+use twinsite_model::spec::ProviderKind;
+
+/// The providers that this host has credentials for.
+#[derive(Clone, Default)]
+pub struct Customers {
+    pub(super) ovh: Option<Ovh>,
+    pub(super) hetzner_robot: Option<HetznerRobot>,
+    pub(super) exec: Option<Exec>,
+}
+
+/// Why a provider cannot be called as `node.toml` says.
+#[derive(Debug, thiserror::Error)]
+#[error("[provider.{provider}]: {problem}")]
+pub struct ProviderSetupError {
+    provider: &'static str,
+    problem: String,
+}
+
+impl Customers {
+    /// Calls nobody yet.
+    ///
+    /// # Errors
+    ///
+    /// See [`ProviderSetupError`].
+    pub fn new(config: &ProvidersConfig) -> Result<Self, ProviderSetupError> {
+        let problem = |provider, problem| ProviderSetupError { provider, problem };
+        let told = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
+        let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
+        Ok(Self {
+            ovh: ovh.map(Ovh::new).transpose().map_err(told("ovh"))?,
+            hetzner_robot: config
+                .hetzner_robot()
+                .map(HetznerRobot::new)
+                .transpose()
+                .map_err(told("hetzner-robot"))?,
+            exec: config.exec().map(Exec::new),
+        })
+    }
+
+    /// The way to the provider of an address; none without credentials, or for one that no provider routes.
+    pub fn way(&self, provider: ProviderKind, to: Destination) -> Option<Arc<dyn RoutedApi>> {
+        match provider {
+            ProviderKind::Loopback | ProviderKind::Netlink => None,
+            ProviderKind::Ovh => self.ovh.as_ref().map(|ovh| ovh.route(to)),
+            ProviderKind::HetznerRobot => self.hetzner_robot.as_ref().map(|robot| robot.route(to)),
+            ProviderKind::Exec => self.exec.as_ref().map(|exec| exec.route(to)),
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! What follows the state in this program: the way to the other nodes, probes, routing, rooms, the public API. How it is
+//! followed is in `twinsite-agents`.
+
+use super::announcing::Announced;
+use super::hands;
+use super::media::{Media, Rejoining};
+use super::providers::Runners;
+use super::shared::Shared;
+use crate::incident::Incidents;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Employer, Follower, QuorumWatch, Surroundings, Tools};
+use twinsite_api::WatchHub;
+use twinsite_consensus::{Change, TokioRuntime};
+use twinsite_health::{OutsideProbes, UpstreamProbes, UpstreamTarget};
+use twinsite_host::config::NodeConfig;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{
+    ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
+};
+use twinsite_proxy::{Closing, RoutingTable};
+
+/// How often it is looked whether a drained address is empty.
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+/// How long clients may take to be told that an address is routed elsewhere.
+const GOODBYE: Duration = Duration::from_millis(500);
+
+/// What follows the state in this program.
+pub(super) struct Here {
+    /// What the node's tasks share.
+    pub shared: Arc<Shared>,
+    /// What this host knows by itself.
+    pub config: NodeConfig,
+    /// Probes of upstreams; a witness has none.
+    pub upstreams: Option<Arc<UpstreamProbes>>,
+    /// Probes of floating IPs from outside.
+    pub outside: Arc<OutsideProbes>,
+    /// Delivery of `announcedIp`.
+    pub announced: Announced,
+    /// Media that comes to floating IPs.
+    pub media: Media,
+    /// Rooms that must be entered anew.
+    pub rejoining: Rejoining,
+    /// Changes for the public API.
+    pub hub: WatchHub,
+    /// Changes for reports of what nobody planned.
+    pub incidents: Incidents,
+    /// Who calls the providers of routed addresses.
+    pub providers: Runners,
+    /// Ends them.
+    pub stop: CancellationToken,
+}
+
+impl Here {
+    /// Has it follow.
+    pub(super) fn follow(self, quorum: QuorumWatch) -> Follower<TokioRuntime, crate::peer::Peers, Self> {
+        let shared = &self.shared;
+        let employer = Employer {
+            me: shared.me,
+            incarnation: shared.incarnation,
+            raft: shared.raft.clone(),
+            brain: shared.brain.clone(),
+            peers: shared.peers.clone(),
+            supervisor: shared.supervisor.clone(),
+            hands: shared.hands.clone(),
+            report_soon: Arc::clone(&shared.report_soon),
+        };
+        Follower::new(employer, quorum, self)
+    }
+}
+
+impl Here {
+    /// Every node says so; who leads counts it, so that the sum over all nodes is the number of drills.
+    fn drill_ended(&self, drill: DrillId, name: &str, outcome: DrillOutcome) {
+        let outcome = outcome.as_str();
+        tracing::warn!(%drill, name, outcome, "the drill is over");
+        if self.shared.raft.status().borrow().is_leader {
+            metrics::counter!("twinsite_drills_total", "outcome" => outcome).increment(1);
+        }
+    }
+}
+
+impl Here {
+    /// A provider routes an address to its new owner now. Nothing of the clients that are connected here arrives any more;
+    /// what is said may still reach them, and then they come again at once.
+    fn routed_away(&self, state: &State, ip: &FloatingIpName) {
+        let is_routed = |ip| state.spec.as_ref()?.floating_ip(ip).map(|ip| ip.provider.is_routed());
+        let is_mine = state.owner(ip).is_some_and(|owner| owner.node == self.shared.me);
+        let Some(proxy) = self.shared.proxy.clone().filter(|_| is_routed(ip) == Some(true) && !is_mine)
+        else {
+            return;
+        };
+        let ip = ip.clone();
+        tokio::spawn(async move { proxy.close_floating(&ip, Closing::Planned, GOODBYE).await }.boxed());
+    }
+}
+
+impl Surroundings for Here {
+    fn begin(&mut self, state: &Arc<State>) {
+        self.hub.reset(Arc::clone(state));
+        self.rejoining.begin(state);
+        // Any upstream may have been away meanwhile, and others have moved its rooms.
+        for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
+            self.shared.sessions.upstream_lost(&upstream.name);
+        }
+    }
+
+    fn publish(&mut self, change: &Change) {
+        let (revision, wall) = (change.revision, change.state.wall);
+        self.hub.publish(revision, wall, change.events.clone(), Arc::clone(&change.state));
+        self.incidents.tell(change);
+    }
+
+    fn configure(&mut self, spec: &ClusterSpec) {
+        self.shared.peers.update(spec);
+        if let Some(proxy) = &self.shared.proxy {
+            let addresses = |node: &NodeSpec| {
+                node.http.iter().map(SocketAddr::ip).chain([node.peer.ip()]).collect::<Vec<_>>()
+            };
+            proxy.set_nodes(spec.nodes.iter().flat_map(addresses).collect());
+        }
+        let timing = spec.timing();
+        if let Some(upstreams) = &self.upstreams {
+            upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
+        }
+        // At a routed address that this host has itself it would see nobody else.
+        let is_here = |ip: &FloatingIpSpec| {
+            ip.provider.is_routed() && spec.candidates(ip).any(|node| node.id == self.shared.me)
+        };
+        let targets = spec.floating_ips.iter().filter(|ip| !is_here(ip)).filter_map(|ip| {
+            let port = ip.probe_port()?;
+            let address = SocketAddr::new(ip.address, port);
+            // Across a translating network the other ports may not be led on.
+            let is_direct = self.config.dial.resolve(address) == address;
+            let others = ip.ports.iter().copied().filter(|other| is_direct && *other != port).collect();
+            Some((ip.name.clone(), address, others))
+        });
+        let interval = (timing.lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let patience = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+        self.outside.configure(interval, patience, targets.collect());
+        self.announced.configure(spec);
+        self.providers.follow(spec, &self.shared, &self.stop);
+        self.media.configure(spec);
+    }
+
+    fn follow(&mut self, state: &State, events: &[Event]) {
+        if let Some(proxy) = &self.shared.proxy {
+            proxy.publish(RoutingTable::build(state));
+        }
+        for event in events {
+            match event {
+                Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {
+                    self.shared.sessions.upstream_lost(upstream);
+                }
+                Event::OwnerChanged { ip, .. } => {
+                    self.outside.probe_soon(ip);
+                    self.media.moved();
+                }
+                Event::StepFinished { ip, step: Step::Observe, result: StepResult::Done, .. } => {
+                    self.routed_away(state, ip);
+                }
+                Event::AnnouncedChanged { upstream, address, .. } => {
+                    self.rejoining.announced(state, upstream, *address, self.shared.proxy.as_ref());
+                }
+                Event::DrillBegan { drill, name, by, runner, until } => {
+                    tracing::warn!(%drill, name, by, %runner, %until, "a drill begins");
+                }
+                Event::DrillStopped { drill, by, reason } => {
+                    tracing::warn!(%drill, by, reason, "the drill is to end");
+                }
+                Event::DrillEnded { drill, name, outcome } => self.drill_ended(*drill, name, *outcome),
+                _ => {}
+            }
+        }
+        let drains = state.drains.iter().map(|(upstream, drain)| (upstream.clone(), drain.since)).collect();
+        self.shared.sessions.put_drains(drains);
+        self.announced.again.notify_one();
+    }
+
+    fn tools(&mut self, ip: &FloatingIpSpec) -> Option<Tools> {
+        let (Some(proxy), Some(guard)) = (&self.shared.proxy, &self.shared.guard) else { return None };
+        if ip.provider.is_routed() {
+            return Some(hands::routed(ip, self.config.lasting_interface(ip), proxy, guard, &self.shared));
+        }
+        Some(hands::tools(ip, self.config.interface(ip), proxy, guard, &self.shared.connections))
+    }
+
+    fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()> {
+        let Some(proxy) = self.shared.proxy.clone() else { return Box::pin(std::future::pending()) };
+        let state = self.shared.raft.state();
+        let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        if named.is_some_and(|ip| ip.provider.is_routed()) {
+            // Who was sent away now would come again to this very node, until the provider has changed its routes.
+            return Box::pin(std::future::ready(()));
+        }
+        let ip = ip.clone();
+        tracing::debug!(%ip, load = ?proxy.in_flight(&ip), "draining");
+        proxy.drain_floating(&ip, (limit / 2).min(Duration::from_millis(500)));
+        Box::pin(async move {
+            loop {
+                let load = proxy.in_flight(&ip);
+                if load.requests == 0 && load.tunnels <= load.late_tunnels {
+                    return;
+                }
+                tokio::time::sleep(DRAIN_POLL).await;
+            }
+        })
+    }
+
+    fn undrain(&mut self, ip: &FloatingIpName) {
+        if let Some(proxy) = &self.shared.proxy {
+            proxy.undrain_floating(ip);
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! How this node sees the cluster, as metrics: read when Prometheus asks, so that they are never older than the answer.
+
+use super::shared::Shared;
+use std::fmt::{Display, Write};
+use twinsite_agents::timing;
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::RedisPart;
+use twinsite_model::spec::NodeKind;
+use twinsite_model::{State, Verdict};
+use twinsite_sessions::StoreStatus;
+
+/// Text in the form of Prometheus.
+pub(super) fn text(shared: &Shared) -> String {
+    let state = shared.raft.state();
+    let leads = shared.raft.status().borrow().is_leader;
+    let mut page = Page::default();
+    if let Some(spec) = &state.spec
+        && let Some(me) = spec.node(shared.me)
+    {
+        let kind = match me.kind {
+            NodeKind::Proxy => "proxy",
+            NodeKind::Witness => "witness",
+            NodeKind::Edge => "edge",
+        };
+        let labels: [(_, &dyn Display); 5] = [
+            ("cluster", &spec.cluster),
+            ("node", &me.name),
+            ("site", &me.site),
+            ("kind", &kind),
+            ("version", &env!("CARGO_PKG_VERSION")),
+        ];
+        page.begin("twinsite_node_info");
+        page.line("twinsite_node_info", &labels, 1);
+    }
+    page.number("twinsite_leads", u64::from(leads));
+    let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+    page.number("twinsite_quorum_known", u64::from(quorum));
+    let store = matches!(*shared.sessions.store_status().borrow(), StoreStatus::Up { .. });
+    page.number("twinsite_sessions_store_up", u64::from(store));
+    page.number("twinsite_paused", u64::from(state.pause.is_some()));
+    page.number("twinsite_revision", state.revision.0);
+
+    page.begin("twinsite_floating_ip_answers");
+    for (ip, hands) in shared.hands.now().iter() {
+        let answers = hands.observe().attached.is_some();
+        page.line("twinsite_floating_ip_answers", &[("ip", ip)], u64::from(answers));
+    }
+    page.begin("twinsite_floating_ip_owner");
+    for (ip, owned) in &state.floating_ips {
+        let owner = owned.owner.as_ref().and_then(|owner| state.spec.as_ref()?.node(owner.node));
+        if let Some(owner) = owner {
+            let labels: [(_, &dyn Display); 3] = [("ip", ip), ("node", &owner.name), ("site", &owner.site)];
+            page.line("twinsite_floating_ip_owner", &labels, 1);
+        }
+    }
+    page.begin("twinsite_floating_ip_epoch");
+    for (ip, owned) in &state.floating_ips {
+        page.line("twinsite_floating_ip_epoch", &[("ip", ip)], owned.epoch.0);
+    }
+    page.begin("twinsite_upstream_verdict");
+    for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
+        let agreed = state.verdict(&upstream.name);
+        for verdict in [Verdict::Healthy, Verdict::Unhealthy, Verdict::Draining, Verdict::Unknown] {
+            let word = verdict.as_str();
+            let labels: [(_, &dyn Display); 3] =
+                [("upstream", &upstream.name), ("site", &upstream.site), ("verdict", &word)];
+            page.line("twinsite_upstream_verdict", &labels, u64::from(agreed == verdict));
+        }
+    }
+    redis(shared, &state, &mut page);
+    page.0
+}
+
+/// The Redis of meeting servers, where there is one.
+fn redis(shared: &Shared, state: &State, page: &mut Page) {
+    if let Some(primary) = state.redis.usable()
+        && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
+    {
+        page.begin("twinsite_redis_primary");
+        page.line("twinsite_redis_primary", &[("node", &node.name), ("site", &node.site)], 1);
+    }
+    if let Some(server) = shared.redis.beside.now::<TokioRuntime>() {
+        let (leads, replicas) = match server.part {
+            RedisPart::Primary { replicas } => (true, replicas),
+            RedisPart::Replica { .. } => (false, 0),
+        };
+        page.number("twinsite_redis_server_leads", u64::from(leads));
+        page.number("twinsite_redis_server_replicas", replicas.into());
+        page.number("twinsite_redis_server_offset_bytes", server.offset);
+        page.number("twinsite_redis_server_keys", server.keys);
+        if let Some(silence) = server.silence {
+            page.number("twinsite_redis_server_silence_seconds", silence.as_secs());
+        }
+    }
+    if let Some(counts) = shared.redis.endpoint() {
+        page.number("twinsite_redis_endpoint_clients", counts.clients);
+        page.number("twinsite_redis_endpoint_waiting", counts.waiting);
+        page.number("twinsite_redis_endpoint_waiting_bytes", counts.waiting_bytes);
+        page.number("twinsite_redis_endpoint_away_seconds", counts.away_ms / 1_000);
+        page.count("twinsite_redis_endpoint_answered_total", counts.answered);
+        page.count("twinsite_redis_endpoint_unanswered_total", counts.unanswered);
+        page.count("twinsite_redis_endpoint_unknown_total", counts.unknown);
+        page.count("twinsite_redis_endpoint_repeated_total", counts.repeated);
+        page.count("twinsite_redis_endpoint_stale_total", counts.stale);
+    }
+}
+
+/// Names hold neither quotes nor backslashes nor line ends, so that labels need no escaping.
+type Labels<'a> = [(&'a str, &'a dyn Display)];
+
+#[derive(Default)]
+struct Page(String);
+
+impl Page {
+    fn begin(&mut self, name: &str) {
+        self.0 += &format!("# TYPE {name} gauge\n");
+    }
+
+    fn line(&mut self, name: &str, labels: &Labels<'_>, value: u64) {
+        let labels: Vec<_> = labels.iter().map(|(label, value)| format!("{label}=\"{value}\"")).collect();
+        let labels = if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
+        // Writing to a string cannot fail.
+        writeln!(self.0, "{name}{labels} {value}").ok();
+    }
+
+    /// What only grows.
+    fn count(&mut self, name: &str, value: u64) {
+        self.0 += &format!("# TYPE {name} counter\n");
+        self.line(name, &[], value);
+    }
+
+    fn number(&mut self, name: &str, value: u64) {
+        self.begin(name);
+        self.line(name, &[], value);
+    }
+}

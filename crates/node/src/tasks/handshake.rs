@@ -1,0 +1,217 @@
+//! A TLS handshake with another node, to find out which of the two refuses the other, and why.
+//!
+//! The connections of the consensus report only that they failed.
+
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use twinsite_host::identity::{Credentials, server_name};
+use twinsite_model::{ClusterName, WallTime};
+
+/// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
+/// client's certificate answers with an alert, any other one with its own settings.
+const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Why two nodes don't speak with each other.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Mismatch {
+    /// There is no connection.
+    Unreachable(String),
+    /// The other node's certificate begins later, by this host's clock.
+    TheirsBeginsLater,
+    /// The other node's certificate has ended, by this host's clock.
+    TheirsHasEnded,
+    /// The other node's certificate is of another authority than this node's.
+    OtherAuthority,
+    /// This node's certificate isn't valid now, by the other host's clock.
+    OursOutOfTime,
+    /// Anything else.
+    Other(String),
+}
+
+impl Mismatch {
+    /// For people: one line with the remedy. `other` is the other node, `now` this host's clock.
+    pub fn in_words(&self, other: &str, now: WallTime) -> String {
+        match self {
+            Self::TheirsBeginsLater => format!(
+                "the certificate of {other} begins only after {now}, the time of this host's clock: set the clock \
+                 (`timedatectl set-ntp true`)"
+            ),
+            Self::TheirsHasEnded => format!(
+                "the certificate of {other} had ended by {now}, the time of this host's clock: set the clock \
+                 (`timedatectl set-ntp true`); if it is right, renew the certificates of all nodes"
+            ),
+            Self::OursOutOfTime => format!(
+                "{other} refuses this node's certificate, which is not valid by the clock there: compare the clocks \
+                 of both hosts (`timedatectl`)"
+            ),
+            Self::OtherAuthority => format!(
+                "{other} has a certificate of another authority than this node: bring this host's files again from \
+                 the folder of the cluster"
+            ),
+            Self::Unreachable(why) => format!("{other} is not reached: {why}"),
+            Self::Other(why) => format!("{other} and this node cannot speak with each other: {why}"),
+        }
+    }
+}
+
+/// Prepares handshakes with this node's certificate.
+pub struct Handshake {
+    connector: TlsConnector,
+    name: ServerName<'static>,
+}
+
+impl Handshake {
+    /// Handshakes within a cluster.
+    ///
+    /// # Errors
+    ///
+    /// The certificate, its key or the authority's certificate cannot be used.
+    pub fn new(credentials: &Credentials, cluster: &ClusterName) -> io::Result<Self> {
+        let mut roots = RootCertStore::empty();
+        for authority in CertificateDer::pem_slice_iter(credentials.ca()) {
+            roots.add(authority.map_err(io::Error::other)?).map_err(io::Error::other)?;
+        }
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(credentials.cert()).collect();
+        let key = PrivateKeyDer::from_pem_slice(credentials.key()).map_err(io::Error::other)?;
+        let provider = Arc::new(twinsite_connector::crypto_provider());
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let mut config = builder
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots)
+            .with_client_auth_cert(chain.map_err(io::Error::other)?, key)
+            .map_err(io::Error::other)?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        let name = ServerName::try_from(server_name(cluster)).map_err(io::Error::other)?;
+        Ok(Self { connector: TlsConnector::from(Arc::new(config)), name })
+    }
+
+    /// Attempts a handshake with the server at the address.
+    pub async fn try_with(&self, address: SocketAddr, within: Duration) -> Result<(), Mismatch> {
+        let late = || Mismatch::Unreachable(format!("no answer within {} s", within.as_secs_f32()));
+        timeout(within, self.shake(address)).await.unwrap_or_else(|_| Err(late()))
+    }
+
+    async fn shake(&self, address: SocketAddr) -> Result<(), Mismatch> {
+        let unreachable = |error: io::Error| Mismatch::Unreachable(error.to_string());
+        let stream = TcpStream::connect(address).await.map_err(unreachable)?;
+        let mut tls = self.connector.connect(self.name.clone(), stream).await.map_err(|error| of(&error))?;
+        tls.write_all(PREFACE).await.map_err(|error| of(&error))?;
+        // The server looks at the client's certificate after the client believes to be done (RFC 8446 section 2).
+        match tls.read_u8().await {
+            Ok(_) => Ok(()),
+            Err(error) => Err(of(&error)),
+        }
+    }
+}
+
+fn of(error: &io::Error) -> Mismatch {
+    let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<rustls::Error>());
+    match cause {
+        Some(rustls::Error::InvalidCertificate(problem)) => match problem {
+            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+                Mismatch::TheirsBeginsLater
+            }
+            CertificateError::Expired | CertificateError::ExpiredContext { .. } => Mismatch::TheirsHasEnded,
+            // The authority of a cluster that was founded again has the same name and another key.
+            CertificateError::UnknownIssuer | CertificateError::BadSignature => Mismatch::OtherAuthority,
+            other => Mismatch::Other(other.to_string()),
+        },
+        Some(rustls::Error::AlertReceived(alert)) => match alert {
+            AlertDescription::CertificateExpired => Mismatch::OursOutOfTime,
+            AlertDescription::UnknownCA | AlertDescription::DecryptError => Mismatch::OtherAuthority,
+            other => Mismatch::Other(format!("it refuses this node's certificate ({other:?})")),
+        },
+        _ => Mismatch::Other(error.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rcgen::{CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, date_time_ymd};
+    use tokio::net::TcpListener;
+    use tokio_util::sync::CancellationToken;
+    use tonic::transport::server::TcpIncoming;
+    use tonic::transport::{Certificate, Identity, Server, ServerTlsConfig};
+
+    type Authority = CertifiedIssuer<'static, KeyPair>;
+    const WITHIN: Duration = Duration::from_secs(5);
+
+    fn authority() -> Authority {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(DnType::CommonName, "authority");
+        CertifiedIssuer::self_signed(params, KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap())
+            .unwrap()
+    }
+
+    /// A node's credentials, good between the first days of two years.
+    fn credentials(authority: &Authority, [from, until]: [i32; 2]) -> Credentials {
+        let mut params = CertificateParams::new(["demo.twinsite.internal".to_owned()]).unwrap();
+        (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let certificate = params.signed_by(&key, authority).unwrap();
+        let [ca, cert, key] =
+            [authority.pem(), certificate.pem(), key.serialize_pem()].map(String::into_bytes);
+        Credentials::from_pem(ca, cert, key).unwrap()
+    }
+
+    async fn shake(ours: &Credentials, theirs: &Credentials) -> Result<(), Mismatch> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let stop = CancellationToken::new();
+        let (health, service) = tonic_health::server::health_reporter();
+        drop(health);
+        let tls = ServerTlsConfig::new()
+            .identity(Identity::from_pem(theirs.cert(), theirs.key()))
+            .client_ca_root(Certificate::from_pem(theirs.ca()));
+        let server = Server::builder().tls_config(tls).unwrap().add_service(service);
+        let stopped = stop.clone().cancelled_owned();
+        tokio::spawn(async move {
+            server.serve_with_incoming_shutdown(TcpIncoming::from(listener), stopped).await
+        });
+        let handshake = Handshake::new(ours, &ClusterName::new("demo").unwrap()).unwrap();
+        let said = handshake.try_with(address, WITHIN).await;
+        stop.cancel();
+        said
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn who_refuses_whom_is_told_with_the_reason() {
+        let (one, other) = (authority(), authority());
+        let (good, ended, later) = ([2020, 2999], [2020, 2021], [2998, 2999]);
+        let node = |years| credentials(&one, years);
+        assert_eq!(shake(&node(good), &node(good)).await, Ok(()));
+        assert_eq!(shake(&node(good), &node(ended)).await, Err(Mismatch::TheirsHasEnded));
+        assert_eq!(shake(&node(good), &node(later)).await, Err(Mismatch::TheirsBeginsLater));
+        for years in [ended, later] {
+            assert_eq!(shake(&node(years), &node(good)).await, Err(Mismatch::OursOutOfTime), "{years:?}");
+        }
+        let stranger = credentials(&other, good);
+        assert_eq!(shake(&stranger, &node(good)).await, Err(Mismatch::OtherAuthority));
+        // Of the other authority by its certificate, but with the right one in `ca`: only the server sees it.
+        let (cert, key) = (stranger.cert().to_owned(), stranger.key().to_owned());
+        let half = Credentials::from_pem(one.pem().into_bytes(), cert, key).unwrap();
+        assert_eq!(shake(&half, &node(good)).await, Err(Mismatch::OtherAuthority));
+    }
+
+    #[tokio::test]
+    async fn a_closed_port_is_unreachable() {
+        let (listener, one) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), authority());
+        let address = listener.local_addr().unwrap();
+        drop(listener);
+        let handshake =
+            Handshake::new(&credentials(&one, [2020, 2999]), &ClusterName::new("demo").unwrap()).unwrap();
+        let said = handshake.try_with(address, WITHIN).await;
+        assert!(matches!(said, Err(Mismatch::Unreachable(_))), "{said:?}");
+    }
+}

@@ -1,0 +1,168 @@
+//! Connections for the servers of other nodes and operators: bounded, so that a stranger who opens them without end keeps nobody
+//! else out, and takes no descriptors that clients need.
+
+use futures_util::Stream;
+use futures_util::stream::unfold;
+use std::collections::HashMap;
+use std::io::{self, IoSlice};
+use std::net::IpAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpListener, TcpStream};
+use tonic::transport::server::{Connected, TcpConnectInfo};
+
+/// How long the kernel is left alone when a connection cannot be accepted: most likely there are no descriptors, and those
+/// who wait in its queue are not lost.
+const PAUSE: Duration = Duration::from_millis(20);
+/// How often that is said.
+const WARN_EVERY: Duration = Duration::from_secs(30);
+/// Connections of one address at once. A node has a few to each other one, a person one.
+const OF_ONE_MAX: usize = 64;
+/// Connections of all addresses at once.
+const OF_ALL_MAX: usize = 512;
+
+/// All that are accepted, without an end. tonic's own stream gives each failure to its server, which asks again at once: a
+/// core busy with nothing, on the threads that renew the lease.
+pub(super) fn incoming(
+    listener: TcpListener,
+    at: &'static str,
+) -> impl Stream<Item = io::Result<Guest>> + Send {
+    unfold((listener, Places::default(), None::<Instant>), move |(listener, places, mut warned)| async move {
+        loop {
+            match listener.accept().await {
+                Ok((stream, from)) => {
+                    let Some(place) = places.take(from.ip()) else {
+                        metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+                        continue; // which closes it
+                    };
+                    stream.set_nodelay(true).ok(); // only a matter of speed
+                    return Some((Ok(Guest { stream, _place: place }), (listener, places, warned)));
+                }
+                Err(error) => {
+                    metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+                    if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                        warned = Some(Instant::now());
+                        tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
+                    }
+                    tokio::time::sleep(PAUSE).await;
+                }
+            }
+        }
+    })
+}
+
+/// How many connections each address has.
+#[derive(Debug, Clone, Default)]
+struct Places(Arc<Mutex<HashMap<IpAddr, usize>>>);
+
+impl Places {
+    fn taken(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take(&self, of: IpAddr) -> Option<Place> {
+        let mut taken = self.taken();
+        let all: usize = taken.values().sum();
+        let own = taken.get(&of).copied().unwrap_or_default();
+        if own >= OF_ONE_MAX || all >= OF_ALL_MAX {
+            return None;
+        }
+        taken.insert(of, own + 1);
+        Some(Place { places: self.clone(), of })
+    }
+}
+
+/// One connection's place, until it ends.
+#[derive(Debug)]
+struct Place {
+    places: Places,
+    of: IpAddr,
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        let mut taken = self.places.taken();
+        if let Some(own) = taken.get_mut(&self.of) {
+            *own -= 1;
+            if *own == 0 {
+                taken.remove(&self.of);
+            }
+        }
+    }
+}
+
+/// A connection that has a place.
+#[derive(Debug)]
+pub(super) struct Guest {
+    stream: TcpStream,
+    _place: Place,
+}
+
+impl Connected for Guest {
+    type ConnectInfo = TcpConnectInfo;
+
+    fn connect_info(&self) -> TcpConnectInfo {
+        self.stream.connect_info()
+    }
+}
+
+impl AsyncRead for Guest {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, into)
+    }
+}
+
+impl AsyncWrite for Guest {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_address_cannot_take_the_places_of_all() {
+        let places = Places::default();
+        let address = |last: u8| IpAddr::from([10, 0, 0, last]);
+        let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.take(address(1)).unwrap()).collect();
+        assert!(places.take(address(1)).is_none());
+        held.push(places.take(address(2)).unwrap());
+        held.remove(0);
+        held.push(places.take(address(1)).unwrap());
+        for other in 3..=200 {
+            held.extend((0..OF_ONE_MAX).map_while(|_| places.take(address(other))));
+        }
+        assert_eq!(held.len(), OF_ALL_MAX);
+        held.clear();
+        assert!(places.taken().is_empty(), "who has gone takes no memory");
+    }
+}

@@ -1,0 +1,277 @@
+//! Media that comes to a floating IP: sent on to the instance whose ports they are, asked about from outside, and entered anew
+//! by who is in a room whose instance announces another address.
+
+use futures_util::FutureExt;
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
+use twinsite_controller::MediaView;
+use twinsite_controller::report::REPORT_MEDIA_MAX;
+use twinsite_floating_ip::{Forwarded, ForwardingError, forward_media, packets_are_not_forwarded};
+use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget};
+use twinsite_model::spec::{FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
+use twinsite_proxy::Proxy;
+
+/// How often the rules of this host are compared with what they should be.
+const COMPARE_EVERY: Duration = Duration::from_secs(1);
+/// Rooms are entered anew one after the other within this time, while media still comes by the former address; and within
+/// that, if it does not.
+const REJOIN_WITHIN: Duration = Duration::from_secs(10);
+const REJOIN_SOON: Duration = Duration::from_secs(2);
+
+/// A handle to the media of this node.
+#[derive(Clone)]
+pub(super) struct Media {
+    /// Of a node that may hold addresses.
+    site: Option<SiteName>,
+    wanted: Arc<Mutex<Wanted>>,
+    again: Arc<Notify>,
+    probes: Arc<MediaProbes>,
+}
+
+#[derive(Default)]
+struct Wanted {
+    rules: Vec<Forwarded>,
+    /// Whether there may be rules of ours: also after a life that left some.
+    may_be_there: bool,
+    /// What was last wrong: said once.
+    trouble: Option<String>,
+}
+
+impl Media {
+    /// Sends nothing on yet. A node that never holds an address only asks.
+    pub(super) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
+        let site = me.kind.may_own().then(|| me.site.clone());
+        let wanted = Wanted { may_be_there: site.is_some(), ..Wanted::default() };
+        Self { site, wanted: Arc::new(Mutex::new(wanted)), again: Arc::default(), probes: Arc::new(probes) }
+    }
+
+    /// Follows a new specification.
+    pub(super) fn configure(&self, spec: &ClusterSpec) {
+        let on_network = || spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
+        let may_hold = |ip: &&FloatingIpSpec| {
+            self.site.as_ref().is_some_and(|site| spec.owner_sites(ip).contains(&site))
+        };
+        let rules = on_network().filter(may_hold).map(|ip| {
+            let routes = spec.media_routes(ip.address);
+            Forwarded { address: ip.address, routes }
+        });
+        let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules = rules;
+        self.again.notify_one();
+        let plan = MediaPlan::of(spec).unwrap_or_default();
+        let asked = on_network().filter(|_| spec.media.forward).flat_map(|ip| {
+            plan.iter().map(|(upstream, ports)| MediaTarget {
+                ip: ip.name.clone(),
+                upstream: upstream.clone(),
+                address: SocketAddr::new(ip.address, ports.probe()),
+            })
+        });
+        self.probes.configure(asked.collect());
+    }
+
+    /// An address has moved.
+    pub(super) fn moved(&self) {
+        self.probes.probe_soon();
+    }
+
+    /// What was found from here.
+    pub(super) fn answers(&self) -> tokio::sync::watch::Receiver<MediaAnswers> {
+        self.probes.answers()
+    }
+
+    /// Keeps the rules of this host as they should be until cancelled.
+    pub(super) async fn keep(self, stop: CancellationToken) {
+        if self.site.is_none() {
+            return stop.cancelled().await;
+        }
+        loop {
+            self.reconcile().await;
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = self.again.notified() => {}
+                () = tokio::time::sleep(COMPARE_EVERY) => {}
+            }
+        }
+    }
+
+    /// Sends nothing on any more, and leaves no rule behind.
+    pub(super) async fn end(&self) {
+        self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules.clear();
+        self.reconcile().await;
+    }
+
+    async fn reconcile(&self) {
+        let wanted = Arc::clone(&self.wanted);
+        // One after the other, each by what is wanted when its turn comes.
+        let work = move || wanted.lock().unwrap_or_else(PoisonError::into_inner).reconcile();
+        drop(tokio::task::spawn_blocking(work).await); // an error only at the end of the process
+    }
+}
+
+impl Wanted {
+    fn reconcile(&mut self) {
+        if self.rules.is_empty() && !self.may_be_there {
+            return;
+        }
+        let trouble = match forward_media(&self.rules) {
+            Ok(changed) => {
+                self.may_be_there = !self.rules.is_empty();
+                if changed {
+                    tracing::info!(addresses = self.rules.len(), "rules for media were put right");
+                    metrics::counter!("twinsite_media_rules_written_total").increment(1);
+                }
+                let setting = self.rules.iter().find_map(|rules| packets_are_not_forwarded(rules.address));
+                setting.map(|key| format!("packets are not let through to other hosts; set {key} = 1"))
+            }
+            // Without the right to make rules there are none to remove.
+            Err(ForwardingError::NotAllowed) if self.rules.is_empty() => {
+                self.may_be_there = false;
+                None
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        metrics::gauge!("twinsite_media_forwarding").set(if trouble.is_none() && !self.rules.is_empty() {
+            1.0
+        } else {
+            0.0
+        });
+        if let Some(trouble) = trouble.as_ref().filter(|trouble| self.trouble.as_ref() != Some(trouble)) {
+            tracing::error!("{trouble}");
+        }
+        self.trouble = trouble;
+    }
+}
+
+/// What is reported of one floating IP.
+pub(super) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaView> {
+    let mut view = None;
+    for ((_, upstream), answer) in answers.iter().filter(|((of, _), _)| of == ip) {
+        let view: &mut MediaView = view.get_or_insert_default();
+        let lost = match answer {
+            MediaAnswer::Reached => {
+                view.reached += 1;
+                continue;
+            }
+            // Its configuration is not ours, and says nothing: nobody knows better than that its host is there.
+            MediaAnswer::Unattended => continue,
+            MediaAnswer::Misled { by } => format!("`{by}` answers at its ports"),
+            MediaAnswer::Silent => "no answer at its ports".to_owned(),
+        };
+        if view.lost.len() < REPORT_MEDIA_MAX {
+            view.lost.insert(upstream.clone(), lost);
+        }
+    }
+    view
+}
+
+/// The metric that is 1 while an instance announces an address.
+pub(super) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metrics::Gauge {
+    metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
+}
+
+/// Has rooms entered anew whose instance announces another address: who is in keeps the former one as long as he stays.
+#[derive(Debug, Default)]
+pub(super) struct Rejoining(BTreeMap<UpstreamName, IpAddr>);
+
+impl Rejoining {
+    /// What is announced when this node begins to follow: whatever has changed before is over.
+    pub(super) fn begin(&mut self, state: &State) {
+        self.0.clear();
+        for (upstream, record) in &state.announced {
+            self.note(upstream, record.address);
+        }
+    }
+
+    /// An instance announces this now. Says what it announced before, if that was something else.
+    fn note(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
+        let before = self.0.insert(upstream.clone(), address).filter(|before| *before != address);
+        if let Some(before) = before {
+            announced_gauge(upstream, before).set(0.0);
+        }
+        announced_gauge(upstream, address).set(1.0);
+        before
+    }
+
+    /// Whether who is in a room of the instance must come again. Its site's own address goes on working.
+    fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
+        let Some(before) = self.note(upstream, address) else { return false };
+        let spec = state.spec.as_ref();
+        let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
+        site.is_some_and(|site| site.announced_ip != Some(before))
+    }
+
+    /// Ends the tunnels of rooms that are concerned, room by room. Clients take it for trouble on the way and come again.
+    pub(super) fn announced(
+        &mut self,
+        state: &State,
+        upstream: &UpstreamName,
+        address: IpAddr,
+        proxy: Option<&Proxy>,
+    ) {
+        let is_stale = self.is_stale(state, upstream, address);
+        let Some(proxy) = proxy.filter(|_| is_stale) else { return };
+        let mut rooms = proxy.rooms_at(upstream);
+        if rooms.is_empty() {
+            return;
+        }
+        let still_works = state.spec.as_ref().is_some_and(|spec| spec.media.forward);
+        let within = if still_works { REJOIN_WITHIN } else { REJOIN_SOON };
+        tracing::info!(%upstream, rooms = rooms.len(), "rooms are entered anew: another address is announced");
+        let pause = within / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
+        fastrand::shuffle(&mut rooms);
+        tokio::spawn(
+            async move {
+                for room in rooms {
+                    room.end();
+                    tokio::time::sleep(pause).await;
+                }
+            }
+            .boxed(),
+        );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_who_was_told_an_address_that_has_moved_away_comes_again() {
+        let spec = include_str!("../../../../deploy/example/cluster.toml");
+        let spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let upstream = spec.upstreams[0].name.clone();
+        let (own, floating) = (spec.sites[0].announced_ip.unwrap(), spec.floating_ips[0].address);
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let mut rejoining = Rejoining::default();
+        let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
+        assert!(!after(own), "the first that is known");
+        assert!(!after(floating), "the site's own address goes on working");
+        assert!(!after(floating));
+        assert!(after(own));
+        assert!(!after(own), "once");
+    }
+
+    #[test]
+    fn what_is_lost_is_reported_and_what_nobody_tends_is_not() {
+        let (ip, other): (FloatingIpName, FloatingIpName) =
+            ("public".parse().unwrap(), "other".parse().unwrap());
+        let name = |name: &str| UpstreamName::new(name).unwrap();
+        let answers = [
+            ((ip.clone(), name("a")), MediaAnswer::Reached),
+            ((ip.clone(), name("b")), MediaAnswer::Unattended),
+            ((ip.clone(), name("c")), MediaAnswer::Silent),
+            ((ip.clone(), name("d")), MediaAnswer::Misled { by: "a".to_owned() }),
+        ];
+        let answers = Arc::new(BTreeMap::from(answers));
+        let view = view(&answers, &ip).unwrap();
+        assert_eq!(view.reached, 1);
+        assert_eq!(view.lost.keys().map(ToString::to_string).collect::<Vec<_>>(), ["c", "d"]);
+        assert_eq!(super::view(&answers, &other), None);
+    }
+}

@@ -1,0 +1,127 @@
+//! Where Prometheus finds a node: `/metrics`, and `/live` and `/ready` for whoever watches the process.
+
+use super::gauges;
+use super::readiness::Readiness;
+use super::shared::Shared;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use http::{Request, Response, StatusCode};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
+use std::convert::Infallible;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use twinsite_proxy::{Descriptors, Proxy};
+
+/// Scrapes that are answered at once; more wait in the kernel's queue.
+const CONNECTIONS_MAX: usize = 16;
+/// The longest wait for a request, and between requests.
+const IDLE_MAX: Duration = Duration::from_secs(15);
+/// How often old samples of histograms are folded, in the absence of scrapes.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// Buckets of every duration, in seconds: from a loopback round trip to a slow provider.
+const BUCKETS: [f64; 14] =
+    [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
+
+/// Starts to count. Once in a process.
+pub(super) fn install() -> Option<PrometheusHandle> {
+    let recorder = PrometheusBuilder::new().set_buckets(&BUCKETS).ok()?.build_recorder();
+    let handle = recorder.handle();
+    metrics::set_global_recorder(recorder).ok()?;
+    Some(handle)
+}
+
+/// Answers until cancelled.
+pub(super) async fn serve(
+    listener: TcpListener,
+    handle: PrometheusHandle,
+    shared: Arc<Shared>,
+    readiness: Readiness,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut upkeep = tokio::time::interval(UPKEEP_INTERVAL);
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            _ = upkeep.tick() => {
+                handle.run_upkeep();
+                continue;
+            }
+            accepted = listener.accept() => accepted,
+        };
+        let Ok((stream, _)) = accepted else {
+            // Out of descriptors: the connection waits in the kernel; asking again at once would only burn time.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
+        let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
+        tokio::spawn(
+            async move {
+                converse(stream, handle, shared, readiness).await;
+                drop(place);
+            }
+            .boxed(),
+        );
+    }
+}
+
+async fn converse(stream: TcpStream, handle: PrometheusHandle, shared: Arc<Shared>, readiness: Readiness) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let response = answer(request.uri().path(), &handle, &shared, &readiness);
+        async move { Ok::<_, Infallible>(response) }
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_MAX)
+        .serve_connection(TokioIo::new(stream), service);
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "a metrics connection ended early");
+    }
+}
+
+/// The descriptors of this process, under the names that Prometheus has for them. Before Linux 6.2 the kernel does not count
+/// those that are open, and to count them here would take too long.
+fn descriptors() -> String {
+    let max = Descriptors::now().max();
+    let open = std::fs::metadata("/proc/self/fd").map_or(0, |folder| folder.len());
+    let mut text = format!("# TYPE process_max_fds gauge\nprocess_max_fds {max}\n");
+    if open > 0 {
+        text += &format!("# TYPE process_open_fds gauge\nprocess_open_fds {open}\n");
+    }
+    text
+}
+
+fn answer(
+    path: &str,
+    handle: &PrometheusHandle,
+    shared: &Shared,
+    readiness: &Readiness,
+) -> Response<Full<Bytes>> {
+    let (status, body) = match path {
+        "/metrics" => {
+            let of_proxy = shared.proxy.as_ref().map(Proxy::metrics).unwrap_or_default();
+            (StatusCode::OK, handle.render() + &of_proxy + &gauges::text(shared) + &descriptors())
+        }
+        "/live" => (StatusCode::OK, "live\n".to_owned()),
+        "/ready" => match readiness.get() {
+            Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
+            Err(why) if why.is_empty() => (StatusCode::SERVICE_UNAVAILABLE, "not ready\n".to_owned()),
+            Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {why}\n")),
+        },
+        _ => (StatusCode::NOT_FOUND, "try /metrics, /live or /ready\n".to_owned()),
+    };
+    let mut response = Response::new(Full::new(Bytes::from(body)));
+    *response.status_mut() = status;
+    response
+}

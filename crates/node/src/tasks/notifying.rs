@@ -1,0 +1,126 @@
+//! Whoever leads tells people what happens (`[notify]` in `node.toml`), and a watcher elsewhere that all is well.
+
+pub mod tidings;
+
+use super::Raft;
+use super::answers::node_name;
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::time::Duration;
+use tidings::Tidings;
+use tokio::sync::broadcast::{self, error::RecvError};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Machine, QuorumWatch, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::Notice;
+use twinsite_model::{ClusterName, Event, NodeName, State};
+use twinsite_notify::{Courier, HeartbeatConfig, Message, NotifyConfig, Target, Urgency, beat};
+
+/// Starts telling; nothing if there is nobody to tell.
+pub(super) fn start(
+    config: &NotifyConfig,
+    me: NodeName,
+    raft: &Raft,
+    quorum: &QuorumWatch,
+    notices: broadcast::Receiver<Notice>,
+    tasks: &mut JoinSet<()>,
+    stop: &CancellationToken,
+) {
+    let courier = Courier::start(Target::all(config), tasks, stop);
+    if !courier.is_idle() {
+        let teller = Teller { me, raft: raft.clone(), courier, tidings: Tidings::default() };
+        tasks.spawn(teller.run(notices, stop.clone()).boxed());
+    }
+    if let Some(heartbeat) = config.heartbeat.clone() {
+        tasks.spawn(show_life(heartbeat, raft.clone(), quorum.clone(), stop.clone()).boxed());
+    }
+}
+
+/// A message that says that messages arrive.
+pub fn trial(cluster: ClusterName, me: NodeName) -> Message {
+    Message {
+        version: Message::VERSION,
+        cluster,
+        node: me,
+        urgency: Urgency::Note,
+        about: "test".to_owned(),
+        title: "This is a test".to_owned(),
+        text: "Somebody typed `twinsite notify test`. Nothing has happened.".to_owned(),
+    }
+}
+
+struct Teller {
+    me: NodeName,
+    raft: Raft,
+    courier: Courier,
+    tidings: Tidings,
+}
+
+impl Teller {
+    async fn run(mut self, mut notices: broadcast::Receiver<Notice>, stop: CancellationToken) {
+        let (_, mut changes) = self.raft.subscribe();
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                notice = notices.recv() => match notice {
+                    Ok(notice) => self.notice(&notice),
+                    Err(RecvError::Lagged(_)) => {}
+                    Err(RecvError::Closed) => return,
+                },
+                change = changes.next() => match change {
+                    // Everybody sees the same changes: whoever leads speaks for all.
+                    Ok(change) if self.raft.status().borrow().is_leader => {
+                        change.events.iter().for_each(|event| self.event(event, &change.state));
+                    }
+                    Ok(_) => {}
+                    Err(_) => changes = self.raft.subscribe().1,
+                },
+            }
+        }
+    }
+
+    fn notice(&mut self, notice: &Notice) {
+        let state = self.raft.state();
+        let told = self.tidings.notice(TokioRuntime::boot_now(), notice, &|node| node_name(&state, node));
+        self.send(&state, told);
+    }
+
+    fn event(&mut self, event: &Event, state: &Arc<State>) {
+        let Event::OperationEnded { ip, operation, outcome } = event else { return };
+        let Some(ended) = state.history.iter().rev().find(|known| known.id == *operation) else { return };
+        let told = tidings::ended(ip, ended, *outcome, &|node| node_name(state, node));
+        self.send(state, told);
+    }
+
+    fn send(&self, state: &State, told: Option<tidings::Told>) {
+        let (Some(told), Some(spec)) = (told, &state.spec) else { return };
+        self.courier.send(&Message {
+            version: Message::VERSION,
+            cluster: spec.cluster.clone(),
+            node: self.me.clone(),
+            urgency: told.urgency,
+            about: told.about.to_owned(),
+            title: told.title,
+            text: told.text,
+        });
+    }
+}
+
+/// Only whoever leads a quorum says that all is well: if nobody does, the watcher hears nothing.
+async fn show_life(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, stop: CancellationToken) {
+    let mut beats = tokio::time::interval(config.every.0.max(Duration::from_secs(1)));
+    let mut was_heard = true;
+    while stop.run_until_cancelled(beats.tick()).await.is_some() {
+        let leads = raft.status().borrow().is_leader;
+        if !leads || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let heard = stop.run_until_cancelled(beat(&config)).await.unwrap_or(Ok(()));
+        if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
+            tracing::warn!(%error, "the watcher elsewhere does not hear that all is well");
+        }
+        was_heard = heard.is_ok();
+    }
+}

@@ -1,0 +1,231 @@
+//! What this node sees: probes, what was read back, what it holds and serves.
+
+use super::announcing::SeenAnnounced;
+use super::media;
+use super::preflight::Obstacles;
+use super::readiness::nothing_to_serve;
+use super::redis::RedisHere;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use tokio::sync::{Notify, watch};
+use twinsite_agents::{AllHands, Changed, Errands, Machine, Observations, Permits};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::report::REPORT_ROOMS_MAX;
+use twinsite_controller::{
+    AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, StoreView, UpstreamView,
+};
+use twinsite_health::{MediaAnswers, Opinion, OutsideAnswer};
+use twinsite_host::live_credentials::LiveCredentials;
+use twinsite_model::spec::SessionStoreKind;
+use twinsite_model::{FloatingIpName, Format, Incarnation, NodeId, Revision, State, Token, UpstreamName};
+use twinsite_proxy::Proxy;
+use twinsite_sessions::{Sessions, StoreStatus};
+
+/// Where observations are found.
+pub(super) struct Sources {
+    /// This node.
+    pub me: NodeId,
+    /// This life.
+    pub incarnation: Incarnation,
+    /// Opinions of upstreams.
+    pub upstreams: watch::Receiver<Arc<BTreeMap<UpstreamName, Opinion>>>,
+    /// What floating IPs answered from outside.
+    pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, OutsideAnswer>>>,
+    /// What instances announce.
+    pub announced: SeenAnnounced,
+    /// Which instances media reaches.
+    pub media: watch::Receiver<MediaAnswers>,
+    /// The token under which the announcement was last derived.
+    pub announced_token: Arc<Mutex<Token>>,
+    /// The floating IPs that this node may hold.
+    pub hands: AllHands,
+    /// What is known of the providers of routed ones.
+    pub errands: Errands,
+    /// The places of rooms.
+    pub sessions: Sessions,
+    /// The data plane; a witness has none.
+    pub proxy: Option<Proxy>,
+    /// Obstacles that keep this node from serving its addresses.
+    pub obstacles: watch::Receiver<Arc<Obstacles>>,
+    /// The nodes that answer pings.
+    pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// Whether this node is being shut down.
+    pub draining: Arc<AtomicBool>,
+    /// What the endpoint of this host may do, if it has one, and the Redis beside this node.
+    pub redis: (Option<Permits>, RedisHere),
+    /// Told when something changed that should be reported at once.
+    pub changed: Arc<Notify>,
+    /// Certificates in use.
+    pub credentials: LiveCredentials,
+}
+
+impl Observations for Sources {
+    fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport {
+        let embedded =
+            state.spec.as_ref().is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
+        let load = self.proxy.as_ref().map(|proxy| (proxy.load(), proxy.live_rooms()));
+        let rooms: BTreeSet<_> =
+            load.iter().flat_map(|(_, rooms)| rooms.iter().map(|(room, _)| *room)).collect();
+        let peers_heard = self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let (announced, unannounced) = self.announcements(state);
+        NodeReport {
+            node: self.me,
+            incarnation: self.incarnation,
+            seq,
+            format_max: Format::NEWEST,
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            applied: Revision(state.revision.0),
+            not_ready: self.not_ready(state),
+            draining: self.draining.load(Ordering::Relaxed),
+            store: self.store(),
+            peers_heard,
+            upstreams: full.then(|| self.upstreams()),
+            floating_ips: self.floating_ips(state),
+            announced,
+            unannounced,
+            site_reachable: self.is_site_reachable(state),
+            load: LoadView {
+                rooms: u32::try_from(rooms.len()).unwrap_or(u32::MAX),
+                tunnels: load.as_ref().map_or(0, |(load, _)| load.tunnels),
+            },
+            redis: self.redis.1.view(self.redis.0.as_ref()),
+            certificate: self.credentials.view(),
+            rooms_in_use: if embedded && full {
+                rooms.into_iter().take(REPORT_ROOMS_MAX).collect()
+            } else {
+                Vec::new()
+            },
+        }
+    }
+
+    async fn changed(&mut self) -> Changed {
+        tokio::select! {
+            Ok(()) = self.upstreams.changed() => Changed::Opinions,
+            () = self.changed.notified() => Changed::Rest,
+            Ok(()) = self.outside.changed() => Changed::Rest,
+            () = self.announced.changed() => Changed::Rest,
+            Ok(()) = self.media.changed() => Changed::Rest,
+            Ok(()) = self.obstacles.changed() => Changed::Rest,
+        }
+    }
+}
+
+/// What of an answer is told to others.
+pub(super) fn outside_view(answer: OutsideAnswer) -> OutsideView {
+    match answer {
+        OutsideAnswer::Answered { node, token, .. } => OutsideView::Answered { node, token },
+        OutsideAnswer::Silent { port, detail } => OutsideView::Silent { port, detail },
+    }
+}
+
+impl Sources {
+    fn not_ready(&self, state: &State) -> Option<String> {
+        let proxy = self.proxy.as_ref()?;
+        if self.upstreams.borrow().is_empty() {
+            return Some("no upstream has been probed yet".to_owned());
+        }
+        let ready =
+            if state.format < Format::AVAILABILITY { self.ready_for_all(state, proxy) } else { Ok(()) };
+        ready.err().or_else(|| nothing_to_serve(state, self.me, &self.obstacles.borrow()))
+    }
+
+    /// An older leader knows one reason for all addresses, and none for each.
+    fn ready_for_all(&self, state: &State, proxy: &Proxy) -> Result<(), String> {
+        if let Some(why) = self.unserved(state) {
+            return Err(why);
+        }
+        let mut ips = state.spec.iter().flat_map(|spec| &spec.floating_ips);
+        if !ips.any(|ip| !ip.tls_ports.is_empty()) {
+            return Ok(());
+        }
+        let why = proxy.certificates().nobody_because(TokioRuntime::wall_now());
+        why.map_or(Ok(()), |why| Err(format!("it has no certificate: {why}")))
+    }
+
+    /// Why what a provider would route here would be lost.
+    fn unserved(&self, state: &State) -> Option<String> {
+        let spec = state.spec.as_ref()?;
+        let hands = self.hands.now();
+        let mut routed =
+            hands.iter().filter(|(ip, _)| spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()));
+        routed.find_map(|(ip, hands)| Some(format!("{ip}: {}", hands.observe().error?)))
+    }
+
+    fn store(&self) -> StoreView {
+        let status = *self.sessions.store_status().borrow();
+        match status {
+            StoreStatus::Up { role: twinsite_sessions::Role::Embedded, .. } => StoreView::Embedded,
+            StoreStatus::Up { .. } => StoreView::Reachable,
+            StoreStatus::Down { why, .. } => StoreView::Unreachable { detail: why.to_string() },
+        }
+    }
+
+    fn upstreams(&self) -> Vec<UpstreamView> {
+        let opinions = self.upstreams.borrow();
+        let views = opinions.iter().map(|(upstream, opinion)| UpstreamView {
+            upstream: upstream.clone(),
+            healthy: opinion.healthy,
+            detail: opinion.detail.clone(),
+            age: opinion.probed_at.elapsed(),
+        });
+        views.collect()
+    }
+
+    fn floating_ips(&self, state: &State) -> BTreeMap<FloatingIpName, FloatingIpView> {
+        let mut views: BTreeMap<FloatingIpName, FloatingIpView> = BTreeMap::new();
+        for (ip, answer) in self.outside.borrow().iter() {
+            let ours =
+                state.spec.as_ref().map_or_else(|| answer.clone(), |spec| answer.for_cluster(&spec.cluster));
+            views.entry(ip.clone()).or_default().outside = Some(outside_view(ours));
+        }
+        for (ip, hands) in self.hands.now().iter() {
+            let view = views.entry(ip.clone()).or_default();
+            let seen = hands.observe();
+            (view.held, view.stranger) = (seen.attached, seen.stranger);
+            view.drained = hands.drained();
+            view.last_clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
+        }
+        for (ip, said) in self.errands.each::<TokioRuntime>() {
+            let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(&ip));
+            if named.is_some_and(|ip| ip.provider.is_routed()) {
+                let provider = said.provider();
+                let able = f64::from(u8::from(provider == ProviderView::Able));
+                metrics::gauge!("twinsite_provider_able", "floating_ip" => ip.to_string()).set(able);
+                let view = views.entry(ip).or_default();
+                (view.routing, view.errand, view.provider) = (said.routing, said.errand, Some(provider));
+            }
+        }
+        for (ip, why) in self.obstacles.borrow().iter() {
+            views.entry(ip.clone()).or_default().unable = Some(why.clone());
+        }
+        let media = self.media.borrow();
+        for (ip, view) in views.iter_mut().filter(|(_, view)| view.held.is_none()) {
+            view.media = media::view(&media, ip); // who holds it does not see what comes from outside
+        }
+        views
+    }
+
+    fn is_site_reachable(&self, state: &State) -> bool {
+        let Some(spec) = &state.spec else { return false };
+        let (site, opinions) = (spec.node(self.me).map(|node| &node.site), self.upstreams.borrow());
+        let mut own = spec.upstreams.iter().filter(|upstream| Some(&upstream.site) == site);
+        own.any(|upstream| opinions.get(&upstream.name).is_none_or(|opinion| !opinion.gone))
+    }
+
+    /// The instances that announce an address, and those that do not.
+    fn announcements(&self, state: &State) -> (Vec<AnnouncedView>, BTreeMap<UpstreamName, Option<String>>) {
+        let token = *self.announced_token.lock().unwrap_or_else(PoisonError::into_inner);
+        let (mut announced, mut unannounced) = (Vec::new(), BTreeMap::new());
+        for (upstream, seen) in self.announced.now() {
+            if let Some(record) = state.announced.get(&upstream) {
+                media::announced_gauge(&upstream, record.address).set(u8::from(seen == Ok(record.address)));
+            }
+            match seen {
+                Ok(address) => announced.push(AnnouncedView { upstream, address, token }),
+                Err(text) => drop(unannounced.insert(upstream, text)),
+            }
+        }
+        (announced, unannounced)
+    }
+}

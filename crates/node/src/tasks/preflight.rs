@@ -1,0 +1,215 @@
+//! Preflight checks: whether this node could serve each floating IP that it may own. They read files and ask the kernel.
+//! They bind no port, send no packet and change no state. So they run continuously, and the leader has the result
+//! before a failover.
+
+use super::shared::Shared;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::Machine;
+use twinsite_consensus::TokioRuntime;
+use twinsite_floating_ip::{Listener, Listeners, Program, obstacle};
+use twinsite_host::config::NodeConfig;
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
+
+/// Time between two looks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+
+/// Reason why this node could not serve an address, for each such address: one line with the remedy.
+pub(super) type Obstacles = BTreeMap<FloatingIpName, String>;
+
+/// Runs the checks of one node.
+pub(super) struct Preflight {
+    shared: Arc<Shared>,
+    config: NodeConfig,
+    found: watch::Sender<Arc<Obstacles>>,
+    programs: Programs,
+}
+
+impl Preflight {
+    /// Creates the checks for this node, and a receiver for their findings.
+    pub(super) fn new(shared: Arc<Shared>, config: NodeConfig) -> (Self, watch::Receiver<Arc<Obstacles>>) {
+        let (found, receiver) = watch::channel(Arc::default());
+        (Self { shared, config, found, programs: Programs::default() }, receiver)
+    }
+
+    /// Looks until cancelled.
+    pub(super) async fn run(mut self, stop: CancellationToken) {
+        loop {
+            // An interface query may block in the kernel for a long time. It must not delay other tasks.
+            let looked = tokio::task::spawn_blocking(move || {
+                let found = self.look();
+                (self, found)
+            });
+            let Ok((this, found)) = looked.await else { return };
+            self = this;
+            self.found.send_if_modified(|known| {
+                let changed = **known != found;
+                if changed {
+                    *known = Arc::new(found);
+                }
+                changed
+            });
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    fn look(&mut self) -> Obstacles {
+        let state = self.shared.raft.state();
+        let Some(spec) = &state.spec else { return Obstacles::new() };
+        let listeners = Listeners::read().unwrap_or_else(|error| {
+            tracing::debug!(%error, "the kernel does not tell who listens");
+            Listeners::default()
+        });
+        let mut found = Obstacles::new();
+        for ip in own(spec, self.shared.me) {
+            if let Some(why) = self.obstacle(ip, &listeners) {
+                found.insert(ip.name.clone(), why);
+            }
+        }
+        self.programs.forget_unasked();
+        found
+    }
+
+    fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &Listeners) -> Option<String> {
+        let seen = self.shared.hands.of(&ip.name).map(|hands| hands.observe()).unwrap_or_default();
+        let mut reasons = Vec::new();
+        if let Some(proxy) = self.shared.proxy.as_ref().filter(|_| !ip.tls_ports.is_empty()) {
+            let why = proxy.certificates().nobody_because(TokioRuntime::wall_now());
+            reasons.extend(why.map(|why| format!("it has no certificate for clients: {why}")));
+        }
+        if seen.attached.is_none() {
+            reasons.extend(self.config.interface(ip).and_then(|on| obstacle(ip.address, &on)));
+            let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
+            let nothing_taken = taken.is_empty();
+            reasons.extend(taken);
+            // A routed address is served all the time, or the provider would route clients to a closed port.
+            reasons.extend(seen.error.filter(|_| ip.provider.is_routed() && nothing_taken));
+        }
+        (!reasons.is_empty()).then(|| reasons.join("; "))
+    }
+}
+
+/// Addresses that a node may own.
+pub(super) fn own(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
+    spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
+}
+
+/// Ports of an address at which another program listens, with the remedy: a line for each.
+pub fn taken_ports(
+    ip: &FloatingIpSpec,
+    listeners: &Listeners,
+    mut program_of: impl FnMut(&Listener) -> Option<Program>,
+) -> Vec<String> {
+    let taken = |port: &u16| {
+        let address = SocketAddr::new(ip.address, *port);
+        listeners.in_the_way(address).find_map(|listener| {
+            let is_exact = listener.address == address;
+            if is_exact && ip.provider == ProviderKind::Loopback {
+                return None; // its present owner, another node of this machine
+            }
+            let program = program_of(listener);
+            let is_node = program.as_ref().is_some_and(is_node);
+            (!(is_exact && is_node)).then(|| taken_port(listener.address, program.as_ref()))
+        })
+    };
+    ip.ports.iter().filter_map(taken).collect()
+}
+
+/// Whether it is this process, or another one of this program.
+fn is_node(program: &Program) -> bool {
+    program.id == std::process::id() || program.name.starts_with("twinsite")
+}
+
+fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
+    let port = at.port();
+    match program {
+        Some(program) if is_node(program) => {
+            format!(
+                "port {port} is taken by this node itself, at {at}: write an address of this host in `http` and `https`"
+            )
+        }
+        Some(Program { name, .. }) => {
+            format!(
+                "port {port} is taken: `{name}` listens at {at}; stop it, or have it listen at another address"
+            )
+        }
+        None => format!(
+            "port {port} is taken: another program listens at {at}; `ss -ltnp 'sport = :{port}'` names it; stop it"
+        ),
+    }
+}
+
+/// Programs behind sockets. Finding one means to look through all processes, so each is looked for once.
+#[derive(Default)]
+struct Programs {
+    known: BTreeMap<u32, Option<Program>>,
+    asked: BTreeMap<u32, Option<Program>>,
+}
+
+impl Programs {
+    fn of(&mut self, listener: &Listener) -> Option<Program> {
+        let socket = listener.socket();
+        let known = self.asked.get(&socket).or_else(|| self.known.get(&socket)).cloned();
+        let program = known.unwrap_or_else(|| listener.program());
+        self.asked.insert(socket, program.clone());
+        program
+    }
+
+    /// Ends a round. Sockets that were not looked up are closed, or no longer block a port.
+    fn forget_unasked(&mut self) {
+        self.known = std::mem::take(&mut self.asked);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    fn address(provider: ProviderKind, at: SocketAddr) -> FloatingIpSpec {
+        let spec = include_str!("../../../../deploy/example/cluster.toml");
+        let spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let ip = spec.floating_ips[0].clone();
+        FloatingIpSpec { provider, address: at.ip(), ports: vec![at.port()], ..ip }
+    }
+
+    #[test]
+    fn a_port_that_another_program_has_is_named_with_the_program() {
+        let other = TcpListener::bind("0.0.0.0:0").unwrap();
+        let at = SocketAddr::new("127.44.8.1".parse().unwrap(), other.local_addr().unwrap().port());
+        let listeners = Listeners::read().unwrap();
+        let nginx = |_: &Listener| Some(Program { id: 7, name: "nginx".to_owned() });
+        for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
+            let said = taken_ports(&address(provider, at), &listeners, nginx);
+            assert!(said.len() == 1 && said[0].contains("`nginx` listens at 0.0.0.0:"), "{said:?}");
+        }
+        let hidden = taken_ports(&address(ProviderKind::Netlink, at), &listeners, |_| None);
+        assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
+        drop(other);
+        assert!(
+            taken_ports(&address(ProviderKind::Netlink, at), &Listeners::read().unwrap(), nginx).is_empty()
+        );
+    }
+
+    #[test]
+    fn a_listener_of_a_node_at_the_very_address_is_in_nobodys_way() {
+        let held = TcpListener::bind("127.44.8.2:0").unwrap();
+        let ip = address(ProviderKind::Netlink, held.local_addr().unwrap());
+        let listeners = Listeners::read().unwrap();
+        let named = |name: &str| {
+            let program = Program { id: 7, name: name.to_owned() };
+            taken_ports(&ip, &listeners, |_| Some(program.clone()))
+        };
+        assert!(named("twinsite").is_empty());
+        assert_eq!(named("nginx").len(), 1);
+    }
+}

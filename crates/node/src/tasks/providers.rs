@@ -1,0 +1,217 @@
+//! The ways from this host to the providers of routed addresses: as the specification names the addresses and servers, and
+//! `node.toml` the credentials. Looked after for as long as the node lives.
+
+use super::customers::Customers;
+use super::shared::Shared;
+use futures_util::FutureExt;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::Runner;
+use twinsite_floating_ip::Work;
+use twinsite_floating_ip::routed::{Destination, RoutedApi, RoutedError, Routing, Server};
+use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
+use twinsite_model::{BootTime, ClusterSpec, Errand, FloatingIpName};
+
+/// How often credentials, permissions and destinations are examined: keys end, and nobody notices until a failover.
+const EXAMINE_EVERY: Duration = Duration::from_mins(1);
+/// How long an examination may take.
+const EXAMINE_WITHIN: Duration = Duration::from_secs(30);
+
+/// An address with the servers that it may be routed to.
+pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Destination {
+    let servers = spec.nodes.iter().filter_map(|node| {
+        Some(Server {
+            node: node.id,
+            name: node.name.clone(),
+            server: node.server.clone()?,
+            is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
+        })
+    });
+    Destination { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
+}
+
+/// Everybody who goes on errands from here: one for each address, for this life of the node.
+#[derive(Default)]
+pub(super) struct Runners {
+    customers: Customers,
+    ways: BTreeMap<FloatingIpName, Arc<Way>>,
+}
+
+impl Runners {
+    /// Nobody yet.
+    pub(super) fn new(customers: Customers) -> Self {
+        Self { customers, ways: BTreeMap::new() }
+    }
+
+    /// Follows the specification.
+    pub(super) fn follow(&mut self, spec: &ClusterSpec, shared: &Shared, stop: &CancellationToken) {
+        for (name, way) in &self.ways {
+            if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
+                way.lead(None, |_| None);
+                shared.errands.forget(name);
+            }
+        }
+        for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
+            let goes = Some((ip.provider, destination(spec, ip)));
+            let make = |(provider, to)| self.customers.way(provider, to);
+            if let Some(way) = self.ways.get(&ip.name) {
+                way.lead(goes, make);
+                continue;
+            }
+            let way = Arc::new(Way::default());
+            way.lead(goes, make);
+            if way.api().is_none() {
+                continue; // without credentials, which do not change in this life
+            }
+            begin(ip.name.clone(), &way, shared, stop);
+            self.ways.insert(ip.name.clone(), way);
+        }
+    }
+}
+
+fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &CancellationToken) {
+    let runner = Runner {
+        ip: ip.clone(),
+        me: shared.me,
+        incarnation: shared.incarnation,
+        raft: shared.raft.clone(),
+        peers: shared.peers.clone(),
+        api: Arc::clone(way) as Arc<dyn RoutedApi>,
+        errands: shared.errands.clone(),
+        changed: Arc::clone(&shared.report_soon),
+    };
+    tokio::spawn(shared.supervisor.lasting("errands at a provider", runner.run(stop.clone())).boxed());
+    let (way, errands, soon) = (Arc::clone(way), shared.errands.clone(), Arc::clone(&shared.report_soon));
+    let stop = stop.clone();
+    let examining = async move {
+        loop {
+            if let Some(api) = way.api() {
+                let late = || vec!["the provider does not answer what it is asked".to_owned()];
+                let findings = timeout(EXAMINE_WITHIN, api.examine()).await.unwrap_or_else(|_| late());
+                for finding in &findings {
+                    tracing::warn!(%ip, "moving a floating IP would fail: {finding}");
+                }
+                if errands.found(&ip, findings) {
+                    soon.notify_one();
+                }
+            }
+            tokio::select! {
+                () = stop.cancelled() => return,
+                () = sleep(EXAMINE_EVERY) => {}
+                () = way.changed.notified() => {}
+            }
+        }
+    };
+    tokio::spawn(shared.supervisor.lasting("the examination of a provider", examining).boxed());
+}
+
+/// The way to the provider of one address, as it is now. Whoever goes it stays the same: two would go on one errand twice.
+#[derive(Default)]
+struct Way {
+    leads: Mutex<Leads>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct Leads {
+    to: Option<(ProviderKind, Destination)>,
+    api: Option<Arc<dyn RoutedApi>>,
+}
+
+impl Way {
+    /// Leads there from now on; what is known of calls under way is kept as long as nothing changes.
+    fn lead(
+        &self,
+        to: Option<(ProviderKind, Destination)>,
+        make: impl FnOnce((ProviderKind, Destination)) -> Option<Arc<dyn RoutedApi>>,
+    ) {
+        let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
+        if leads.to != to {
+            leads.api = to.clone().and_then(make);
+            leads.to = to;
+            self.changed.notify_one();
+        }
+    }
+
+    fn api(&self) -> Option<Arc<dyn RoutedApi>> {
+        self.leads.lock().unwrap_or_else(PoisonError::into_inner).api.clone()
+    }
+}
+
+fn nowhere() -> RoutedError {
+    RoutedError::Refused("no provider routes this address any more".to_owned())
+}
+
+impl RoutedApi for Way {
+    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(nowhere)?.routing().await })
+    }
+
+    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(nowhere)?.route(errand, until).await })
+    }
+
+    fn pause(&self, awaited: bool) -> Duration {
+        self.api().map_or(EXAMINE_EVERY, |api| api.pause(awaited))
+    }
+
+    fn examine(&self) -> Work<'_, Vec<String>> {
+        Box::pin(async move {
+            match self.api() {
+                Some(api) => api.examine().await,
+                None => Vec::new(),
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec() -> ClusterSpec {
+        let text = include_str!("../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(text).unwrap();
+        spec.floating_ips[0].provider = ProviderKind::Exec;
+        spec.floating_ips[0].sites.truncate(1);
+        for node in spec.nodes.iter_mut().take(3) {
+            node.server = Some(format!("server-{}", node.id).try_into().unwrap());
+        }
+        spec
+    }
+
+    #[test]
+    fn an_address_may_go_to_every_server_that_is_named() {
+        let spec = spec();
+        let to = destination(&spec, &spec.floating_ips[0]);
+        let servers: Vec<_> = to.servers.iter().map(|on| (on.server.as_str(), on.is_candidate)).collect();
+        assert_eq!(servers, [("server-1", true), ("server-2", true), ("server-3", false)]);
+    }
+
+    #[tokio::test]
+    async fn a_way_is_made_anew_only_where_it_leads_elsewhere() {
+        let spec = spec();
+        let config = "[exec]\nprogram = \"/nothing/here\"\n";
+        let customers = Customers::new(&toml::from_str(config).unwrap()).unwrap();
+        let way = Way::default();
+        assert!(way.api().is_none() && way.routing().await.is_err());
+        let to = || Some((ProviderKind::Exec, destination(&spec, &spec.floating_ips[0])));
+        let make = |(provider, to)| customers.way(provider, to);
+        way.lead(to(), make);
+        let first = way.api().unwrap();
+        way.lead(to(), make);
+        assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "what it knows is kept");
+        let mut other = to();
+        other.as_mut().unwrap().1.servers.pop();
+        way.lead(other, make);
+        assert!(!Arc::ptr_eq(&first, &way.api().unwrap()));
+        way.lead(None, make);
+        assert!(way.api().is_none());
+        let without = Customers::default();
+        assert!(without.way(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0])).is_none());
+    }
+}

@@ -1,0 +1,257 @@
+//! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
+//! report the same status.
+
+use super::contact;
+use super::preflight::{Obstacles, own};
+use super::removed::{REMOVED, is_removed};
+use super::shared::Shared;
+use arc_swap::ArcSwapOption;
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::timing;
+use twinsite_consensus::TokioRuntime;
+use twinsite_host::config::Loaded;
+use twinsite_host::service_manager;
+use twinsite_model::{NodeId, State};
+
+/// Time between two looks.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Time for which a node may be alone before it asks why. An election or a restart of the others takes less.
+const ALONE_MAX: Duration = Duration::from_secs(5);
+/// Time between two questions to the others while this node is alone.
+const ASK_EVERY: Duration = Duration::from_secs(5);
+/// Time between two lines in the journal.
+const LOG_EVERY: Duration = Duration::from_mins(1);
+/// Reason for a node that started less often than the cluster has recorded.
+const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
+                        empty the directory, and give the host a new id with `twinsite members replace`";
+
+/// Whether this node should be given work. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Readiness(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    running: AtomicBool,
+    problem: ArcSwapOption<String>,
+}
+
+impl Readiness {
+    /// Notes whether the node is between its start and its end.
+    pub(super) fn set(&self, running: bool) {
+        self.0.running.store(running, Ordering::Relaxed);
+    }
+
+    /// Whether the node is ready.
+    ///
+    /// # Errors
+    ///
+    /// The reason why it is not; empty while it starts or ends.
+    pub(super) fn get(&self) -> Result<(), String> {
+        if !self.0.running.load(Ordering::Relaxed) {
+            return Err(String::new());
+        }
+        self.0.problem.load().as_ref().map_or(Ok(()), |problem| Err(problem.to_string()))
+    }
+
+    fn find(&self, problem: Option<String>) {
+        self.0.problem.store(problem.map(Arc::new));
+    }
+}
+
+/// Keeps the readiness of a running node.
+pub(super) struct Watcher {
+    /// State shared by the node's tasks.
+    pub shared: Arc<Shared>,
+    /// Where the result is noted.
+    pub readiness: Readiness,
+    /// This host's local configuration.
+    pub loaded: Loaded,
+    /// Obstacles that keep this node from serving its addresses.
+    pub obstacles: watch::Receiver<Arc<Obstacles>>,
+    /// The node in a few words, for systemd.
+    pub about: String,
+}
+
+impl Watcher {
+    /// Looks until cancelled. It only informs: a node lives on without it.
+    pub(super) async fn run(self, stop: CancellationToken) {
+        let mut report = Report::default();
+        let mut doubt = Doubt::new(Instant::now());
+        let mut isolated = None;
+        loop {
+            let now = Instant::now();
+            if doubt.asks(self.is_in_touch(), now) {
+                isolated = contact::problem(&self.shared, &self.loaded).await;
+                doubt.answered(isolated.is_none(), Instant::now());
+            }
+            let state = self.shared.raft.state();
+            let unable = || nothing_to_serve(&state, self.shared.me, &self.obstacles.borrow());
+            let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
+            let recorded = state.nodes.get(&self.shared.me).map(|life| life.incarnation);
+            let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
+            let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
+            self.readiness.find(problem.clone());
+            report.tell(&self.about, problem, now);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(LOOK_EVERY) => {}
+            }
+        }
+    }
+
+    /// Whether other nodes hear this one, a quorum among them, and it follows what they agree on.
+    fn is_in_touch(&self) -> bool {
+        let shared = &self.shared;
+        let heard: BTreeSet<NodeId> =
+            shared.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
+        let is_alone = shared.raft.status().borrow().members.len() == 1;
+        quorum && (is_alone || !heard.is_empty()) && shared.raft.state().spec.is_some()
+    }
+}
+
+/// Schedule for checking that the other nodes accept this one: after its start, and whenever it is out of touch. The
+/// check at the start finds an emptied disk: such a node receives all messages, but its own are refused.
+#[derive(Debug)]
+struct Doubt {
+    since: Option<Instant>,
+    asked_at: Option<Instant>,
+}
+
+impl Doubt {
+    const fn new(start: Instant) -> Self {
+        Self { since: Some(start), asked_at: None }
+    }
+
+    fn asks(&mut self, in_touch: bool, now: Instant) -> bool {
+        if !in_touch {
+            self.since.get_or_insert(now);
+        }
+        let is_due = self.asked_at.is_none_or(|at| now - at >= ASK_EVERY);
+        is_due && self.since.is_some_and(|since| now - since >= ALONE_MAX)
+    }
+
+    /// `accepted`: there is no problem between this node and the others.
+    fn answered(&mut self, accepted: bool, now: Instant) {
+        if accepted {
+            self.since = None;
+        }
+        self.asked_at = Some(now);
+    }
+}
+
+/// The reason why a node could serve none of the addresses that it may own. `None`: it could, or may own none.
+pub(super) fn nothing_to_serve(state: &State, me: NodeId, obstacles: &Obstacles) -> Option<String> {
+    let spec = state.spec.as_ref()?;
+    let mut first = None;
+    for ip in own(spec, me) {
+        let why = obstacles.get(&ip.name)?;
+        first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
+    }
+    first
+}
+
+/// Status last reported to systemd and the journal.
+#[derive(Default)]
+struct Report {
+    told: Option<String>,
+    logged_at: Option<Instant>,
+    /// Whether the newest line in the journal reports that the node is not ready.
+    is_open: bool,
+}
+
+impl Report {
+    fn tell(&mut self, about: &str, problem: Option<String>, now: Instant) {
+        match &problem {
+            Some(why) if self.logged_at.is_none_or(|at| now - at >= LOG_EVERY) => {
+                (self.logged_at, self.is_open) = (Some(now), true);
+                tracing::warn!(%why, "not ready");
+            }
+            None if self.is_open => {
+                self.is_open = false;
+                tracing::info!("ready again");
+            }
+            _ => {}
+        }
+        if problem != self.told {
+            let status =
+                problem.as_ref().map_or_else(|| about.to_owned(), |why| format!("{about}: NOT READY: {why}"));
+            service_manager::status(&status);
+            self.told = problem;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_ready_while_it_runs_and_nothing_is_wrong() {
+        let readiness = Readiness::default();
+        assert_eq!(readiness.get(), Err(String::new()));
+        readiness.set(true);
+        assert_eq!(readiness.get(), Ok(()));
+        readiness.clone().find(Some("its clock is wrong".to_owned()));
+        assert_eq!(readiness.get(), Err("its clock is wrong".to_owned()));
+        readiness.find(None);
+        assert_eq!(readiness.get(), Ok(()));
+    }
+
+    #[test]
+    fn the_others_are_asked_after_the_start_and_when_out_of_touch() {
+        let start = Instant::now();
+        let mut doubt = Doubt::new(start);
+        assert!(!doubt.asks(true, start), "the others may be starting, too");
+        let soon = start + ALONE_MAX;
+        assert!(doubt.asks(true, soon));
+        doubt.answered(false, soon);
+        assert!(!doubt.asks(true, soon));
+        assert!(doubt.asks(true, soon + ASK_EVERY), "until they accept this node");
+        doubt.answered(true, soon + ASK_EVERY);
+        let later = start + Duration::from_hours(1);
+        assert!(!doubt.asks(true, later));
+        assert!(!doubt.asks(false, later));
+        assert!(doubt.asks(false, later + ALONE_MAX));
+    }
+
+    #[test]
+    fn one_address_that_could_be_served_is_enough() {
+        let spec = include_str!("../../../../deploy/example/cluster.toml");
+        let mut spec = twinsite_model::spec::from_toml(spec).unwrap();
+        let mut second = spec.floating_ips[0].clone();
+        second.name = "second".parse().unwrap();
+        let names = [spec.floating_ips[0].name.clone(), second.name.clone()];
+        spec.floating_ips = vec![spec.floating_ips[0].clone(), second];
+        let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
+        let state = State { spec: Some(Arc::new(spec)), ..State::default() };
+        let why = "port 80 is taken".to_owned();
+        let mut obstacles = Obstacles::from([(names[0].clone(), why.clone())]);
+        assert_eq!(nothing_to_serve(&state, me, &obstacles), None);
+        obstacles.insert(names[1].clone(), why);
+        assert!(nothing_to_serve(&state, me, &obstacles).is_some_and(|said| said.contains("port 80")));
+        assert_eq!(nothing_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
+    }
+
+    #[test]
+    fn the_journal_is_told_once_a_minute_at_most() {
+        let (mut report, begin) = (Report::default(), Instant::now());
+        let problem = || Some("its clock is wrong".to_owned());
+        report.tell("gra-1", problem(), begin);
+        report.tell("gra-1", problem(), begin + LOG_EVERY / 2);
+        assert_eq!(report.logged_at, Some(begin));
+        report.tell("gra-1", problem(), begin + LOG_EVERY);
+        assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
+        report.tell("gra-1", None, begin + LOG_EVERY);
+        assert_eq!((&report.told, report.is_open), (&None, false));
+        report.tell("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
+        assert!(!report.is_open, "it goes to and fro, and the journal has a line already");
+    }
+}

@@ -1,0 +1,246 @@
+//! The managed Redis, as far as this host goes: the server beside the node, and the line to the endpoint.
+
+use super::Raft;
+use crate::redis_guide::{Guide, LINE_BYTES_MAX, Said, TOLD_EVERY, socket};
+use futures_util::FutureExt;
+use std::io;
+use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::{UnixListener, UnixStream};
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{Order, Permits, QuorumWatch, RedisControl, Seen, ServerBeside, timing};
+use twinsite_consensus::TokioRuntime;
+use twinsite_controller::{RedisPart, RedisServerView, RedisView};
+use twinsite_host::config::NodeConfig;
+use twinsite_host::redis_settings::EndpointSettings;
+use twinsite_model::RedisLife;
+use twinsite_redis_endpoint::Counts;
+use twinsite_sessions::{Credentials, Inspected, RedisAdmin, RedisServer, SecretSource, Why};
+
+/// Time between two comparisons of the specification with the endpoint's settings.
+const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
+/// Pause after the settings could not be written.
+const SETTINGS_RETRY: Duration = Duration::from_secs(10);
+const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
+
+/// What this host has of the Redis of meeting servers, for whoever watches the node. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RedisHere {
+    /// The server beside this node.
+    pub beside: ServerBeside,
+    /// How the endpoint stands, and when it said so.
+    endpoint: Arc<Mutex<Option<(Instant, Counts)>>>,
+    /// Failure of the last completed inspection of the server.
+    error: Arc<Mutex<Option<Why>>>,
+}
+
+impl RedisHere {
+    /// The report for the leader.
+    pub(super) fn view(&self, permits: Option<&Permits>) -> RedisView {
+        RedisView {
+            endpoint: permits.map(Permits::view).unwrap_or_default(),
+            server: self.beside.now::<TokioRuntime>(),
+            server_error: self.error.lock().unwrap_or_else(PoisonError::into_inner).map(failure),
+            endpoint_waits: self.endpoint().is_some_and(|counts| counts.away_ms > 0),
+        }
+    }
+
+    fn note(&self, counts: Counts) {
+        let now = Some((Instant::now(), counts));
+        *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner) = now;
+    }
+
+    /// How the endpoint stands; none if there is none, or it has said nothing for a while.
+    pub(super) fn endpoint(&self) -> Option<Counts> {
+        let known = *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner);
+        known.filter(|(at, _)| at.elapsed() < 5 * TOLD_EVERY).map(|(_, counts)| counts)
+    }
+}
+
+/// As whom this host talks to Redis.
+pub fn credentials(node: &NodeConfig) -> Credentials {
+    let own = &node.sessions;
+    Credentials {
+        username: SecretSource::file_or_environment(own.username_file.as_deref(), "TWINSITE_REDIS_USERNAME"),
+        password: SecretSource::file_or_environment(own.password_file.as_deref(), PASSWORD_VARIABLE),
+    }
+}
+
+/// The way to a managed server, by its address.
+pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
+    let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
+    (server.credentials, server.dial) = (credentials(node), node.dial.clone());
+    let is_configured =
+        node.sessions.password_file.is_some() || std::env::var_os(PASSWORD_VARIABLE).is_some();
+    if let Some(file) = node.sessions.default_password_file.clone().filter(|_| !is_configured) {
+        server.credentials.password = SecretSource::File(file);
+    }
+    Some(server)
+}
+
+/// A failure of a managed server, with its remedy.
+pub fn failure(why: Why) -> String {
+    let remedy = match why {
+        Why::Authentication => "put its password into credentials/redis.password, and restart twinsite-node",
+        Why::Refused => "start it (`systemctl start redis-server@twinsite`), and check its `bind` and `port`",
+        Why::Loading => "wait until it has finished",
+        _ => "see `journalctl -u redis-server@twinsite` on its host",
+    };
+    format!("{why}; {remedy}")
+}
+
+/// Keeps the endpoint's settings equal to the agreed specification.
+pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWatch) {
+    let mut stored = None;
+    loop {
+        tokio::time::sleep(SETTINGS_INTERVAL).await;
+        let state = raft.state();
+        // Before it has heard of a quorum, a starting node may have an older state than the file.
+        if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
+            continue;
+        }
+        let Some(spec) = &state.spec else { continue };
+        let (settings, data) = (EndpointSettings::of(spec), data.clone());
+        let store = tokio::task::spawn_blocking(move || EndpointSettings::store(settings.as_ref(), &data));
+        if let Ok(Err(error)) = store.await {
+            tracing::warn!(%error, "settings of the Redis endpoint not written");
+            tokio::time::sleep(SETTINGS_RETRY).await;
+        } else {
+            stored = Some(state.spec_changed());
+        }
+    }
+}
+
+/// The server beside this node.
+pub(super) struct Beside {
+    config: NodeConfig,
+    here: RedisHere,
+    admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
+}
+
+impl Beside {
+    pub(super) fn new(config: NodeConfig, here: RedisHere) -> Self {
+        Self { config, here, admin: Mutex::default() }
+    }
+
+    fn admin(&self, at: SocketAddr) -> Option<Arc<RedisAdmin>> {
+        let mut known = self.admin.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, admin)) = known.as_ref().filter(|(known, _)| *known == at) {
+            return Some(Arc::clone(admin));
+        }
+        let server = managed(&self.config, at)?;
+        let admin = Arc::new(RedisAdmin::new(server, at));
+        *known = Some((at, Arc::clone(&admin)));
+        Some(admin)
+    }
+}
+
+impl RedisControl for Beside {
+    async fn look(&self, at: SocketAddr) -> Option<Seen> {
+        let seen = self.admin(at)?.inspect().await;
+        let error = seen.as_ref().map_or_else(|why| Some(*why), |seen| seen.partial.then_some(Why::Loading));
+        let before =
+            std::mem::replace(&mut *self.here.error.lock().unwrap_or_else(PoisonError::into_inner), error);
+        if let Some(why) = error.filter(|_| error != before) {
+            tracing::warn!(%at, why = %failure(why), "the Redis beside this node is unusable");
+        }
+        let Inspected {
+            life, leads, replicas, follows, linked, silence, offset, keys, paired, partial, ..
+        } = seen.ok()?;
+        let part = if leads { RedisPart::Primary { replicas } } else { RedisPart::Replica { linked } };
+        let (life, age) = (RedisLife(life), Duration::ZERO);
+        let server = RedisServerView { life, part, offset, keys, age, silence };
+        (!partial).then_some(Seen { server, follows, paired })
+    }
+
+    async fn order(&self, at: SocketAddr, order: Order) {
+        let Some(admin) = self.admin(at) else { return };
+        let done = match order {
+            Order::Lead { paired } => admin.lead(paired).await,
+            Order::Follow(other) => admin.follow(other).await,
+            Order::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
+                if let Some(replica) = managed(&self.config, other) {
+                    tokio::spawn(RedisAdmin::new(replica, other).request_acknowledgement().boxed());
+                }
+            }),
+        };
+        if let Err(why) = done {
+            tracing::warn!(%at, ?order, %why, "the Redis beside this node does not do what it is told");
+        }
+    }
+}
+
+/// Guides the endpoint of this host until cancelled.
+pub(super) async fn guide(
+    data: &Path,
+    permits: Permits,
+    here: RedisHere,
+    stop: CancellationToken,
+) -> io::Result<()> {
+    let path = socket(data);
+    if path.exists() {
+        std::fs::remove_file(&path)?; // of an earlier life
+    }
+    let listener = UnixListener::bind(&path)?;
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
+    loop {
+        let accepted = tokio::select! {
+            biased;
+            () = stop.cancelled() => return Ok(()),
+            accepted = listener.accept() => accepted,
+        };
+        let Ok((stream, _)) = accepted else {
+            tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors
+            continue;
+        };
+        let (permits, here, stop) = (permits.clone(), here.clone(), stop.clone());
+        tokio::spawn(
+            async move {
+                tracing::info!("the Redis endpoint of this host is here");
+                let end = stop.run_until_cancelled(converse(stream, permits, &here)).await;
+                tracing::info!(?end, "the Redis endpoint of this host is gone");
+            }
+            .boxed(),
+        );
+    }
+}
+
+async fn converse(stream: UnixStream, permits: Permits, here: &RedisHere) -> io::Result<()> {
+    let (read, mut write) = stream.into_split();
+    let mut guidance = permits.guidance();
+    let telling = async {
+        loop {
+            let guide = Guide::from(&*guidance.borrow_and_update());
+            let mut line = serde_json::to_vec(&guide)?;
+            line.push(b'\n');
+            write.write_all(&line).await?;
+            if guidance.changed().await.is_err() {
+                return Ok(());
+            }
+        }
+    };
+    let hearing = async {
+        let mut read = BufReader::new(read);
+        loop {
+            let mut line = Vec::new();
+            if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
+                return Ok(());
+            }
+            let said: Said = serde_json::from_slice(&line)?;
+            if let Some(upto) = said.upto {
+                permits.obeyed(upto.into());
+            }
+            if let Some(counts) = said.counts {
+                here.note(counts);
+            }
+        }
+    };
+    tokio::select! {
+        told = telling => told,
+        heard = hearing => heard,
+    }
+}

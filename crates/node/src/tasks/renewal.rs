@@ -1,0 +1,87 @@
+//! Renewed certificates for the connections to other nodes.
+
+use crate::peer::Peers;
+use arc_swap::ArcSwap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::Supervisor;
+use twinsite_consensus::grpc::{GrpcTransport, TlsError};
+use twinsite_consensus::{Destination, Lane, SnapshotTransfer, Transport, TransportError, pb};
+use twinsite_host::live_credentials::LiveCredentials;
+use twinsite_model::ClusterName;
+use twinsite_model::dial::DialMap;
+
+/// Transport of the consensus. After a renewal it dials with the new certificate; messages under way end on the former
+/// connections.
+#[derive(Clone)]
+pub struct RenewableTransport {
+    cluster: ClusterName,
+    dial: DialMap,
+    now: Arc<ArcSwap<GrpcTransport>>,
+}
+
+impl RenewableTransport {
+    /// Begins with the certificate in use.
+    pub fn new(cluster: ClusterName, dial: DialMap, credentials: &LiveCredentials) -> Result<Self, TlsError> {
+        let tls = credentials.now().peer_tls()?;
+        let first = GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls));
+        Ok(Self { cluster, dial, now: Arc::new(ArcSwap::from_pointee(first)) })
+    }
+}
+
+impl Transport for RenewableTransport {
+    async fn exchange(
+        &self,
+        to: &Destination,
+        lane: Lane,
+        message: pb::ExchangeRequest,
+        ttl: Duration,
+    ) -> Result<pb::ExchangeResponse, TransportError> {
+        self.now.load_full().exchange(to, lane, message, ttl).await
+    }
+
+    async fn install_snapshot(
+        &self,
+        to: &Destination,
+        snapshot: SnapshotTransfer,
+        ttl: Duration,
+    ) -> Result<pb::InstallSnapshotResponse, TransportError> {
+        self.now.load_full().install_snapshot(to, snapshot, ttl).await
+    }
+}
+
+/// Starts the tasks of a node that look for new certificate files and use them.
+pub(super) fn start(
+    credentials: &LiveCredentials,
+    peers: &Peers,
+    transport: RenewableTransport,
+    supervisor: &Supervisor,
+    stop: &CancellationToken,
+) {
+    let following = follow(credentials.clone(), peers.clone(), Some(transport), stop.clone());
+    tokio::spawn(supervisor.lasting("connections with the renewed certificate", following));
+    let looking = credentials.clone().follow_files(stop.clone());
+    tokio::spawn(supervisor.lasting("certificate files", looking));
+}
+
+/// Has all connections to other nodes made again whenever the certificate changes.
+pub async fn follow(
+    credentials: LiveCredentials,
+    peers: Peers,
+    transport: Option<RenewableTransport>,
+    stop: CancellationToken,
+) {
+    let mut changes = credentials.subscribe();
+    while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
+        let now = Arc::clone(&changes.borrow_and_update());
+        // Files that cannot be used together are never taken.
+        if let Ok(tls) = now.peer_tls() {
+            if let Some(RenewableTransport { cluster, dial, now }) = &transport {
+                now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));
+            }
+            peers.renew_certificate(tls);
+        }
+    }
+    stop.cancelled().await;
+}

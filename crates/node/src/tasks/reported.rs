@@ -1,0 +1,144 @@
+//! What nodes report to the leader, as the public API says it.
+
+use super::answers;
+use std::collections::{BTreeMap, BTreeSet};
+use twinsite_api::v1;
+use twinsite_controller::{
+    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisPart, RedisServerView,
+};
+use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
+
+/// The servers of the managed Redis, as the nodes beside them see them.
+pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
+    let seen = reports.iter().filter_map(|report| Some((report.node, report.redis.server?)));
+    let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
+    let leads = |part| matches!(part, RedisPart::Primary { .. });
+    let ahead = seen.iter().find(|(_, server)| leads(server.part)).map(|(_, server)| server.offset);
+    let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
+        node: node.0,
+        node_name: answers::node_name(state, *node),
+        primary: leads(server.part),
+        linked: match server.part {
+            RedisPart::Primary { replicas } => replicas > 0,
+            RedisPart::Replica { linked } => linked,
+        },
+        behind_bytes: ahead.filter(|_| !leads(server.part)).map(|ahead| ahead.saturating_sub(server.offset)),
+        silence_ms: server.silence.map(answers::millis),
+        keys: server.keys,
+    };
+    seen.iter().map(server).collect()
+}
+
+/// One line for each server of the managed Redis that cannot become primary. Empty on a follower, which has no reports.
+pub(super) fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<String> {
+    let Some(spec) = state.spec.as_ref().filter(|_| !reports.is_empty()) else { return Vec::new() };
+    let problems = spec.redis.servers.iter().filter_map(|server| {
+        let node = spec.node_named(&server.node)?.id;
+        let why = match reports.iter().find(|report| report.node == node) {
+            None => "its node is not heard; start `twinsite-node` there",
+            Some(report) if report.redis.server.is_some() => return None,
+            Some(report) => report.redis.server_error.as_deref().unwrap_or("it does not answer"),
+        };
+        Some(format!("the Redis beside {} ({}): {why}", server.node, server.address))
+    });
+    problems.collect()
+}
+
+/// Replaces the evidence and the announcements of the agreed state with the newest observations.
+pub(super) fn refresh_upstreams(
+    upstreams: &mut [v1::UpstreamState],
+    mut evidence: BTreeMap<UpstreamName, ProbeEvidence>,
+    reports: &[NodeReport],
+) {
+    let announcing: BTreeSet<_> =
+        reports.iter().flat_map(|report| &report.announced).map(|seen| &seen.upstream).collect();
+    for upstream in upstreams {
+        let Ok(name) = UpstreamName::new(upstream.name.as_str()) else { continue };
+        if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
+            (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(answers::millis(age)));
+        }
+        // An instance without `/announced` reports only to the node of its own host.
+        let text = reports.iter().filter_map(|report| report.unannounced.get(&name)).max();
+        if let Some(text) = text.filter(|text| text.is_some() || !announcing.contains(&name)) {
+            upstream.invalid_announcement.clone_from(text);
+            (upstream.announced_ip, upstream.announced_token, upstream.announced_since_ms) =
+                (String::new(), None, 0);
+        }
+    }
+}
+
+fn is_managed(state: &State, node: NodeId) -> bool {
+    state.spec.as_ref().is_some_and(|spec| spec.redis_server(node).is_some())
+}
+
+fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProbe {
+    let lost = media.lost.iter();
+    let lost = lost
+        .map(|(upstream, detail)| v1::LostMedia { upstream: upstream.to_string(), detail: detail.clone() });
+    v1::MediaProbe {
+        asked_by: answers::node_name(state, report.node),
+        reached: media.reached,
+        lost: lost.collect(),
+    }
+}
+
+/// Who holds each address, by each node's own kernel and by whoever asked from outside.
+pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingIpTruth> {
+    let pb = twinsite_api::convert::token_to_pb;
+    let truth = |ip: &FloatingIpName| {
+        let views = || reports.iter().filter_map(move |report| Some((report, report.floating_ips.get(ip)?)));
+        let held_by = views().filter_map(|(report, view)| {
+            let node_name = answers::node_name(state, report.node);
+            Some(v1::Holder { node: report.node.0, node_name, token: Some(pb(view.held?)) })
+        });
+        let outside = views().filter_map(|(report, view)| {
+            let asked_by = answers::node_name(state, report.node);
+            Some(match view.outside.as_ref()? {
+                OutsideView::Answered { node, token } => v1::OutsideProbe {
+                    asked_by,
+                    node: Some(node.0),
+                    node_name: answers::node_name(state, *node),
+                    token: Some(pb(*token)),
+                    silent: String::new(),
+                },
+                OutsideView::Silent { detail, .. } => {
+                    v1::OutsideProbe { asked_by, silent: detail.clone(), ..v1::OutsideProbe::default() }
+                }
+            })
+        });
+        let provider = views().filter_map(|(report, view)| {
+            let trouble = match view.provider.as_ref()? {
+                ProviderView::Able => String::new(),
+                ProviderView::Unable { why } => why.clone(),
+            };
+            let node = view.routing.as_ref().and_then(|seen| seen.to);
+            Some(v1::ProviderSight {
+                asked_by: answers::node_name(state, report.node),
+                node: node.map(|node| node.0),
+                node_name: node.map(|node| answers::node_name(state, node)).unwrap_or_default(),
+                answered: view.routing.is_some(),
+                busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
+                trouble,
+            })
+        });
+        v1::FloatingIpTruth {
+            floating_ip: ip.to_string(),
+            provider: provider.collect(),
+            held_by: held_by.collect(),
+            outside: outside.collect(),
+            stranger: views()
+                .find_map(|(_, view)| view.stranger)
+                .map_or_else(String::new, |hardware| hardware.to_string()),
+            unable: views()
+                .filter_map(|(report, view)| {
+                    let node_name = answers::node_name(state, report.node);
+                    Some(v1::UnableNode { node: report.node.0, node_name, why: view.unable.clone()? })
+                })
+                .collect(),
+            media: views()
+                .filter_map(|(report, view)| Some(media(state, report, view.media.as_ref()?)))
+                .collect(),
+        }
+    };
+    state.floating_ips.keys().map(truth).collect()
+}

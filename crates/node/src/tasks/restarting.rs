@@ -1,0 +1,216 @@
+//! Restarts instances that learn what they announce only at their start: one of the site after the other, empty ones first.
+
+use super::Raft;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+use std::{fs, io};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::time::{Instant, interval, sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::Machine;
+use twinsite_announce::{Endpoint, Instance, next_to_restart};
+use twinsite_consensus::TokioRuntime;
+use twinsite_host::config::{CommandLine, InstanceConfig};
+use twinsite_model::dial::DialMap;
+use twinsite_model::{NodeId, State, UpstreamName, Verdict};
+use twinsite_sessions::Sessions;
+
+/// How often it is looked whether one is due.
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How long it must have been an instance's turn: news of the others take a moment, and addresses may move back.
+const SETTLED: Duration = Duration::from_secs(10);
+/// After that time without a change nobody restarts the instance whose turn it is, and the next one is looked at.
+const TURN_MAX: Duration = Duration::from_mins(3);
+/// How long a restart may take, and how long the instance may take to answer after it.
+const RESTART_WITHIN: Duration = Duration::from_mins(1);
+/// How long to wait after one that failed.
+const AFTER_FAILURE: Duration = Duration::from_mins(1);
+
+/// An instance of this host with its command.
+struct Restarted {
+    upstream: UpstreamName,
+    command: CommandLine,
+    /// What it was last started with.
+    started: PathBuf,
+}
+
+/// The restarts of this node.
+pub(super) struct Restarting {
+    me: NodeId,
+    raft: Raft,
+    sessions: Sessions,
+    endpoint: Endpoint,
+    dial: DialMap,
+    instances: Vec<Restarted>,
+}
+
+/// Why an instance was not restarted.
+#[derive(Debug, thiserror::Error)]
+enum NotRestarted {
+    #[error("`{program}`: {source}")]
+    Start { program: String, source: io::Error },
+    #[error("`{program}` ended with {status}: {said}")]
+    Failed { program: String, status: std::process::ExitStatus, said: String },
+    #[error("`{program}` took longer than a minute")]
+    Late { program: String },
+    #[error("it did not accept connections within a minute after its restart")]
+    Silent,
+    #[error("{}: {source}", path.display())]
+    Note { path: PathBuf, source: io::Error },
+}
+
+impl Restarting {
+    /// For those instances that have a command.
+    pub(super) fn new(
+        me: NodeId,
+        raft: Raft,
+        sessions: Sessions,
+        endpoint: Endpoint,
+        dial: DialMap,
+        instances: &[InstanceConfig],
+    ) -> Self {
+        let instances = instances.iter().filter_map(|instance| {
+            let mut started = instance.announced_file.clone().into_os_string();
+            started.push(".started");
+            let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
+            Some(Restarted { upstream, command, started: started.into() })
+        });
+        Self { me, raft, sessions, endpoint, dial, instances: instances.collect() }
+    }
+
+    /// Restarts what is due until cancelled.
+    pub(super) async fn run(self, stop: CancellationToken) {
+        if self.instances.is_empty() {
+            return stop.cancelled().await;
+        }
+        let mut looks = interval(LOOK_EVERY);
+        let mut turn: Option<(UpstreamName, Instant)> = None;
+        let mut passed_over = BTreeSet::new();
+        while stop.run_until_cancelled(looks.tick()).await.is_some() {
+            let wrong = self.wrong();
+            let next = self.next(&self.raft.state(), &wrong, &passed_over);
+            if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
+                turn = next.map(|upstream| (upstream, Instant::now()));
+                if turn.is_none() {
+                    passed_over.clear();
+                }
+                continue;
+            }
+            let Some((upstream, since)) = &turn else { continue };
+            let mine = self.instances.iter().find(|instance| instance.upstream == *upstream);
+            let Some(instance) = mine else {
+                if since.elapsed() > TURN_MAX {
+                    passed_over.insert(upstream.clone());
+                }
+                continue;
+            };
+            let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else { continue };
+            tracing::warn!(%upstream, address, "restarting a meeting instance: it learns its address only at its start");
+            let Some(done) = stop.run_until_cancelled(self.restart(instance, address)).await else { return };
+            let outcome = if done.is_ok() { "done" } else { "failed" };
+            metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
+            if let Err(error) = done {
+                tracing::error!(%upstream, %error, "a meeting instance was not restarted");
+                if stop.run_until_cancelled(sleep(AFTER_FAILURE)).await.is_none() {
+                    return;
+                }
+            }
+            turn = None;
+        }
+    }
+
+    /// Instances of this host that were started with another address than they should announce, and that address. Says what
+    /// each announces, for it cannot tell.
+    fn wrong(&self) -> BTreeMap<UpstreamName, String> {
+        let mut wrong = BTreeMap::new();
+        for instance in &self.instances {
+            let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
+            let started = fs::read_to_string(&instance.started).ok().map(|text| text.trim().to_owned());
+            // One that was never restarted from here began with what there was.
+            let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
+                if let Err(error) = note(&instance.started, &wanted) {
+                    tracing::warn!(upstream = %instance.upstream, %error, "what it was started with is not noted");
+                }
+                wanted.clone()
+            });
+            self.endpoint.tell(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
+            if started != wanted {
+                wrong.insert(instance.upstream.clone(), wanted);
+            }
+        }
+        wrong
+    }
+
+    fn next(
+        &self,
+        state: &State,
+        mine: &BTreeMap<UpstreamName, String>,
+        passed_over: &BTreeSet<UpstreamName>,
+    ) -> Option<UpstreamName> {
+        let spec = state.spec.as_ref().filter(|spec| !spec.policy.observe_only)?;
+        let site = &spec.node(self.me)?.site;
+        let expected = state.expected_announcement(site);
+        let now = TokioRuntime::wall_now().max(state.wall);
+        let connections = self.sessions.connections();
+        let is_ours = |upstream: &UpstreamName| self.instances.iter().any(|ours| ours.upstream == *upstream);
+        let instances = spec.upstreams.iter().filter(|upstream| upstream.site == *site).map(|upstream| {
+            let name = &upstream.name;
+            let announced = state.announced.get(name).map(|record| record.address);
+            let is_wrong = if is_ours(name) {
+                mine.contains_key(name)
+            } else {
+                announced.is_some() && announced != expected && !passed_over.contains(name)
+            };
+            let down = state.verdicts.get(name).filter(|record| record.health == Verdict::Unhealthy);
+            let down_for = down.map(|record| Duration::from_millis(now.0.saturating_sub(record.since.0)));
+            let people = connections.values().filter_map(|counts| counts.upstreams.get(name)).sum();
+            Instance { upstream: name.clone(), is_wrong, down_for, people }
+        });
+        next_to_restart(&instances.collect::<Vec<_>>()).cloned()
+    }
+
+    async fn restart(&self, instance: &Restarted, address: &str) -> Result<(), NotRestarted> {
+        let CommandLine { program, arguments } = &instance.command;
+        let mut command = Command::new(program);
+        command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let failed = |source| NotRestarted::Start { program: program.clone(), source };
+        let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
+        let ended = timeout(RESTART_WITHIN, child.wait()).await;
+        let status = ended.map_err(|_| NotRestarted::Late { program: program.clone() })?.map_err(failed)?;
+        if !status.success() {
+            // What it has started may hold its standard error open: only what is there is read.
+            let mut said = vec![0; 200];
+            let read = async { child.stderr.as_mut()?.read(&mut said).await.ok() };
+            let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
+            let said = String::from_utf8_lossy(&said[..length]).lines().next().unwrap_or_default().to_owned();
+            return Err(NotRestarted::Failed { program: program.clone(), status, said });
+        }
+        timeout(RESTART_WITHIN, self.answers(&instance.upstream)).await.map_err(|_| NotRestarted::Silent)?;
+        note(&instance.started, address)
+            .map_err(|source| NotRestarted::Note { path: instance.started.clone(), source })
+    }
+
+    /// Ends when the instance accepts connections.
+    async fn answers(&self, upstream: &UpstreamName) {
+        loop {
+            sleep(LOOK_EVERY / 2).await;
+            let state = self.raft.state();
+            let Some(upstream) = state.spec.as_ref().and_then(|spec| spec.upstream(upstream)) else { return };
+            let connected = match upstream.address.parse() {
+                Ok(address) => TcpStream::connect(self.dial.resolve(address)).await,
+                Err(_) => TcpStream::connect(&upstream.address).await,
+            };
+            if connected.is_ok() {
+                return;
+            }
+        }
+    }
+}
+
+fn note(path: &Path, started: &str) -> io::Result<()> {
+    fs::write(path, format!("{started}\n"))
+}

@@ -1,0 +1,186 @@
+//! Starts a node: data directory, guardian, consensus and proxy.
+
+use super::assembly::{GUARDIAN_PATIENCE, attend};
+use super::customers::Customers;
+use super::redis::RedisHere;
+use super::rooms::{self, PeerSpread, ProxyRooms};
+use super::servers::Listeners;
+use super::shared::Shared;
+use super::{hands, life, renewal, urgent};
+use crate::error::NodeError;
+use crate::exit::{ended_by_signal, exit_with_stdin};
+use futures_util::FutureExt;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{AllHands, Brain, Connections, Errands, QuorumWatch, RecoveryNote, Supervisor};
+use twinsite_announce::forget_tokens;
+use twinsite_consensus::{DiskError, RedbDisk};
+use twinsite_host::config::{self, Loaded};
+use twinsite_host::identity::Credentials;
+use twinsite_host::live_credentials::{self, LiveCredentials};
+use twinsite_host::sealed_file::SealedError;
+use twinsite_host::telemetry::LogFormat;
+use twinsite_host::{recovery_note, service_manager, telemetry};
+use twinsite_model::{Generation, Incarnation};
+use twinsite_proxy::{Descriptors, Proxy, ProxyOptions};
+use twinsite_sessions::{Sessions, SessionsOptions};
+
+/// How long the threads may take to end when all else has.
+const RUNTIME_END_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// `twinsite node`.
+pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
+    let loaded = config::load(config_file)?;
+    let credentials = live_credentials::load(&loaded)?;
+    telemetry::start(log);
+    count_descriptors(&loaded);
+    let (urgent, ordinary) = urgent::start_runtimes()?;
+    let result = ordinary.block_on(live(loaded, credentials));
+    ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
+    result
+}
+
+/// Takes as many descriptors as there are, and says for how many clients they are enough.
+fn count_descriptors(loaded: &Loaded) {
+    let descriptors = Descriptors::raise();
+    if !loaded.me.kind.serves() {
+        return;
+    }
+    let allowed = loaded.spec.proxy.connections_max;
+    if let Some(shortage) = descriptors.shortage(allowed) {
+        tracing::warn!("{shortage}");
+    }
+    let connections = descriptors.connections_max().min(allowed);
+    tracing::info!(descriptors = descriptors.max(), connections, "clients that are served at once");
+}
+
+/// A node's whole life.
+async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError> {
+    let ended = ended_by_signal()?;
+    tokio::spawn(service_manager::show_life().boxed());
+    let data = loaded.node.data.clone();
+    std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
+    let customers = Customers::new(&loaded.node.provider)?;
+    let listeners = Listeners::bind(&loaded).await?;
+    let recovery = left_by_recovery(&data)?.or_else(|| founded_anew(loaded.node.first_generation));
+    if !data.join(RedbDisk::FILE).exists() {
+        let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
+        if let Err(error) = forget_tokens(files) {
+            tracing::warn!(%error, "the token of an earlier cluster stays");
+        }
+    }
+    // Counted before the database is made: a directory with the one and without the other has lost something.
+    let incarnation = begin_life(&data)?;
+    let disk = urgent::open_disk(&loaded).await?;
+    tracing::info!(
+        node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
+        version = env!("CARGO_PKG_VERSION"), "starting"
+    );
+    let stop = CancellationToken::new();
+    exit_with_stdin(loaded.node.lab.exit_with_stdin);
+
+    // Everything that a leader needs comes before the first vote: one that was elected and answered nobody would keep
+    // the cluster from electing another.
+    let guard = tokio::select! {
+        guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_PATIENCE) => guard?,
+        () = ended.cancelled() => return Ok(()),
+    };
+    hands::make_ready(&loaded)?;
+    let credentials = LiveCredentials::new(&loaded, credentials);
+    let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
+    let supervisor = Supervisor::new(stop.clone());
+    let peers = crate::peer::Peers::new(
+        loaded.me.id,
+        &loaded.spec,
+        credentials.now().peer_tls()?,
+        loaded.node.dial.clone(),
+    );
+    renewal::start(&credentials, &peers, transport, &supervisor, &stop);
+    let brain = Brain::start(loaded.me.id, raft.clone(), &supervisor, stop.clone());
+    let quorum = QuorumWatch::default();
+    let store = rooms::store(&loaded, &raft, &peers)?;
+    let mut options = SessionsOptions::new(loaded.me.id);
+    options.room_ttl = loaded.spec.sessions.room_ttl.0;
+    options.store_timeout = loaded.spec.sessions.placement_timeout.0;
+    let spread = Arc::new(PeerSpread::new(peers.clone()));
+    let sessions = Sessions::start(options, store, spread, quorum.view());
+    let peers_heard = Arc::default();
+    let rooms = ProxyRooms {
+        sessions: sessions.clone(),
+        peers: peers.clone(),
+        heard: Arc::clone(&peers_heard),
+        runtime: tokio::runtime::Handle::current(),
+    };
+    let proxy = start_proxy(&loaded, incarnation, rooms)?;
+    let shared = Arc::new(Shared {
+        me: loaded.me.id,
+        name: loaded.me.name.clone(),
+        incarnation,
+        raft,
+        brain,
+        peers,
+        sessions,
+        connections: Connections::default(),
+        proxy,
+        guard,
+        hands: AllHands::default(),
+        customers,
+        errands: Errands::default(),
+        closing: CancellationToken::new(),
+        report_soon: Arc::default(),
+        redis: RedisHere::default(),
+        peers_heard,
+        quorum,
+        supervisor,
+        credentials,
+    });
+    attend(loaded, recovery, shared, listeners, ended, stop).await
+}
+
+fn begin_life(data: &Path) -> Result<Incarnation, NodeError> {
+    let used = data.join(RedbDisk::FILE).exists();
+    life::begin(data, used).map_err(|error| match error {
+        SealedError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        SealedError::Damaged(what) => {
+            NodeError::Disk(DiskError::Damaged { path: data.display().to_string(), what })
+        }
+    })
+}
+
+fn left_by_recovery(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
+    recovery_note::read(data).map_err(|error| match error {
+        SealedError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        SealedError::Damaged(what) => NodeError::DamagedNote { path: data.to_owned(), what },
+    })
+}
+
+/// A cluster that was founded anew says so, as one says that was recovered. Once it has, this says nothing.
+fn founded_anew(generation: Generation) -> Option<RecoveryNote> {
+    (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
+}
+
+fn start_proxy(
+    loaded: &Loaded,
+    incarnation: Incarnation,
+    rooms: ProxyRooms,
+) -> Result<Option<Proxy>, NodeError> {
+    if !loaded.me.kind.serves() {
+        return Ok(None);
+    }
+    let cores = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let options = ProxyOptions {
+        node: loaded.me.id,
+        name: loaded.me.name.clone(),
+        cluster: loaded.spec.cluster.clone(),
+        incarnation,
+        cores: loaded.node.cores.unwrap_or(cores).max(1),
+        own: loaded.me.http.clone(),
+        own_tls: loaded.me.https.clone(),
+        access_log: loaded.node.access_log.clone(),
+        dial: loaded.node.dial.clone(),
+    };
+    Ok(Some(Proxy::start(options, Arc::new(rooms))?))
+}

@@ -1,0 +1,157 @@
+//! The listeners of a node, beside the proxy's: other nodes, the public API, Prometheus, meeting instances of this host.
+
+use super::api::NodeBackend;
+use super::callers::Callers;
+use super::drill_runner::Access;
+use super::handshakes::secured;
+use super::incoming::incoming;
+use super::readiness::Readiness;
+use super::shared::Shared;
+use super::{DrillDesk, metrics};
+use crate::error::NodeError;
+use crate::peer::{self, Local};
+use metrics_exporter_prometheus::PrometheusHandle;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tonic::service::InterceptorLayer;
+use tonic::transport::Server;
+use twinsite_agents::{Desk, urgent_runtime};
+use twinsite_announce::Endpoint;
+use twinsite_api::WatchHub;
+use twinsite_consensus::grpc::{PeerCheck, service};
+use twinsite_host::config::Loaded;
+
+/// How soon a silent connection is probed, and how long the answer may take.
+const KEEP_ALIVE: Duration = Duration::from_secs(2);
+/// Requests at once on one connection.
+const CONCURRENCY_MAX: usize = 256;
+
+/// Bound before anything else is done: an address that is in use is found at once.
+pub(super) struct Listeners {
+    peer: TcpListener,
+    api: TcpListener,
+    metrics: Option<(TcpListener, PrometheusHandle)>,
+    announce: Option<TcpListener>,
+}
+
+impl Listeners {
+    /// Takes the addresses.
+    pub(super) async fn bind(loaded: &Loaded) -> Result<Self, NodeError> {
+        let peer = bind("node.peer", loaded.me.peer).await?;
+        let api = bind("node.api", loaded.me.api).await?;
+        let metrics = match &loaded.node.metrics {
+            Some(config) => {
+                let listener = bind("metrics.listen", config.listen).await?;
+                // Before anything counts: what is counted earlier would be lost.
+                metrics::install().map(|handle| (listener, handle))
+            }
+            None => None,
+        };
+        let announce = match &loaded.node.announce {
+            Some(config) => Some(bind("announce.listen", config.listen).await?),
+            None => None,
+        };
+        Ok(Self { peer, api, metrics, announce })
+    }
+}
+
+async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, NodeError> {
+    TcpListener::bind(address).await.map_err(|source| NodeError::Bind { key, address, source })
+}
+
+/// Serves until cancelled.
+#[allow(clippy::too_many_arguments)] // everything of a node comes together here
+pub(super) async fn start(
+    tasks: &mut JoinSet<()>,
+    listeners: Listeners,
+    loaded: &Loaded,
+    shared: &Arc<Shared>,
+    hub: WatchHub,
+    readiness: &Readiness,
+    announced: Endpoint,
+    stop: &CancellationToken,
+) -> Result<(), NodeError> {
+    let cluster = loaded.spec.cluster.clone();
+    let supervisor = &shared.supervisor;
+    let local = Local {
+        cluster: cluster.clone(),
+        desk: Desk {
+            me: shared.me,
+            peers: shared.peers.clone(),
+            brain: shared.brain.clone(),
+            raft: shared.raft.clone(),
+        },
+        sessions: shared.sessions.clone(),
+        proxy: shared.proxy.clone(),
+        connections: shared.connections.clone(),
+        drills: DrillDesk::new(shared.me, shared.brain.clone(), shared.raft.clone()),
+    };
+    let callers = Callers::new(cluster.clone(), shared.raft.clone());
+    let peers = server()
+        .layer(InterceptorLayer::new(callers.clone().for_peers()))
+        .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
+        .add_service(peer::serve(local));
+    let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
+    let stopped = stop.clone().cancelled_owned();
+    let serving = supervisor.lasting("the peers' server", async move {
+        if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
+            tracing::error!(%error, "the peers' server ended");
+        }
+    });
+    tasks.spawn_on(serving, &urgent_runtime());
+
+    let access = Access { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
+    let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
+    let known = callers.clone();
+    let routes =
+        twinsite_api::services(backend, hub, Arc::new(move |certificates| known.caller(certificates)));
+    let (health, health_service) = tonic_health::server::health_reporter();
+    health.set_service_status("", tonic_health::ServingStatus::Serving).await;
+    let reflection = tonic_reflection::server::Builder::configure()
+        .register_encoded_file_descriptor_set(twinsite_api::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .build_v1()
+        .map_err(|error| NodeError::System {
+            what: "describe the API",
+            source: std::io::Error::other(error),
+        })?;
+    let api = server()
+        .layer(InterceptorLayer::new(callers.for_api()))
+        .add_routes(routes)
+        .add_service(health_service)
+        .add_service(reflection);
+    let accepted = secured(incoming(listeners.api, "api"), &shared.credentials)?;
+    let stopped = stop.clone().cancelled_owned();
+    tasks.spawn(supervisor.lasting("the API server", async move {
+        if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
+            tracing::error!(%error, "the API server ended");
+        }
+    }));
+
+    if let Some(listener) = listeners.announce {
+        let answering = announced.serve(listener, stop.clone());
+        tasks.spawn(supervisor.lasting("the endpoint of meeting instances", answering));
+    }
+    if let Some((listener, handle)) = listeners.metrics {
+        let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
+        tasks.spawn(supervisor.lasting("the metrics listener", async move {
+            if let Err(error) = metrics::serve(listener, handle, shared, readiness, stop).await {
+                tracing::error!(%error, "the metrics listener ended");
+            }
+        }));
+    }
+    Ok(())
+}
+
+/// A server behind the TLS handshakes of [`secured`].
+fn server() -> Server {
+    Server::builder()
+        .tcp_nodelay(true)
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .concurrency_limit_per_connection(CONCURRENCY_MAX)
+}

@@ -1,0 +1,98 @@
+//! Tasks that a lease depends on: the guardian, the log on the disk, the consensus. Their dedicated threads have priority
+//! over the host's others, so that no probe, report, specification or request delays a renewal.
+
+use super::Raft;
+use super::guard::Guard;
+use super::renewal::RenewableTransport;
+use crate::error::NodeError;
+use futures_util::FutureExt;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::JoinError;
+use twinsite_agents::{set_urgent_runtime, urgent_runtime};
+use twinsite_consensus::{Consensus, ElectionBias, Identity, Options, RedbDisk, TokioRuntime};
+use twinsite_floating_ip::raise_thread_priority;
+use twinsite_host::config::Loaded;
+use twinsite_host::live_credentials::LiveCredentials;
+use twinsite_host::telemetry;
+use twinsite_model::spec::NodeKind;
+use twinsite_model::{Incarnation, Timing};
+
+/// Threads of each runtime.
+const THREADS: usize = 2;
+
+/// Starts the runtime for urgent tasks and the one for all others, in this order.
+pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
+    let start = |name: &str, prepare_thread: fn()| {
+        let mut builder = Builder::new_multi_thread();
+        builder.enable_all().worker_threads(THREADS).thread_name(name).on_thread_start(prepare_thread);
+        builder.build().map_err(|source| NodeError::System { what: "start the runtime", source })
+    };
+    let urgent = start("lease", || {
+        raise_thread_priority();
+    })?;
+    set_urgent_runtime(urgent.handle());
+    Ok((urgent, start("node", || {})?))
+}
+
+/// Finds the guardian. A node that may own an address holds none without one.
+pub(super) async fn find_guardian(
+    loaded: &Loaded,
+    incarnation: Incarnation,
+    patience: Duration,
+) -> Result<Option<Guard>, NodeError> {
+    if !loaded.me.kind.may_own() {
+        return Ok(None);
+    }
+    let data = loaded.node.data.clone();
+    let found =
+        urgent_runtime().spawn(async move { Guard::connect(&data, incarnation, patience).await }.boxed());
+    Ok(Some(found.await.map_err(|error| broken(&error))??))
+}
+
+/// Opens the data directory. The thread that writes to the disk has the priority of this one.
+pub(super) async fn open_disk(loaded: &Loaded) -> Result<Arc<RedbDisk>, NodeError> {
+    let new_disk = getrandom::u64().map_err(|error| NodeError::System {
+        what: "draw a random number",
+        source: std::io::Error::other(error),
+    })?;
+    let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
+    let identity = Identity { cluster, node, new_disk, new_generation: loaded.node.first_generation };
+    let data = loaded.node.data.clone();
+    let open = move || telemetry::without_panic_messages(|| RedbDisk::open(&data, &identity));
+    let opened = urgent_runtime().spawn_blocking(open).await.map_err(|error| broken(&error))?;
+    Ok(Arc::new(opened?))
+}
+
+/// Prepares the consensus, which stays silent until it is activated.
+pub(super) async fn prepare_consensus(
+    loaded: &Loaded,
+    credentials: &LiveCredentials,
+    disk: Arc<RedbDisk>,
+) -> Result<(Raft, RenewableTransport), NodeError> {
+    let (cluster, dial) = (loaded.spec.cluster.clone(), loaded.node.dial.clone());
+    let transport = RenewableTransport::new(cluster, dial, credentials)?;
+    let mut options = Options::new(loaded.spec.cluster.clone(), loaded.me.id, agreed_timing(loaded));
+    options.bias = bias(loaded);
+    // The preparation computes for up to 200 ms. In real time it would stall every other process of the host, so it runs on an
+    // ordinary thread. The tasks that it spawns go to the urgent runtime.
+    let (urgent, prepare) =
+        (urgent_runtime(), Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
+    let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
+    Ok((prepared.await.map_err(|error| broken(&error))??, transport))
+}
+
+/// Heartbeats and elections follow the file: they are needed before anything agreed can be read.
+fn agreed_timing(loaded: &Loaded) -> Timing {
+    loaded.spec.timing()
+}
+
+/// A witness leads when no other node does.
+fn bias(loaded: &Loaded) -> ElectionBias {
+    if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
+}
+
+fn broken(error: &JoinError) -> NodeError {
+    NodeError::System { what: "start the node", source: std::io::Error::other(error.to_string()) }
+}

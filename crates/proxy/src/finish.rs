@@ -1,0 +1,92 @@
+//! Completes a response: headers, compression, counters and the access log.
+
+use crate::body::{AnswerBody, Attached};
+use crate::compress::Wish;
+use crate::context::{Context, Core};
+use crate::edits::Values;
+use crate::headers;
+use crate::local::Problem;
+use crate::table::RoutingTable;
+use http::{HeaderValue, Request, Response, StatusCode, Version, header};
+use http_body::Body;
+use hyper::body::Incoming;
+use std::rc::Rc;
+
+/// An answer in words.
+pub(crate) fn refused(problem: &Problem, attached: Attached) -> Response<AnswerBody> {
+    problem.answer().map(|bytes| AnswerBody::own(bytes, attached))
+}
+
+/// What is done with every answer before it goes out.
+pub(crate) struct Finish {
+    pub(crate) core: Rc<Core>,
+    pub(crate) context: Rc<Context>,
+    pub(crate) is_http2: bool,
+    /// The client wants to know who answered.
+    pub(crate) is_traced: bool,
+    /// What the route at this place changes of its headers.
+    pub(crate) edits: Option<(usize, Values)>,
+    pub(crate) wish: Option<Wish>,
+}
+
+impl Finish {
+    pub(crate) fn new(
+        core: &Rc<Core>,
+        context: &Rc<Context>,
+        table: &RoutingTable,
+        request: &Request<Incoming>,
+    ) -> Self {
+        let is_traced = table.limits.trace_headers
+            && request.headers().get(headers::TRACE).is_some_and(|wish| wish == "1");
+        let is_http2 = request.version() == Version::HTTP_2;
+        let (core, context) = (Rc::clone(core), Rc::clone(context));
+        Self { core, context, is_http2, is_traced, edits: None, wish: None }
+    }
+
+    pub(crate) fn finish(
+        self,
+        table: &RoutingTable,
+        mut response: Response<AnswerBody>,
+    ) -> Response<AnswerBody> {
+        let status = response.status();
+        response.body_mut().answered(status);
+        let switches = status == StatusCode::SWITCHING_PROTOCOLS;
+        if !switches {
+            if let Some((place, values)) = self.edits
+                && let Some(edits) = &table.routes[place].response_edits
+            {
+                edits.apply(values, response.headers_mut());
+            }
+            if let Some(wish) = self.wish {
+                response = compressed(response, wish);
+            }
+        }
+        self.core.count(status);
+        if self.is_http2 {
+            // There a connection says so by itself.
+            response.headers_mut().remove(header::CONNECTION);
+        } else if (self.context.group.is_leaving() || self.core.admission.is_crowded()) && !switches {
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+        }
+        if self.is_traced {
+            response.headers_mut().insert(headers::NODE, self.core.name_header.clone());
+            if let Some(token) = &self.context.token_header {
+                response.headers_mut().insert(headers::TOKEN, token.clone());
+            }
+        }
+        response
+    }
+}
+
+pub(crate) fn compressed(response: Response<AnswerBody>, wish: Wish) -> Response<AnswerBody> {
+    let (mut head, body) = response.into_parts();
+    let body = match wish.grant(&mut head, body.size_hint().exact()) {
+        Ok(Some(encoder)) => body.through(encoder),
+        Ok(None) => body,
+        Err(error) => {
+            tracing::warn!(%error, "an answer cannot be compressed");
+            body
+        }
+    };
+    Response::from_parts(head, body)
+}

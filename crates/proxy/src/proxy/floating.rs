@@ -1,0 +1,100 @@
+//! Accepts, drains and closes the connections of floating IPs.
+
+use super::Proxy;
+use crate::authority::Authority;
+use crate::cores::Given;
+use crate::group::{Closing, Group, Load, Phase, What};
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use twinsite_model::FloatingIpName;
+use twinsite_model::spec::Scheme;
+
+/// How long connections may take to end in good order.
+pub(super) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
+
+impl Proxy {
+    /// Serves a connection that came in at a floating IP, as long as the authority holds.
+    pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn Authority>) {
+        let table = self.inner.table.table.load();
+        let max = table.limits.connections_max;
+        let Some(core) = self.inner.cores.least_busy() else { return };
+        let port = stream.local_addr().ok().map(|at| at.port());
+        let scheme = port.map_or(Scheme::Http, |port| table.scheme_at(authority.ip(), port));
+        drop(table);
+        if let (Some(port), Ok(client)) = (port, stream.peer_addr()) {
+            self.inner.clients.note(authority.ip(), port, client.ip());
+        }
+        let is_clear = scheme == Scheme::Http;
+        let Some(seat) = self.inner.admission.seat(&core.taken, &stream, max, is_clear) else { return };
+        let group = self.group_of(authority);
+        let counted = group.count(What::Connection);
+        let open = self.inner.connections.note(&stream, &group);
+        core.give(Given { stream, scheme, group, counted, seat, open });
+    }
+
+    fn group_of(&self, authority: Arc<dyn Authority>) -> Arc<Group> {
+        let mut floating = self.floating();
+        if let Some(group) = floating.groups.get(authority.ip()) {
+            let same = group.authority.as_ref().is_some_and(|known| known.token() == authority.token());
+            if same && !matches!(group.phase(), Phase::Closed(_)) {
+                return Arc::clone(group);
+            }
+            group.set_phase(Phase::Closed(Closing::Involuntary));
+        }
+        let group = Group::new(Some(Arc::clone(&authority)));
+        if let Some(tunnels_within) = floating.drains.get(authority.ip()) {
+            group.set_phase(Phase::Draining(*tunnels_within));
+        }
+        floating.groups.insert(authority.ip().clone(), Arc::clone(&group));
+        group
+    }
+
+    pub(super) fn group(&self, ip: &FloatingIpName) -> Option<Arc<Group>> {
+        self.floating().groups.get(ip).cloned()
+    }
+
+    /// Lets a floating IP run empty, until that is taken back: answers tell clients to connect anew, the tunnels that there
+    /// are end one after the other within this time.
+    pub fn drain_floating(&self, ip: &FloatingIpName, tunnels_within: Duration) {
+        let mut floating = self.floating();
+        floating.drains.insert(ip.clone(), tunnels_within);
+        if let Some(group) = floating.groups.get(ip).filter(|group| group.phase() == Phase::Open) {
+            group.set_phase(Phase::Draining(tunnels_within));
+        }
+    }
+
+    /// Takes that back.
+    pub fn undrain_floating(&self, ip: &FloatingIpName) {
+        let mut floating = self.floating();
+        floating.drains.remove(ip);
+        if let Some(group) =
+            floating.groups.get(ip).filter(|group| matches!(group.phase(), Phase::Draining(_)))
+        {
+            group.set_phase(Phase::Open);
+        }
+    }
+
+    /// What is open at a floating IP.
+    pub fn in_flight(&self, ip: &FloatingIpName) -> Load {
+        self.group(ip).map(|group| group.load()).unwrap_or_default()
+    }
+
+    /// Closes everything that came in at a floating IP. What has not ended in good order within `within`, half a second at
+    /// most, is broken off. Done when no socket is left, however long that takes: to report one as closed that is open
+    /// would let two nodes answer.
+    pub async fn close_floating(&self, ip: &FloatingIpName, closing: Closing, within: Duration) {
+        let Some(group) = self.group(ip) else { return };
+        group.set_phase(Phase::Closed(closing));
+        if timeout(within.min(CLOSE_WITHIN), group.empty()).await.is_err() {
+            tracing::warn!(%ip, left = group.load().connections, "connections are slow to close: broken off");
+            group.set_phase(Phase::Closed(Closing::Involuntary));
+            group.empty().await;
+        }
+        let mut floating = self.floating();
+        if floating.groups.get(ip).is_some_and(|known| Arc::ptr_eq(known, &group)) {
+            floating.groups.remove(ip);
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Load figures and Prometheus text.
+
+use super::Proxy;
+use crate::group::Load;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use twinsite_model::UpstreamName;
+
+impl Proxy {
+    /// What is open on this node, at its own addresses and the floating ones.
+    pub fn load(&self) -> Load {
+        let floating = self.floating();
+        let groups = floating.groups.values().chain([&self.inner.own]);
+        groups.map(|group| group.load()).fold(Load::default(), |sum, load| Load {
+            connections: sum.connections + load.connections,
+            requests: sum.requests + load.requests,
+            tunnels: sum.tunnels + load.tunnels,
+            late_tunnels: sum.late_tunnels + load.late_tunnels,
+        })
+    }
+
+    /// Tunnels to each upstream.
+    pub fn connections(&self) -> BTreeMap<UpstreamName, u32> {
+        let table = self.inner.table.table.load();
+        let counts = table
+            .upstreams
+            .iter()
+            .map(|upstream| (upstream.name.clone(), upstream.load.tunnels.load(Ordering::Acquire)));
+        counts.filter(|(_, count)| *count > 0).collect()
+    }
+
+    /// What was counted by route and upstream, and what is open, as Prometheus reads it.
+    pub fn metrics(&self) -> String {
+        let mut text = String::new();
+        self.inner.routes.render("route", &mut text);
+        self.inner.upstreams.render("upstream", &mut text);
+        let load = self.load();
+        for (name, value) in
+            [("connections", load.connections), ("requests", load.requests), ("tunnels", load.tunnels)]
+        {
+            text += &format!("# TYPE twinsite_proxy_open_{name} gauge\ntwinsite_proxy_open_{name} {value}\n");
+        }
+        text += "# TYPE twinsite_upstream_open gauge\n";
+        for upstream in &self.inner.table.table.load().upstreams {
+            let (name, tunnels) = (&upstream.name, upstream.load.tunnels.load(Ordering::Relaxed));
+            let requests = upstream.load.open.load(Ordering::Relaxed).saturating_sub(tunnels);
+            for (kind, count) in [("requests", requests), ("tunnels", tunnels)] {
+                text += &format!("twinsite_upstream_open{{upstream=\"{name}\",kind=\"{kind}\"}} {count}\n");
+            }
+        }
+        text
+    }
+}

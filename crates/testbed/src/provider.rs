@@ -1,0 +1,202 @@
+//! The provider that routes the floating address of a lab: a simulated one, where the clients are. Every host that may own the
+//! address has it all the time, and clients reach the one to which the provider routes it.
+
+use crate::lab::Lab;
+use crate::layout::{Layout, NodePlace};
+use crate::measure::hosts::Period;
+use crate::provider_plan::{ProviderPlan, Trouble};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use twinsite_model::NodeName;
+use twinsite_model::spec::ServerName;
+use twinsite_provider_simulator::{Address, Config, PORT, Provider as Api, Server, Simulator, StartError};
+
+/// Why it does not do what a drill asks of it.
+#[derive(Debug, thiserror::Error)]
+pub enum ProviderError {
+    /// It cannot be started.
+    #[error("the simulated provider cannot start: {0}")]
+    Start(#[from] StartError),
+    /// A name is none that it knows; a defect of this program.
+    #[error("the simulated provider cannot start: {0}")]
+    Name(String),
+    /// It knows no such trouble.
+    #[error("the simulated provider: {0}")]
+    Trouble(String),
+}
+
+/// How nodes call it.
+pub(crate) struct Access {
+    /// The section of `node.toml`.
+    pub(crate) section: &'static str,
+    /// What it says. Files are in the folder [`Access::FOLDER`] beside the node's own.
+    pub(crate) keys: BTreeMap<&'static str, String>,
+    /// The files.
+    pub(crate) files: Vec<(&'static str, String)>,
+}
+
+impl Access {
+    /// The folder of its files.
+    pub(crate) const FOLDER: &'static str = "provider";
+}
+
+/// The provider, at work.
+pub struct Provider {
+    simulator: Simulator,
+    /// Troubles with higher numbers are a drill's.
+    usual_troubles: u64,
+    nodes: BTreeMap<ServerName, NodeName>,
+}
+
+impl fmt::Debug for Provider {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Provider").field("nodes", &self.nodes).finish_non_exhaustive()
+    }
+}
+
+impl Provider {
+    /// Starts it, and routes the address to the first host.
+    pub async fn start(plan: &ProviderPlan, layout: &Layout, lab: &Lab) -> Result<Self, ProviderError> {
+        let wrong = |error: &dyn fmt::Display| ProviderError::Name(error.to_string());
+        let owners: Vec<_> = layout.nodes.iter().filter(|node| node.kind.may_own()).collect();
+        let mut servers = Vec::new();
+        let mut nodes = BTreeMap::new();
+        for node in owners {
+            let name = server_name(plan.api, node);
+            nodes.insert(name.clone(), node.name.clone());
+            servers.push(server(name, node));
+        }
+        let Some(first) = servers.first().map(|server| server.name.clone()) else {
+            return Err(ProviderError::Name("nobody may own the address".to_owned()));
+        };
+        let block = layout.floating.ip().to_string().parse().map_err(|error| wrong(&error))?;
+        let config = Config {
+            listen: SocketAddr::new(layout.gateway(), PORT),
+            time_scale: plan.time_scale,
+            namespace: Some(lab.clients()),
+            servers,
+            addresses: vec![Address { block, routed_to: first }],
+            troubles: plan.troubles.iter().map(|trouble| trouble.0.clone()).collect(),
+            ..Config::default()
+        };
+        let simulator = Simulator::start(plan.api, config, None).await?;
+        let usual_troubles =
+            simulator.view().troubles.iter().map(|trouble| trouble.number).max().unwrap_or(0);
+        Ok(Self { simulator, usual_troubles, nodes })
+    }
+
+    /// How nodes call it.
+    pub(crate) fn access(&self) -> Access {
+        let config = self.simulator.config();
+        let mut keys = BTreeMap::from([
+            ("endpoint", self.simulator.url()),
+            ("ca_file", format!("../{}/ca.pem", Access::FOLDER)),
+        ]);
+        let mut files = vec![("ca.pem", self.simulator.authority().to_owned())];
+        let mut secret = |key, file, secret: &str| {
+            keys.insert(key, format!("../{}/{file}", Access::FOLDER));
+            files.push((file, secret.to_owned()));
+        };
+        match self.simulator.provider() {
+            Api::Ovh => {
+                if let Some(key) = config.ovh.keys.first() {
+                    secret("application_secret_file", "application.secret", key.application_secret.reveal());
+                    secret("consumer_key_file", "consumer.key", key.consumer_key.reveal());
+                    keys.insert("application_key", key.application_key.clone());
+                }
+            }
+            Api::HetznerRobot => {
+                let password = config.robot.password.as_ref();
+                secret("password_file", "password", password.map_or("", |password| password.reveal()));
+                keys.insert("user", config.robot.user.clone());
+            }
+        }
+        Access { section: self.simulator.provider().as_str(), keys, files }
+    }
+
+    /// Something goes wrong from now on.
+    pub fn trouble(&self, trouble: &Trouble) -> Result<(), ProviderError> {
+        self.simulator.trouble(trouble.0.clone()).map(drop).map_err(ProviderError::Trouble)
+    }
+
+    /// Ends what a drill has made go wrong.
+    pub fn mend(&self) {
+        let troubles = self.simulator.view().troubles;
+        for trouble in troubles.iter().filter(|trouble| trouble.number > self.usual_troubles) {
+            // It may have ended by itself meanwhile.
+            drop(self.simulator.heal(Some(trouble.number)));
+        }
+    }
+
+    /// Whether the address is routed to this node, and nothing is under way that would change it.
+    pub fn is_settled_at(&self, node: &NodeName) -> bool {
+        self.simulator.view().addresses.iter().all(|address| {
+            !address.is_busy
+                && address.routed_to.as_ref().and_then(|server| self.nodes.get(server)) == Some(node)
+        })
+    }
+
+    /// For how much of a time it was at work on a move.
+    pub fn worked_in(&self, period: Period) -> Duration {
+        covered(&self.simulator.work(), period)
+    }
+}
+
+/// The part of a period that is covered by others, which begin in their order and may overlap.
+fn covered(work: &[(std::time::Instant, Option<std::time::Instant>)], period: Period) -> Duration {
+    let (mut covered, mut until) = (Duration::ZERO, period.from);
+    for (from, to) in work {
+        let (from, to) = ((*from).max(until), to.unwrap_or(period.to).min(period.to));
+        covered += to.saturating_duration_since(from);
+        until = until.max(to);
+    }
+    covered
+}
+
+/// What a provider calls the server of a node.
+#[allow(clippy::expect_used)] // built from a node's name or address
+pub(crate) fn server_name(api: Api, node: &NodePlace) -> ServerName {
+    let name = match api {
+        Api::Ovh => format!("{}.servers.example", node.name),
+        Api::HetznerRobot => node.ip.to_string(),
+    };
+    ServerName::new(name).expect("letters, digits, dots, dashes and colons name a server")
+}
+
+fn server(name: ServerName, node: &NodePlace) -> Server {
+    Server {
+        name,
+        region: format!("eu-west-{}", node.site),
+        number: u32::try_from(node.id.0).ok(),
+        ip: if let IpAddr::V4(ip) = node.ip { Some(ip) } else { None },
+        ipv6_net: None,
+        via: Some(node.ip),
+        device: None,
+        command: Vec::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Instant;
+
+    #[test]
+    fn work_at_the_same_time_counts_once() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let work = [(at(0), Some(at(12))), (at(11), Some(at(14))), (at(18), None)];
+        let covered = |from, to| covered(&work, Period { from: at(from), to: at(to) }).as_secs();
+        assert_eq!([covered(10, 20), covered(14, 18), covered(11, 12), covered(0, 30)], [6, 0, 1, 26]);
+    }
+
+    #[test]
+    fn trouble_is_said_in_the_words_of_the_simulator() {
+        let said = |text: &str| Trouble::try_from(text.to_owned());
+        assert_eq!(said(" down  for=10m ").unwrap().to_string(), "down for=10m");
+        assert!(said("").unwrap_err().contains("as in"));
+        assert!(said("rain").unwrap_err().contains("unknown variant"));
+    }
+}

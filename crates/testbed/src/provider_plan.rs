@@ -1,0 +1,39 @@
+//! A scenario's description of its simulated provider.
+
+use serde::Deserialize;
+use std::fmt;
+use twinsite_provider_simulator::{Provider as Api, Scheduled, TimeScale};
+
+/// What a scenario says of it.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProviderPlan {
+    /// Whose API it has.
+    pub api: Api,
+    /// How much faster than true time its clock runs: moves of 20 to 90 s take 1 to 4.5 s if it is 20.
+    #[serde(default)]
+    pub time_scale: TimeScale,
+    /// What is wrong with it all the time.
+    #[serde(default)]
+    pub troubles: Vec<Trouble>,
+}
+
+/// Something that goes wrong, in the words of `twinsite simulate-provider trouble`.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Trouble(pub(crate) Scheduled);
+
+impl TryFrom<String> for Trouble {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        let mut words = text.split_whitespace().map(str::to_owned);
+        let kind = words.next().ok_or("say what is wrong, as in `down for=10m`")?;
+        Scheduled::from_words(&kind, &words.collect::<Vec<_>>()).map(Self)
+    }
+}
+
+impl fmt::Display for Trouble {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,436 @@
+//! The Redis endpoint beside a direct connection and HAProxy in TCP mode: the same server, the same `redis-benchmark`, in turn.
+//!
+//! On a machine with few processors, whatever is between clients and server takes time from both. So throughput is measured twice:
+//! as it comes, and with a share of the processors for each process that the others cannot take (the kernel's `SCHED_DEADLINE`).
+//! The second is what a host sees that has a processor for each, only slower.
+
+use crate::accounting::{ended_children, on_processor};
+use crate::error::BenchError;
+use crate::peers::end;
+use serde::Serialize;
+use std::array::from_fn;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsStr;
+use std::fs;
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+use tempfile::TempDir;
+
+/// Clients at once, where throughput is measured.
+const CLIENTS: u32 = 50;
+/// What each process gets of a millisecond of one processor, where each has a share: four of them fit on two processors, and the
+/// kernel takes a while to give back what the last `redis-benchmark` had.
+const SHARE: [&str; 6] =
+    ["--sched-runtime", "300000", "--sched-deadline", "1000000", "--sched-period", "1000000"];
+/// The size of a session, in bytes.
+const SESSION_BYTES: u32 = 400;
+/// Sessions that there are.
+const KEYS: u32 = 10_000;
+/// The endpoint's socket, in the folder of its configuration.
+const SOCKET: &str = "redis.sock";
+/// What gives a process its share; of `util-linux`, which every Debian has.
+const CHRT: &str = "chrt";
+/// How long something may take to listen.
+const READY_WITHIN: Duration = Duration::from_secs(10);
+
+/// `twinsite-bench redis`.
+#[derive(clap::Args)]
+pub(crate) struct Comparison {
+    /// The program that is measured
+    #[arg(long, default_value = "target/release/twinsite")]
+    twinsite: PathBuf,
+    /// How often each way is measured
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+    rounds: u32,
+    /// Commands of each measurement
+    #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1_000..))]
+    requests: u32,
+    /// Only use the endpoint, as it comes: nothing is compared
+    #[arg(long, conflicts_with = "keep")]
+    endpoint_only: bool,
+    /// Print JSON instead of a table
+    #[arg(long)]
+    json: bool,
+    /// Write the results to this folder too, as `redis.json` and `redis.md`
+    #[arg(long, value_name = "FOLDER", requires = "machine")]
+    keep: Option<PathBuf>,
+    /// What they are of
+    #[arg(long, value_name = "TEXT")]
+    machine: Option<String>,
+}
+
+/// A way to the server.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Way {
+    Direct,
+    Haproxy,
+    Twinsite,
+    /// The endpoint, by its socket in the file system.
+    Socket,
+}
+
+impl Way {
+    const ALL: [Self; 4] = [Self::Direct, Self::Haproxy, Self::Twinsite, Self::Socket];
+}
+
+/// What is measured of each way.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Question {
+    /// Commands a second, each process with its share of the processors.
+    Shares,
+    /// Commands a second, as it comes.
+    Free,
+    /// How long one client waits that has no others beside it.
+    Latency,
+}
+
+/// A command, and how many of them a client sends at once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+struct Case {
+    question: Question,
+    command: &'static str,
+    depth: u32,
+}
+
+impl Case {
+    fn all() -> Vec<Self> {
+        let with = |question, depths: &'static [u32]| {
+            let of =
+                move |depth: &u32| ["SET", "GET"].map(|command| Self { question, command, depth: *depth });
+            depths.iter().flat_map(of)
+        };
+        with(Question::Shares, &[1, 16])
+            .chain(with(Question::Free, &[1, 16]))
+            .chain(with(Question::Latency, &[1]))
+            .collect()
+    }
+
+    const fn clients(self) -> u32 {
+        match self.question {
+            Question::Shares | Question::Free => CLIENTS,
+            Question::Latency => 1,
+        }
+    }
+}
+
+/// What came of one way.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct Measured {
+    per_second: f64,
+    /// The slowest command of a hundred.
+    p99_ms: f64,
+    /// Microseconds of a processor that a command took from the clients, what is between, and the server.
+    processor_us: [f64; 3],
+}
+
+/// All rounds of everything.
+type Results = BTreeMap<(Case, Way), Vec<Measured>>;
+
+/// Ends with this value.
+struct Process(Child);
+
+impl Process {
+    fn on_processor(&self) -> Duration {
+        on_processor(&BTreeSet::from([self.0.id()]))
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        end(&mut self.0);
+    }
+}
+
+/// A program, and whether it has a share of the processors that no other can take.
+fn program(name: impl AsRef<OsStr>, shares: bool) -> Command {
+    if !shares {
+        return Command::new(name);
+    }
+    let mut command = Command::new(CHRT);
+    command.args(["--reset-on-fork", "--deadline"]).args(SHARE).arg("0").arg(name);
+    command
+}
+
+fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
+    let name = command.get_program().to_string_lossy().into_owned();
+    let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    let mut process = Process(child.map_err(|source| BenchError::Start { program: name.clone(), source })?);
+    let begun = Instant::now();
+    while TcpStream::connect(at).is_err() {
+        let why = match process.0.try_wait() {
+            Ok(Some(status)) if name == CHRT => {
+                format!("it ended ({status}); only root can give a process its share of the processors")
+            }
+            Ok(Some(status)) => format!("it ended ({status})"),
+            _ if begun.elapsed() > READY_WITHIN => format!("it does not listen at {at}"),
+            _ => {
+                sleep(Duration::from_millis(10));
+                continue;
+            }
+        };
+        return Err(BenchError::Load { program: name, why });
+    }
+    Ok(process)
+}
+
+/// Three ports that nobody has.
+fn ports() -> Result<[SocketAddr; 3], BenchError> {
+    let listen = || TcpListener::bind("127.0.0.1:0").map_err(BenchError::io("a port"));
+    let held = [listen()?, listen()?, listen()?];
+    let address = |listener: &TcpListener| listener.local_addr().map_err(BenchError::io("a port"));
+    Ok([address(&held[0])?, address(&held[1])?, address(&held[2])?])
+}
+
+/// Where clients connect.
+enum At {
+    Port(SocketAddr),
+    Socket(PathBuf),
+}
+
+/// A server, and all ways to it.
+struct Ways {
+    at: [At; 4],
+    server: Process,
+    haproxy: Option<Process>,
+    endpoint: Process,
+    _folder: TempDir,
+}
+
+impl Ways {
+    fn start(comparison: &Comparison, shares: bool) -> Result<Self, BenchError> {
+        let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
+        let [direct, haproxy, endpoint] = ports()?;
+        let mut server = program("redis-server", shares);
+        server.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
+        server.args(["--port", &direct.port().to_string()]);
+        let server = start(server, direct)?;
+        let at =
+            [At::Port(direct), At::Port(haproxy), At::Port(endpoint), At::Socket(folder.path().join(SOCKET))];
+        let haproxy = (!comparison.endpoint_only)
+            .then(|| start(behind_haproxy(folder.path(), haproxy, direct, shares)?, haproxy))
+            .transpose()?;
+        let twinsite = behind_endpoint(&comparison.twinsite, folder.path(), endpoint, direct, shares)?;
+        let endpoint = start(twinsite, endpoint)?;
+        Ok(Self { at, server, haproxy, endpoint, _folder: folder })
+    }
+
+    /// How long clients that have ended, what is between on this way, and the server have been on a processor.
+    fn on_processor(&self, way: Way) -> Result<[Duration; 3], BenchError> {
+        let between = match way {
+            Way::Direct => None,
+            Way::Haproxy => self.haproxy.as_ref(),
+            Way::Twinsite | Way::Socket => Some(&self.endpoint),
+        };
+        let clients = ended_children().map_err(BenchError::io("/proc/self/stat"))?;
+        let between = between.map_or(Duration::ZERO, Process::on_processor);
+        Ok([clients, between, self.server.on_processor()])
+    }
+}
+
+/// Measures all ways, and says what came of it.
+pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
+    let free = Ways::start(comparison, false)?;
+    let with_shares = (!comparison.endpoint_only).then(|| Ways::start(comparison, true)).transpose()?;
+    let mut measured = Results::new();
+    for round in 1..=comparison.rounds {
+        for case in Case::all() {
+            let ways = if case.question == Question::Shares { with_shares.as_ref() } else { Some(&free) };
+            let Some(ways) = ways else { continue };
+            for (way, at) in Way::ALL.into_iter().zip(&ways.at) {
+                if comparison.endpoint_only && matches!(way, Way::Direct | Way::Haproxy) {
+                    continue;
+                }
+                let Case { question, command, depth } = case;
+                let rounds = comparison.rounds;
+                anstream::eprintln!(
+                    "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}"
+                );
+                let on_processor = || ways.on_processor(way);
+                let result = measure(case, at, comparison.requests, on_processor)?;
+                measured.entry((case, way)).or_default().push(result);
+            }
+        }
+    }
+    if comparison.endpoint_only {
+        return Ok(());
+    }
+    let tables = tables(&measured);
+    let all: Vec<_> = measured
+        .iter()
+        .map(|((case, way), rounds)| serde_json::json!({ "case": case, "way": way, "rounds": rounds }))
+        .collect();
+    let json = format!("{:#}", serde_json::Value::from(all));
+    if let (Some(folder), Some(machine)) = (&comparison.keep, &comparison.machine) {
+        let (rounds, requests) = (comparison.rounds, comparison.requests);
+        let command = format!("cargo xtask bench redis -- --rounds {rounds} --requests {requests}");
+        let text = format!(
+            "# A Redis through the endpoint\n\nMedians of {rounds} rounds on {machine}: `{command}`. Values of {SESSION_BYTES} bytes. \
+             What is compared is of the same round.\n\n{tables}"
+        );
+        for (name, text) in [("redis.json", &json), ("redis.md", &text)] {
+            let path = folder.join(name);
+            fs::write(&path, text).map_err(BenchError::io(path.display().to_string()))?;
+        }
+    }
+    anstream::println!("{}", if comparison.json { json } else { tables });
+    Ok(())
+}
+
+fn behind_haproxy(
+    folder: &Path,
+    listen: SocketAddr,
+    server: SocketAddr,
+    shares: bool,
+) -> Result<Command, BenchError> {
+    let path = folder.join("haproxy.cfg");
+    let text = format!(
+        "global\n  nbthread 1\ndefaults\n  mode tcp\n  timeout connect 1s\n  timeout client 1h\n  timeout server 1h\n\
+         listen redis\n  bind {listen}\n  server redis {server} check\n"
+    );
+    fs::write(&path, text).map_err(BenchError::io("haproxy.cfg"))?;
+    let mut command = program("haproxy", shares);
+    command.arg("-db").arg("-f").arg(&path);
+    Ok(command)
+}
+
+/// With the example's cluster, and this server as somebody else's.
+fn behind_endpoint(
+    twinsite: &Path,
+    folder: &Path,
+    listen: SocketAddr,
+    server: SocketAddr,
+    shares: bool,
+) -> Result<Command, BenchError> {
+    let cluster = include_str!("../../../../deploy/example/cluster.toml");
+    let cluster = format!("{cluster}\n[redis]\nurl = \"redis://{server}\"\n");
+    let node = format!(
+        "node = \"gra-1\"\ncluster_file = \"cluster.toml\"\ndata = \"data\"\n\n[tls]\nca = \"-\"\ncert = \"-\"\nkey = \"-\"\n\n\
+         [redis]\nlisten = \"{listen}\"\nsocket = \"{SOCKET}\"\n"
+    );
+    for (name, text) in [("cluster.toml", cluster), ("node.toml", node)] {
+        fs::write(folder.join(name), text).map_err(BenchError::io(name))?;
+    }
+    let mut command = program(twinsite, shares);
+    command.args(["redis-endpoint", "--config"]).arg(folder.join("node.toml"));
+    Ok(command)
+}
+
+fn measure(
+    case: Case,
+    at: &At,
+    requests: u32,
+    on_processor: impl Fn() -> Result<[Duration; 3], BenchError>,
+) -> Result<Measured, BenchError> {
+    let mut command = program("redis-benchmark", case.question == Question::Shares);
+    let name = case.command;
+    // Without pipelining it takes so much longer.
+    let requests = if case.depth == 1 { requests / 4 } else { requests };
+    let numbers =
+        [("-c", case.clients()), ("-d", SESSION_BYTES), ("-r", KEYS), ("-n", requests), ("-P", case.depth)];
+    for (option, number) in numbers {
+        command.args([option, &number.to_string()]);
+    }
+    match at {
+        At::Port(at) => command.args(["-h", "127.0.0.1", "-p", &at.port().to_string()]),
+        At::Socket(path) => command.arg("-s").arg(path),
+    };
+    let before = on_processor()?;
+    let output = command
+        .args(["-t", &name.to_lowercase(), "--csv"])
+        .output()
+        .map_err(|source| BenchError::Start { program: "redis-benchmark".to_owned(), source })?;
+    let after = on_processor()?;
+    let processor_us =
+        from_fn(|part| after[part].saturating_sub(before[part]).as_secs_f64() * 1e6 / f64::from(requests));
+    // "test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max_latency_ms"
+    let text = String::from_utf8_lossy(&output.stdout);
+    let line = text.lines().find(|line| line.starts_with(&format!("\"{name}\"")));
+    let fields: Vec<f64> = line
+        .iter()
+        .flat_map(|line| line.split(',').skip(1))
+        .filter_map(|field| field.trim_matches('"').parse().ok())
+        .collect();
+    match fields[..] {
+        [per_second, _, _, _, _, p99_ms, _] => Ok(Measured { per_second, p99_ms, processor_us }),
+        _ => {
+            let why = format!("it says {text:?}, and {:?}", String::from_utf8_lossy(&output.stderr));
+            Err(BenchError::Load { program: "redis-benchmark".to_owned(), why })
+        }
+    }
+}
+
+/// The median over all rounds of what comes of two ways. They are compared within a round: the machine is not always as fast.
+fn median(measured: &Results, case: Case, ways: [Way; 2], of: impl Fn(&Measured, &Measured) -> f64) -> f64 {
+    let [one, other] = ways.map(|way| measured.get(&(case, way)).map_or(&[][..], Vec::as_slice));
+    let mut all: Vec<_> = one.iter().zip(other).map(|(one, other)| of(one, other)).collect();
+    all.sort_by(f64::total_cmp);
+    all.get(all.len() / 2).copied().unwrap_or_default()
+}
+
+fn tables(measured: &Results) -> String {
+    let mut text = String::new();
+    for (question, title) in [
+        (Question::Shares, "each process has 0.3 of a processor that no other can take"),
+        (Question::Free, "as it comes: whatever is between clients and server takes time from both"),
+    ] {
+        text.push_str(&format!(
+            "Commands a second of {CLIENTS} clients, {title}:\n\n\
+             | | direct | HAProxy | endpoint | to direct | to HAProxy | by its socket | to direct | to HAProxy |\n\
+             |---|---|---|---|---|---|---|---|---|\n"
+        ));
+        for case in Case::all().into_iter().filter(|case| case.question == question) {
+            let rate = |way| median(measured, case, [way, way], |way, _| way.per_second);
+            let to = |way, other| {
+                median(measured, case, [way, other], |way, other| way.per_second / other.per_second)
+            };
+            let [endpoint, socket] = [Way::Twinsite, Way::Socket].map(|way| {
+                format!("{:.0} | {:.2} | {:.2}", rate(way), to(way, Way::Direct), to(way, Way::Haproxy))
+            });
+            let (direct, haproxy) = (rate(Way::Direct), rate(Way::Haproxy));
+            let Case { command, depth, .. } = case;
+            text.push_str(&format!(
+                "| {command} at depth {depth} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"
+            ));
+        }
+        text.push('\n');
+    }
+    text.push_str(
+        "How many microseconds of a processor a command takes, as it comes, from clients + what is between + server:\n\n\
+         | | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
+    );
+    for case in Case::all().into_iter().filter(|case| case.question == Question::Free) {
+        let [direct, haproxy, endpoint, socket] = Way::ALL.map(|way| {
+            let took = |part: usize| median(measured, case, [way, way], |way, _| way.processor_us[part]);
+            match way {
+                Way::Direct => format!("{:.2} + {:.2}", took(0), took(2)),
+                _ => format!("{:.2} + {:.2} + {:.2}", took(0), took(1), took(2)),
+            }
+        });
+        let Case { command, depth, .. } = case;
+        text.push_str(&format!(
+            "| {command} at depth {depth} | {direct} | {haproxy} | {endpoint} | {socket} |\n"
+        ));
+    }
+    text.push('\n');
+    text.push_str(
+        "How long the slowest of a hundred commands takes for a client that is alone, in microseconds:\n\n\
+         | | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
+    );
+    for case in Case::all().into_iter().filter(|case| case.question == Question::Latency) {
+        let slowest = |way| median(measured, case, [way, way], |way, _| way.p99_ms * 1e3);
+        let added = |way| {
+            median(measured, case, [way, Way::Direct], |way, direct| (way.p99_ms - direct.p99_ms) * 1e3)
+        };
+        let [endpoint, socket] =
+            [Way::Twinsite, Way::Socket].map(|way| format!("{:.0} | {:.0}", slowest(way), added(way)));
+        let (direct, haproxy) = (slowest(Way::Direct), slowest(Way::Haproxy));
+        let command = case.command;
+        text.push_str(&format!("| {command} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"));
+    }
+    text
+}

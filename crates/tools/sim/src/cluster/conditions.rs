@@ -1,0 +1,87 @@
+//! Condition of a simulated cluster's parts, as the liveness rule asks for it.
+
+use super::life::Life;
+use super::liveness::{Condition, Places};
+use super::obstacles::Obstacle;
+use super::pending::Undo;
+use crate::clock::nanos;
+use crate::runtime::Executor;
+use twinsite_model::Format;
+
+/// Set of the places whose value is true.
+fn places(holds: impl IntoIterator<Item = bool>) -> Places {
+    holds.into_iter().enumerate().fold(0, |places, (place, holds)| places | Places::from(holds) << place)
+}
+
+impl Life {
+    /// Tells the liveness rule the condition of everything, and has it look at every address.
+    pub(super) fn look_at_liveness(&mut self) {
+        let now = Executor::now();
+        self.liveness.note(self.condition(), now);
+        let known_to_all = now.saturating_sub(nanos(self.plan.spec.timing().lease));
+        let expected = self.oracle.reached_by(known_to_all);
+        let has_applied =
+            |raft: &crate::runtime::Raft| (raft.generation(), raft.state().revision) >= expected;
+        let applied = places(self.nodes.iter().map(|node| node.peek(has_applied).unwrap_or_default()));
+        for ip in self.addresses.all() {
+            let answering = self.addresses.answers(ip).map(|(node, _)| node);
+            let routing = self.provider.routing(ip);
+            let reached = answering.filter(|node| routing.is_none_or(|routing| routing.to == Some(*node)));
+            let holders = places(self.nodes.iter().map(|node| Some(node.id) == reached));
+            self.liveness.look(ip, holders, applied, now, &mut self.oracle);
+        }
+    }
+
+    fn condition(&self) -> Condition {
+        let ids: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
+        let is_served = self.plan.spec.upstreams.iter().any(|upstream| self.sight.is_healthy(&upstream.name));
+        let obstacles = || self.nodes.iter().map(|node| node.kernel.obstacle());
+        let links = |holds: &dyn Fn(bool, bool) -> bool| {
+            let of = |from: &_| {
+                places(ids.iter().map(|to| holds(self.net.is_cut(*from, *to), self.net.is_cut(*to, *from))))
+            };
+            let mut links = [0; super::liveness::PLACES_MAX];
+            links.iter_mut().zip(&ids).for_each(|(link, from)| *link = of(from));
+            links
+        };
+        let running = places(self.nodes.iter().map(|node| node.raft().is_some()));
+        Condition {
+            // A cluster whose members change has another majority soon.
+            voters: if self.is_itself() { places(ids.iter().map(|_| true)) } else { 0 },
+            running,
+            crashed: places(self.nodes.iter().map(super::node::Node::has_crashed)),
+            well: running & places((0..ids.len()).map(|place| self.is_within_timings(place))),
+            able: running & places(obstacles().map(|obstacle| obstacle.is_none() && is_served)),
+            serving: places(obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences))),
+            hears: links(&|there, back| !there && !back),
+            apart: links(&|there, back| there && back),
+            provider: self.provider.is_reached(),
+        }
+    }
+
+    /// Whether the cluster has all its members, and a format in which it keeps what this needs.
+    fn is_itself(&self) -> bool {
+        let mut states = self.nodes.iter().filter_map(|node| node.peek(|raft| raft.state().format));
+        let is_whole = self.replacement.is_none()
+            && self.disaster.lost.is_empty()
+            && !self.nodes.iter().any(|node| node.disk.is_damaged());
+        is_whole && states.all(|format| format >= Format::AVAILABILITY) && self.is_fair()
+    }
+
+    /// Whether messages and disks are as the timings ask.
+    fn is_fair(&self) -> bool {
+        let (weather, disk) = (self.net.weather(), self.plan.disk);
+        let there_and_back = 2 * weather.delay_max + nanos(disk.sync_max);
+        weather.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
+    }
+
+    fn is_within_timings(&self, place: usize) -> bool {
+        let node = &self.nodes[place];
+        let disturbs = |undo: &Undo| matches!(undo, Undo::Thaw | Undo::GoOn | Undo::FastDisk);
+        let mut later = self.later.values();
+        !later.any(|(node, undo)| *node == place && disturbs(undo))
+            && !node.kernel.is_excused()
+            && !node.is_ending()
+            && !self.has_stopped(place)
+    }
+}

@@ -1,0 +1,249 @@
+//! The managed Redis: servers beside some nodes, an endpoint beside each that serves, and what becomes of them.
+
+use super::managed_check::Kept;
+use super::managed_endpoints::{Endpoint, Story};
+use super::managed_servers::{OnHost, Servers};
+use super::net::{End, Net};
+use super::node::Node;
+use super::oracle::Oracle;
+use crate::clock::{TrueTime, nanos};
+use crate::runtime::{Executor, MachineId, ProcessId, Raft};
+use crate::violation::Rule;
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+use tokio::sync::watch;
+use twinsite_agents::{Peers, Permits};
+use twinsite_model::spec::RedisServerSpec;
+use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
+
+/// How its servers and clients are.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ManagedPlan {
+    /// How far a replica may be behind.
+    pub(super) lag_max: Duration,
+    /// How often somebody writes through each endpoint, on average.
+    pub(super) write_every: Duration,
+}
+
+/// What can happen to it alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Trouble {
+    /// The process of a server ends, and is started again.
+    ServerKilled,
+    /// A server stands still.
+    ServerHangs,
+    /// The process of an endpoint ends, and is started again.
+    EndpointKilled,
+    /// An endpoint stands still.
+    EndpointHangs,
+    /// A person wants another server to be primary.
+    Switched,
+}
+
+impl Trouble {
+    pub(super) const ALL: [Self; 5] =
+        [Self::ServerKilled, Self::ServerHangs, Self::EndpointKilled, Self::EndpointHangs, Self::Switched];
+
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::ServerKilled => "managed Redis servers that were killed",
+            Self::ServerHangs => "managed Redis servers that hung",
+            Self::EndpointKilled => "Redis endpoints that were killed",
+            Self::EndpointHangs => "Redis endpoints that hung",
+            Self::Switched => "changes of the primary Redis that a person wanted",
+        }
+    }
+}
+
+/// A host that serves.
+pub(super) struct Host {
+    pub(super) node: NodeId,
+    pub(super) machine: MachineId,
+    pub(super) server: Option<SocketAddr>,
+    pub(super) endpoint: Option<ProcessId>,
+    pub(super) line: watch::Sender<Option<Permits>>,
+    /// Until when its answers are not held against anybody: it stood still together with its clock.
+    pub(super) excused: TrueTime,
+}
+
+/// All of it.
+pub(super) struct Managed {
+    pub(super) servers: Servers,
+    pub(super) story: Arc<Mutex<Story>>,
+    /// The network of the endpoints. They ask every node that has ever existed.
+    pub(super) peers: End,
+    /// Validity of a permit in the first specification.
+    pub(super) permit: Duration,
+    pub(super) plan: ManagedPlan,
+    pub(super) looks_too_early: bool,
+    /// By the place of the machine in the list of nodes; none for a witness.
+    pub(super) hosts: Vec<Option<Host>>,
+    pub(super) kept: Kept,
+    /// Answers that came after a permit, and did not count.
+    pub(super) late: u64,
+}
+
+/// Servers beside two nodes, one at each site.
+pub(super) fn specify(spec: &mut ClusterSpec) {
+    let beside = [0, spec.nodes.len() / 2].map(|place| &spec.nodes[place]);
+    let servers = beside.map(|node| RedisServerSpec {
+        node: node.name.clone(),
+        address: ([10, 9, 1, node.id.0 as u8], 6_380).into(),
+    });
+    spec.redis.servers = servers.into();
+}
+
+impl Managed {
+    pub(super) fn new(plan: ManagedPlan, net: Net, permit: Duration, looks_too_early: bool) -> Self {
+        Self {
+            peers: End::new(net.clone(), NodeId(0), BTreeSet::new()),
+            permit,
+            servers: Servers::new(net, plan.lag_max),
+            story: Arc::default(),
+            plan,
+            looks_too_early,
+            hosts: Vec::new(),
+            kept: Kept::default(),
+            late: 0,
+        }
+    }
+
+    pub(super) fn introduce(&self, node: NodeId) {
+        self.peers.know(self.peers.everybody().into_iter().chain([node]).collect());
+    }
+
+    /// Adds the host of the next node.
+    pub(super) fn add(&mut self, spec: &ClusterSpec, node: NodeId, machine: MachineId) {
+        self.introduce(node);
+        let serves = spec.node(node).is_some_and(|node| node.kind.serves());
+        let server = spec.redis_server(node).map(|server| server.address);
+        if let Some(at) = server {
+            self.servers.add(at, node, machine);
+        }
+        let line = watch::Sender::default();
+        let host = Host { node, machine, server, endpoint: None, line, excused: 0 };
+        self.hosts.push(serves.then_some(host));
+        self.start(self.hosts.len() - 1);
+    }
+
+    /// What the node there finds.
+    pub(super) fn on_host(&self, place: usize) -> Option<OnHost> {
+        let host = self.hosts[place].as_ref()?;
+        Some(OnHost { servers: self.servers.clone(), line: host.line.clone() })
+    }
+
+    /// Starts what does not run there.
+    pub(super) fn start(&mut self, place: usize) {
+        let Some(host) = &mut self.hosts[place] else { return };
+        if let Some(at) = host.server {
+            self.servers.start(at);
+        }
+        let (servers, line, story) = (self.servers.clone(), host.line.subscribe(), Arc::clone(&self.story));
+        // The first endpoint expects longer permits than it gets, so it asks the other nodes all the time.
+        let permit = if place == 0 { 2 * self.permit } else { self.permit };
+        let how = (self.plan.write_every, permit, self.looks_too_early);
+        let peers = self.peers.for_node(host.node);
+        host.endpoint.get_or_insert_with(|| Endpoint::start(host.machine, peers, servers, line, story, how));
+    }
+
+    pub(super) fn end_endpoint(&mut self, place: usize) {
+        let endpoint = self.hosts[place].as_mut().and_then(|host| host.endpoint.take());
+        endpoint.into_iter().for_each(Executor::kill);
+    }
+
+    /// The power of the machine is cut.
+    pub(super) fn power_off(&mut self, place: usize) {
+        self.end_endpoint(place);
+        let server = self.hosts[place].as_ref().and_then(|host| host.server);
+        if let Some(at) = server {
+            self.servers.kill(at, true);
+        }
+    }
+
+    /// The machine has lost its disk, and its node has another name from now on.
+    pub(super) fn replace(&mut self, place: usize, node: NodeId) {
+        self.power_off(place);
+        self.introduce(node);
+        let Some(host) = &mut self.hosts[place] else { return };
+        host.node = node;
+        if let Some(at) = host.server {
+            self.servers.add(at, node, host.machine);
+        }
+    }
+
+    /// The machine stood still together with its clock: what is permitted there for so long lasts longer than it should.
+    pub(super) fn excuse(&mut self, place: usize, permit: Duration) {
+        if let Some(host) = &mut self.hosts[place] {
+            host.excused = Executor::now() + 3 * nanos(permit);
+        }
+    }
+
+    pub(super) fn freeze(&self, place: usize, which: Trouble, frozen: bool) {
+        let Some(host) = &self.hosts[place] else { return };
+        match which {
+            Trouble::ServerHangs => host.server.into_iter().for_each(|at| self.servers.freeze(at, frozen)),
+            _ => host.endpoint.into_iter().for_each(|endpoint| Executor::freeze(endpoint, frozen)),
+        }
+    }
+
+    /// Whatever stands still goes on.
+    pub(super) fn thaw(&self, place: usize) {
+        self.freeze(place, Trouble::ServerHangs, false);
+        self.freeze(place, Trouble::EndpointHangs, false);
+    }
+
+    /// Looks at what was answered, and agreed.
+    pub(super) fn look<'a>(
+        &mut self,
+        nodes: impl Iterator<Item = &'a Node>,
+        drift_ppm: u32,
+        now: TrueTime,
+        oracle: &mut Oracle,
+    ) {
+        let story = std::mem::take(&mut *self.story.lock().unwrap_or_else(PoisonError::into_inner));
+        let Story { acknowledged, late, sent_after_stop } = story;
+        for (node, token) in sent_after_stop {
+            let detail =
+                format!("the endpoint of {node} sends a write under {token} after its confirmed stop");
+            oracle.report(Rule::OnePrimary, now, detail);
+        }
+        self.late += late;
+        for done in acknowledged {
+            let is_excused = |host: &Host| host.node == done.by && now < host.excused;
+            if !self.hosts.iter().flatten().any(is_excused) {
+                self.kept.acknowledge(&done, now, oracle);
+            }
+        }
+        for node in nodes {
+            if let Some(state) = node.peek(Raft::state) {
+                self.kept.look(&state, &self.servers, drift_ppm, now, oracle);
+            }
+        }
+    }
+
+    /// What is not as it should be, when these nodes are well: a primary, its replica, and answers at every endpoint.
+    pub(super) fn what_is_wrong(&self, state: &State, kept: &BTreeSet<NodeId>) -> Option<String> {
+        let hosts = || self.hosts.iter().flatten().filter(|host| kept.contains(&host.node));
+        let servers = hosts().filter(|host| host.server.is_some()).count();
+        if servers == 0 {
+            return None; // nothing is left of it
+        }
+        let Some(primary) = state.redis.usable() else {
+            return Some(format!("there is no primary Redis: {:?}", state.redis.switch));
+        };
+        let mode = if servers > 1 { RedisMode::Paired } else { RedisMode::Solo };
+        // A server beside a node that does not take part any more may still follow.
+        let all = self.hosts.iter().flatten().filter(|host| host.server.is_some()).count();
+        if primary.mode != mode && all == servers {
+            return Some(format!(
+                "{servers} Redis servers are well, and the primary is {}",
+                primary.mode.as_str()
+            ));
+        }
+        let waits = |host: &&Host| self.kept.answered_under(host.node) != Some(primary.token);
+        let waiting = hosts().find(waits)?;
+        Some(format!("nothing was written under {} at the endpoint of {}", primary.token, waiting.node))
+    }
+}

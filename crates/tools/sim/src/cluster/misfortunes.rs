@@ -1,0 +1,408 @@
+//! What happens to the nodes, and how it is undone.
+
+use super::Mistake;
+use super::disk::SimDisk;
+use super::life::Life;
+use super::node::Node;
+use super::obstacles::Obstacle;
+use super::pending::{RESTART_MAX, Replacement, Undo};
+use super::plan::Misfortune;
+use crate::clock::{MS, TrueTime, nanos};
+use crate::runtime::Executor;
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+use twinsite_announce::There;
+use twinsite_model::spec::SiteSpec;
+use twinsite_model::{Format, NodeId};
+use twinsite_sessions::Why;
+
+/// What a slow disk takes for a sync: longer than the voters' lease.
+const SLOW_SYNC: Duration = Duration::from_millis(400);
+
+impl Life {
+    pub(super) fn misfortune(&mut self, number: u64) {
+        if self.plan.misfortunes.is_empty() {
+            return;
+        }
+        let which = self.plan.misfortunes[self.random.usize(..self.plan.misfortunes.len())];
+        self.comes_to_pass(number, which);
+    }
+
+    pub(super) fn comes_to_pass(&mut self, number: u64, which: Misfortune) {
+        let node = self.random.usize(..self.nodes.len());
+        let id = self.nodes[node].id;
+        self.note(|| format!("#{number} {which:?} ({id})"));
+        if let Some(name) = name(which) {
+            self.count(name, 1);
+        }
+        match which {
+            Misfortune::Crash => self.crash(node),
+            Misfortune::CrashOfAll => (0..self.nodes.len()).for_each(|node| self.crash(node)),
+            Misfortune::PowerLoss => self.power_loss(node),
+            Misfortune::SiteLoss => {
+                let site = self.some_site();
+                for node in self.nodes_of(&site) {
+                    self.power_loss(node);
+                }
+            }
+            Misfortune::Restart => self.nodes[node].end(),
+            Misfortune::Freeze => {
+                self.nodes[node].freeze(true);
+                self.undo_later(node, Undo::Thaw, 3_000 * MS);
+            }
+            Misfortune::Suspend | Misfortune::GuestPause => {
+                Executor::hold_still(self.nodes[node].machine, which == Misfortune::GuestPause);
+                self.undo_later(node, Undo::GoOn, 3_000 * MS);
+            }
+            Misfortune::Drift => {
+                let rate = self.plan.rate(&mut self.random);
+                Executor::change_clock(self.nodes[node].machine, |clock, now| clock.set_rate(now, rate));
+            }
+            Misfortune::WallClock => {
+                let error = if self.random.bool() { 0 } else { self.random.i64(-3_600_000..=3_600_000) };
+                Executor::change_clock(self.nodes[node].machine, |clock, _| clock.set_wall_error(error));
+            }
+            Misfortune::OneWayCut => {
+                let other = self.nodes[self.random.usize(..self.nodes.len())].id;
+                self.net.cut(id, other, true);
+                self.undo_later(node, Undo::CutOne(id, other), 4_000 * MS);
+            }
+            Misfortune::Isolation => self.split(&[id], None),
+            Misfortune::SiteIsolation => {
+                let site = self.some_site();
+                let part: Vec<_> = self.nodes_of(&site).into_iter().map(|node| self.nodes[node].id).collect();
+                self.split(&part, None);
+            }
+            Misfortune::Split | Misfortune::Bridge => {
+                let part: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
+                let part: Vec<_> = part.into_iter().filter(|_| self.random.bool()).collect();
+                self.split(&part, (which == Misfortune::Bridge).then_some(id));
+            }
+            Misfortune::Ring => self.ring(),
+            Misfortune::SlowDisk => {
+                self.nodes[node].disk.set_health(|health| health.sync_max = SLOW_SYNC);
+                self.undo_later(node, Undo::FastDisk, 4_000 * MS);
+            }
+            // A person looks after that one.
+            Misfortune::FullDisk if self.disaster.recovering == Some(node) => {}
+            Misfortune::FullDisk => {
+                self.nodes[node].disk.set_health(|health| health.is_full = true);
+                self.undo_later(node, Undo::FastDisk, 2_000 * MS);
+            }
+            Misfortune::LostDisk => self.lose_disk(node),
+            // Rarely: there is not much to see afterwards.
+            Misfortune::Disaster if self.random.u32(..8) == 0 => self.disaster(),
+            Misfortune::Disaster => {}
+            Misfortune::Upstreams => self.upstreams(),
+            Misfortune::ProviderAway => self.provider_away(),
+            Misfortune::MovedByHand => self.moved_by_hand(id),
+            Misfortune::Upgrade => {
+                self.nodes[node].format = Format::NEWEST;
+                self.nodes[node].end();
+            }
+            Misfortune::FlippedBit => self.flip_a_bit(node),
+            Misfortune::TouchedFile => self.touch_file(),
+            Misfortune::Obstacle(obstacle) => self.obstruct(node, obstacle),
+            Misfortune::RedisEmptied
+            | Misfortune::RedisPromoted
+            | Misfortune::RedisHangs
+            | Misfortune::RedisRefuses => self.trouble_redis(which),
+            Misfortune::Managed(which) => self.trouble_managed(which),
+        }
+    }
+
+    fn some_site(&mut self) -> SiteSpec {
+        let sites = &self.plan.spec.sites;
+        sites[self.random.usize(..sites.len())].clone()
+    }
+
+    /// The machines of a site, by the name that a node keeps when it joins again.
+    fn nodes_of(&self, site: &SiteSpec) -> Vec<usize> {
+        let nodes = self.plan.spec.nodes.iter().enumerate();
+        nodes.filter(|(_, node)| node.site == site.name).map(|(place, _)| place).collect()
+    }
+
+    /// Counts what is lost with a process just now.
+    fn count_loss(&mut self, node: usize) {
+        if !self.is_moving(node) {
+            return;
+        }
+        let Some(raft) = self.nodes[node].raft() else { return };
+        let id = self.nodes[node].id;
+        if raft.status().borrow().is_leader {
+            self.count("leaders lost in the middle of a move", 1);
+        }
+        let state = raft.state();
+        if state.floating_ips.values().any(|entry| entry.owner.as_ref().is_some_and(|owner| owner.node == id))
+        {
+            self.count("owners lost in the middle of a move", 1);
+        }
+    }
+
+    pub(super) fn crash(&mut self, node: usize) {
+        if self.nodes[node].process.is_some() {
+            self.count_loss(node);
+            let noticed = Duration::from_nanos(self.around(self.plan.noticed_within / 2));
+            let lost = self.nodes[node].kill(noticed);
+            self.count("batches lost in a crash", lost as u64);
+            self.undo_later(node, Undo::Start, RESTART_MAX);
+        }
+    }
+
+    fn power_loss(&mut self, node: usize) {
+        self.count_loss(node);
+        self.go_on(node);
+        let lost = self.nodes[node].power_off();
+        self.count("batches lost in a crash", lost as u64);
+        self.undo_later(node, Undo::Start, RESTART_MAX);
+        if let Some(managed) = &mut self.managed {
+            managed.power_off(node);
+            self.undo_later(node, Undo::StartRedis, RESTART_MAX);
+        }
+    }
+
+    fn can_lose_a_disk(&self, node: usize) -> bool {
+        // The first node founds the cluster. Before that, there is no cluster that its replacement could join.
+        if node == 0 && !self.oracle.is_founded {
+            return false;
+        }
+        let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
+        self.replacement.is_none() && self.requests > 0 && self.disaster.lost.is_empty() && !damaged
+    }
+
+    /// Not before the last one is replaced: two of three would be a loss of the quorum for good.
+    fn lose_disk(&mut self, node: usize) {
+        if self.can_lose_a_disk(node) {
+            self.replace_disk(node);
+        }
+    }
+
+    /// The machine gets an empty disk, and joins again.
+    pub(super) fn replace_disk(&mut self, node: usize) {
+        let old = self.nodes[node].id;
+        self.nodes[node].power_off();
+        if self.mistake == Some(Mistake::ReuseNodeId) {
+            // Copied from the old one, so that not even the number of its directory tells.
+            self.nodes[node].disk = SimDisk::new(1_000 + old.0, self.plan.disk);
+            return self.undo_later(node, Undo::Start, RESTART_MAX);
+        }
+        self.ids += 1;
+        let new = NodeId(self.ids);
+        let disk = SimDisk::new(1_000 + self.ids, self.plan.disk);
+        let known = self.plan.spec.nodes.iter().map(|node| node.id).chain([new]).collect();
+        // Whoever sets a machine up takes the newest program: an older one may not read what was agreed meanwhile.
+        self.nodes[node] = Node::new(new, self.nodes[node].machine, disk, &self.net, known);
+        self.sight.take(old);
+        if let Some(redis) = &self.meetings.redis {
+            redis.rename(old, new);
+        }
+        self.sight.put(new, self.plan.spec.nodes[node].site.clone(), self.nodes[node].kernel.clone());
+        if let Some(managed) = &mut self.managed {
+            managed.replace(node, new);
+            self.undo_later(node, Undo::StartRedis, RESTART_MAX);
+        }
+        self.note(|| format!("{old} has lost its disk and joins again as {new}"));
+        self.replacement = Some(Replacement { old, new });
+        self.undo_later(node, Undo::Start, RESTART_MAX);
+    }
+
+    /// The machine loses its power, and what its disk kept is not what it was.
+    fn flip_a_bit(&mut self, node: usize) {
+        if !self.can_lose_a_disk(node) {
+            return;
+        }
+        self.power_loss(node);
+        self.nodes[node].disk.damage();
+    }
+
+    fn provider_away(&mut self) {
+        let site = self.some_site();
+        let everywhere = self.random.bool();
+        let nodes = self.nodes_of(&site).into_iter();
+        let nodes: Vec<_> = if everywhere { (0..self.nodes.len()).collect() } else { nodes.collect() };
+        self.provider.set_away_from(nodes.into_iter().map(|node| self.nodes[node].id).collect());
+        self.undo_later(0, Undo::ReachProvider, 3_000 * MS);
+    }
+
+    pub(super) fn moved_by_hand(&mut self, to: NodeId) {
+        self.count("addresses moved at the console", 1);
+        let to = if self.random.u32(..4) == 0 { None } else { Some(to) };
+        self.provider.moved_by_hand(to);
+    }
+
+    fn upstreams(&mut self) {
+        let site = self.some_site().name;
+        let (all, well) = (self.random.bool(), self.random.u32(..3) == 0);
+        let upstreams: Vec<_> =
+            self.plan.spec.upstreams.iter().filter(|upstream| upstream.site == site).collect();
+        let chosen = self.random.usize(..upstreams.len().max(1));
+        let chosen: Vec<_> = upstreams
+            .into_iter()
+            .enumerate()
+            .filter(|(place, _)| all || *place == chosen)
+            .map(|(_, upstream)| upstream.name.clone())
+            .collect();
+        self.sight.change(|health| {
+            for upstream in chosen {
+                health.insert(upstream, well);
+            }
+        });
+    }
+
+    /// Strangers are kept from a host, or from all of a site.
+    fn obstruct(&mut self, node: usize, obstacle: Obstacle) {
+        let hosts = if obstacle == Obstacle::Unreached {
+            let site = self.some_site();
+            self.nodes_of(&site)
+        } else {
+            vec![node]
+        };
+        for node in hosts {
+            self.nodes[node].kernel.obstruct(Some(obstacle));
+            self.undo_later(node, Undo::Serve, 4_000 * MS);
+        }
+    }
+
+    fn touch_file(&mut self) {
+        let (place, what) = (self.random.usize(..self.files.count()), self.random.u32(..4));
+        let touched = self.files.touch(place, |there| match what {
+            0 => there.address = None,
+            1 => there.address = Some(IpAddr::from([10, 9, 9, 9])),
+            2 => there.token = None,
+            _ => *there = There::default(),
+        });
+        self.note(|| format!("what {touched:?} is told was touched ({what})"));
+    }
+
+    fn trouble_redis(&mut self, which: Misfortune) {
+        let Some(redis) = self.meetings.redis.clone() else { return };
+        let long = self.random.u64(10 * MS..=3_000 * MS);
+        match which {
+            Misfortune::RedisEmptied => redis.lose_everything(long / 2),
+            Misfortune::RedisPromoted => {
+                let lost = redis.promote_replica(long / 2);
+                self.count("writes lost with a Redis", lost as u64);
+            }
+            Misfortune::RedisHangs => redis.hang(long),
+            _ => {
+                let whys = [Why::ReadOnly, Why::Refusing, Why::Loading];
+                redis.refuse_writes(long, whys[self.random.usize(..whys.len())]);
+            }
+        }
+    }
+
+    /// Two parts do not hear each other; `bridge` hears both.
+    fn split(&mut self, part: &[NodeId], bridge: Option<NodeId>) {
+        let ids: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
+        for from in &ids {
+            for to in &ids {
+                let bridged = bridge == Some(*from) || bridge == Some(*to);
+                if part.contains(from) != part.contains(to) && !bridged {
+                    self.net.cut(*from, *to, true);
+                }
+            }
+        }
+        self.undo_later(0, Undo::Rejoin, 4_000 * MS);
+    }
+
+    fn ring(&mut self) {
+        let mut ids: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
+        self.random.shuffle(&mut ids);
+        for (place, from) in ids.iter().enumerate() {
+            for (other, to) in ids.iter().enumerate() {
+                let apart = place.abs_diff(other);
+                if apart > 1 && apart < ids.len() - 1 {
+                    self.net.cut(*from, *to, true);
+                }
+            }
+        }
+        self.undo_later(0, Undo::Rejoin, 4_000 * MS);
+    }
+
+    pub(super) fn go_on(&mut self, node: usize) {
+        let missed = Executor::go_on(self.nodes[node].machine);
+        if missed > Duration::ZERO {
+            self.clock_gap = self.clock_gap.max(nanos(missed));
+            let timing = self.plan.spec.timing();
+            self.nodes[node].kernel.excuse(timing.lease);
+            if let Some(managed) = &mut self.managed {
+                managed.excuse(node, timing.permit());
+                managed.kept.clock_gap = self.clock_gap;
+            }
+        }
+    }
+
+    pub(super) fn start_within(&mut self, node: usize, within: TrueTime) {
+        self.undo_later(node, Undo::Start, within);
+    }
+
+    pub(super) fn undo_later(&mut self, node: usize, undo: Undo, within: TrueTime) {
+        self.numbers += 1;
+        let after = self.random.u64(MS..=within);
+        let at = if self.plan.lasting.is_some() { TrueTime::MAX } else { Executor::now() + after };
+        self.later.insert((at, self.numbers), (node, undo));
+    }
+
+    pub(super) fn undo(&mut self, node: usize, undo: Undo) {
+        let id = self.nodes[node].id;
+        self.note(|| format!("{undo:?} ({id})"));
+        match undo {
+            Undo::Start if self.nodes[node].process.is_none() && self.disaster.allows(node) => {
+                self.start(node);
+            }
+            Undo::StartRedis if self.disaster.allows(node) => {
+                self.managed.iter_mut().for_each(|managed| managed.start(node));
+            }
+            Undo::Start | Undo::StartRedis => {}
+            Undo::Serve => self.nodes[node].kernel.obstruct(None),
+            Undo::ThawRedis => self.managed.iter().for_each(|managed| managed.thaw(node)),
+            Undo::Thaw => self.nodes[node].freeze(false),
+            Undo::GoOn => self.go_on(node),
+            Undo::CutOne(from, to) => self.net.cut(from, to, false),
+            Undo::Rejoin => self.net.mend(),
+            Undo::ReachProvider => self.provider.set_away_from(BTreeSet::new()),
+            Undo::FastDisk => {
+                let health = self.plan.disk;
+                self.nodes[node].disk.set_health(|present| *present = health);
+            }
+        }
+    }
+}
+
+const fn name(misfortune: Misfortune) -> Option<&'static str> {
+    Some(match misfortune {
+        Misfortune::Crash => "crashes",
+        Misfortune::CrashOfAll => "crashes of all",
+        Misfortune::PowerLoss => "power losses",
+        Misfortune::SiteLoss => "lost sites",
+        Misfortune::Restart => "restarts",
+        Misfortune::Freeze => "freezes",
+        Misfortune::Suspend => "machines that were suspended",
+        Misfortune::GuestPause => "guests that were paused",
+        Misfortune::Drift => "clocks that changed",
+        Misfortune::WallClock => "wall clocks that were set",
+        Misfortune::OneWayCut => "one-way cuts",
+        Misfortune::Isolation => "isolated nodes",
+        Misfortune::SiteIsolation => "isolated sites",
+        Misfortune::Split => "splits",
+        Misfortune::Bridge => "bridges",
+        Misfortune::Ring => "rings",
+        Misfortune::SlowDisk => "slow disks",
+        Misfortune::FullDisk => "full disks",
+        Misfortune::LostDisk => "lost disks",
+        Misfortune::Disaster => "disasters that were near",
+        Misfortune::Upstreams => "upstreams that changed",
+        Misfortune::ProviderAway => "providers that nobody reached",
+        Misfortune::MovedByHand => return None, // people do so in other ways, too, and all are counted
+        Misfortune::Upgrade => "upgrades",
+        Misfortune::FlippedBit => "flipped bits",
+        Misfortune::TouchedFile => "announced files that were touched",
+        Misfortune::Obstacle(obstacle) => obstacle.name(),
+        Misfortune::RedisEmptied => "Redis servers that lost everything",
+        Misfortune::RedisPromoted => "replicas that were promoted",
+        Misfortune::RedisHangs => "Redis servers that hung",
+        Misfortune::RedisRefuses => "Redis servers that took no writes",
+        Misfortune::Managed(which) => which.name(),
+    })
+}

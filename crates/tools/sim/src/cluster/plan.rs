@@ -1,0 +1,474 @@
+//! What one seed is about: which cluster, which misfortunes, how often, and in what weather.
+
+use super::Mistake;
+use super::disk::Health;
+use super::holding::Pace;
+use super::managed::{ManagedPlan, Trouble, specify};
+use super::net::Weather;
+use super::obstacles::Obstacle;
+use super::provider::Habits;
+use crate::clock::{TrueTime, nanos};
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use twinsite_model::spec::{
+    AnnounceMode, Failback, HumanDuration, ProviderKind, ServerName, SessionStoreKind, from_json,
+};
+use twinsite_model::{ClusterSpec, Fault, Format, Profile};
+
+const MS: TrueTime = 1_000_000;
+/// The longest way of the quickest message between sites that are far apart. There and back it must fit into the round
+/// trip that the `wan` timings allow (0.35 s), with what a healthy network spreads.
+const WIDE_DELAY_MAX: TrueTime = 160 * MS;
+/// How much later the slowest message comes there.
+const WIDE_MORE_MAX: TrueTime = 60 * MS;
+
+/// What can happen to a cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Misfortune {
+    /// A process ends without a word, and is started again. Its guardian says so.
+    Crash,
+    /// All of them do.
+    CrashOfAll,
+    /// The power of a machine is cut: nobody says anything.
+    PowerLoss,
+    /// The power of a whole site is cut.
+    SiteLoss,
+    /// A process is stopped in good order, and started again.
+    Restart,
+    /// SIGSTOP and SIGCONT.
+    Freeze,
+    /// A machine stands still; its boot clock goes on.
+    Suspend,
+    /// A machine stands still with its clock.
+    GuestPause,
+    /// A clock changes its rate.
+    Drift,
+    /// A wall clock is set wrong, or right.
+    WallClock,
+    /// Nothing passes between two nodes, in one direction.
+    OneWayCut,
+    /// One node is cut off from all the others.
+    Isolation,
+    /// A site is cut off from everything else.
+    SiteIsolation,
+    /// Two parts do not hear each other.
+    Split,
+    /// Two parts do not hear each other, but one node hears both.
+    Bridge,
+    /// Each node hears its two neighbours only.
+    Ring,
+    /// A disk takes longer than the voters' lease.
+    SlowDisk,
+    /// A disk is full.
+    FullDisk,
+    /// A disk is gone with everything on it, and the machine joins again under a new id.
+    LostDisk,
+    /// All machines but one are lost for good, and a person has that one go on alone.
+    Disaster,
+    /// Upstreams fail: one, or all of a site.
+    Upstreams,
+    /// Nobody at a site, or anywhere, gets through to the provider.
+    ProviderAway,
+    /// Somebody moves an address at the provider's console.
+    MovedByHand,
+    /// A node ends in good order and comes back as a newer program.
+    Upgrade,
+    /// A bit of a disk has flipped, and the machine joins again under a new id.
+    FlippedBit,
+    /// Somebody edits or deletes what an instance is told to announce.
+    TouchedFile,
+    /// Strangers get no answer from a host that is otherwise well.
+    Obstacle(Obstacle),
+    /// The Redis is started again and has lost everything.
+    RedisEmptied,
+    /// The Redis is killed, and its replica takes its place without the last writes.
+    RedisPromoted,
+    /// The Redis stands still.
+    RedisHangs,
+    /// The Redis takes no writes.
+    RedisRefuses,
+    /// Something happens to the managed Redis.
+    Managed(Trouble),
+}
+
+impl Misfortune {
+    /// Whether clients must be served although it is never repaired.
+    const fn may_last(self) -> bool {
+        !self.is_of_redis()
+            && !matches!(
+                self,
+                Self::CrashOfAll
+                    | Self::LostDisk
+                    | Self::Disaster
+                    | Self::MovedByHand
+                    | Self::Upgrade
+                    | Self::FlippedBit
+                    | Self::TouchedFile
+                    | Self::Managed(_)
+            )
+    }
+
+    const fn is_of_redis(self) -> bool {
+        matches!(self, Self::RedisEmptied | Self::RedisPromoted | Self::RedisHangs | Self::RedisRefuses)
+    }
+}
+
+/// How rooms are kept, and how many people come.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RoomsPlan {
+    /// In a Redis, or in the replicated state.
+    pub(super) redis: bool,
+    pub(super) settle: Duration,
+    pub(super) keep_interval: Duration,
+    pub(super) visit_every: Duration,
+}
+
+const ALL: [Misfortune; 35] = [
+    Misfortune::Crash,
+    Misfortune::CrashOfAll,
+    Misfortune::PowerLoss,
+    Misfortune::SiteLoss,
+    Misfortune::Restart,
+    Misfortune::Freeze,
+    Misfortune::Suspend,
+    Misfortune::GuestPause,
+    Misfortune::Drift,
+    Misfortune::WallClock,
+    Misfortune::OneWayCut,
+    Misfortune::Isolation,
+    Misfortune::SiteIsolation,
+    Misfortune::Split,
+    Misfortune::Bridge,
+    Misfortune::Ring,
+    Misfortune::SlowDisk,
+    Misfortune::FullDisk,
+    Misfortune::LostDisk,
+    Misfortune::Disaster,
+    Misfortune::Upstreams,
+    Misfortune::ProviderAway,
+    Misfortune::MovedByHand,
+    Misfortune::Upgrade,
+    Misfortune::FlippedBit,
+    Misfortune::TouchedFile,
+    Misfortune::Obstacle(Obstacle::Unreached),
+    Misfortune::Obstacle(Obstacle::PortDropped),
+    Misfortune::Obstacle(Obstacle::CertificateEnded),
+    Misfortune::Obstacle(Obstacle::PortInUse),
+    Misfortune::Obstacle(Obstacle::NoInterface),
+    Misfortune::RedisEmptied,
+    Misfortune::RedisPromoted,
+    Misfortune::RedisHangs,
+    Misfortune::RedisRefuses,
+];
+
+/// One seed's mixture.
+#[derive(Debug, Clone)]
+pub(super) struct Plan {
+    pub(super) spec: Arc<ClusterSpec>,
+    pub(super) misfortunes: Vec<Misfortune>,
+    /// The only misfortune of this life, which nothing heals.
+    pub(super) lasting: Option<Misfortune>,
+    /// The time between two of them, on average.
+    pub(super) every: Duration,
+    pub(super) weather: Weather,
+    pub(super) disk: Health,
+    pub(super) pace: Pace,
+    /// The clocks are off by at most so many parts per million.
+    pub(super) drift_ppm: i32,
+    /// Whether each is as wrong as it may be, and not somewhere in between.
+    pub(super) extreme_clocks: bool,
+    /// Entries after which a snapshot is taken.
+    pub(super) snapshot_after: u64,
+    /// How often somebody asks for something.
+    pub(super) ask_every: Duration,
+    /// Of a hundred questions, how many are a person's wish.
+    pub(super) wishes: u32,
+    /// Of a hundred questions, how many are followed by a wish about drills.
+    pub(super) drills: u32,
+    /// How the provider behaves, where an address has one.
+    pub(super) habits: Habits,
+    /// The newest format that the nodes read at first.
+    pub(super) format: Format,
+    /// How long a guardian needs to notice the end of a process, at most.
+    pub(super) noticed_within: Duration,
+    pub(super) rooms: RoomsPlan,
+    /// How the managed Redis is, where there is one.
+    pub(super) managed: Option<ManagedPlan>,
+}
+
+impl Plan {
+    /// `manages`: whether the cluster may manage a Redis.
+    pub(super) fn draw(random: &mut fastrand::Rng, manages: bool) -> Self {
+        // Chance of its own, so that the other seeds are what they were before there were such distances.
+        let mut apart = fastrand::Rng::with_seed(!random.get_seed());
+        let few = random.u32(1..=3);
+        let misfortunes = ALL.into_iter().filter(|_| random.u32(..4) < few);
+        let mut misfortunes: Vec<_> = misfortunes.collect();
+        let rooms = RoomsPlan {
+            redis: random.bool(),
+            settle: Duration::from_millis(random.u64(500..=5_000)),
+            keep_interval: Duration::from_millis(random.u64(500..=2_000)),
+            visit_every: Duration::from_millis(random.u64(50..=500)),
+        };
+        misfortunes.retain(|misfortune| rooms.redis || !misfortune.is_of_redis());
+        let delay_min = random.u64(20_000..=MS);
+        let far = random.u32(..4) == 0;
+        let drift_ppm = if random.u32(..3) == 0 { 99_000 } else { random.i32(0..=1_000) };
+        let mut spec = spec(random, drift_ppm, rooms.redis);
+        let routed = spec.nodes.iter().any(|node| node.server.is_some());
+        let (delay_min, delay_more) = if apart.u32(..5) == 0 {
+            spec.profile = Profile::Wan;
+            // A leader whose clock runs fast gives an answer less time.
+            let delay_max = WIDE_DELAY_MAX * 1_000_000 / (1_000_000 + u64::from(drift_ppm.unsigned_abs()));
+            (apart.u64(MS..=WIDE_DELAY_MAX).min(delay_max), apart.u64(..=WIDE_MORE_MAX))
+        } else {
+            (delay_min, if far { random.u64(MS..=40 * MS) } else { random.u64(..=3 * MS) })
+        };
+        if let Some(call) = spec.timing.provider_call.as_mut().filter(|_| spec.profile == Profile::Wan) {
+            // The time of a call includes its confirmation by a quorum, which takes a follower up to three round trips.
+            call.0 += Duration::from_nanos(6 * delay_min);
+        }
+        let mut trouble = fastrand::Rng::with_seed(random.get_seed().rotate_left(7));
+        let managed = (trouble.u32(..3) == 0 && manages).then(|| ManagedPlan {
+            lag_max: Duration::from_millis(trouble.u64(5..=800)),
+            write_every: Duration::from_millis(trouble.u64(5..=60)),
+        });
+        if managed.is_some() {
+            specify(&mut spec);
+            let several = Trouble::ALL.into_iter().filter(|_| trouble.bool());
+            misfortunes.extend(several.map(Misfortune::Managed));
+        }
+        let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
+        let lasting: Vec<_> = ALL.into_iter().filter(|misfortune| misfortune.may_last()).collect();
+        let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
+        let plan = Self {
+            spec: Arc::new(spec),
+            misfortunes,
+            lasting,
+            every: Duration::from_millis(random.u64(50..=1_500)),
+            weather: Weather {
+                delay_min,
+                delay_max: delay_min + delay_more,
+                lost: if random.bool() { random.u32(..=100) } else { 0 },
+                doubled: if random.bool() { random.u32(..=200) } else { 0 },
+            },
+            disk: Health {
+                sync_min: Duration::from_micros(random.u64(50..=500)),
+                sync_max: Duration::from_micros(random.u64(500..=8_000)),
+                is_full: false,
+                lies: false,
+                loses_votes: false,
+                guesses: false,
+            },
+            pace: Pace {
+                rule_max: Duration::from_micros(if random.bool() { 500 } else { random.u64(500..=60_000) }),
+                goodbye_max: Duration::from_millis(random.u64(1..=400)),
+            },
+            drift_ppm,
+            extreme_clocks: random.bool(),
+            snapshot_after: random.u64(10..=200),
+            ask_every: Duration::from_millis(random.u64(2..=60)),
+            wishes: if random.bool() { random.u32(1..=10) } else { 0 },
+            drills,
+            noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
+            habits: habits(random),
+            // Older programs know no servers, so they can be told of no routed address.
+            format: if random.u32(..3) == 0 && !routed && managed.is_none() {
+                Format::FIRST
+            } else {
+                Format::NEWEST
+            },
+            rooms,
+            managed,
+        };
+        if plan.lasting.is_some() { plan.without_chance() } else { plan }
+    }
+
+    /// Nothing goes wrong by itself, so that what follows from one misfortune is seen.
+    fn without_chance(mut self) -> Self {
+        let heartbeat = nanos(self.spec.timing().heartbeat);
+        let Weather { delay_min, delay_max, .. } = self.weather;
+        let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
+        self.weather = Weather { delay_min, delay_max, lost: 0, doubled: 0 };
+        (self.habits, self.wishes, self.format) = (Habits::CALM, 0, Format::NEWEST);
+        self
+    }
+}
+
+impl Plan {
+    /// A plan in which a mistake can show. Most do without a managed Redis, in quicker lives.
+    pub(super) fn draw_for(mistake: Option<Mistake>, random: &mut fastrand::Rng) -> Self {
+        let Some(mistake) = mistake else { return Self::draw(random, true) };
+        let managed = mistake.is_about_managed_redis();
+        let mut plan = loop {
+            let plan = Self::draw(random, managed);
+            let is_hidden = matches!(plan.lasting, Some(Misfortune::Obstacle(_)));
+            let fits = match mistake {
+                _ if mistake.is_about_errands() => plan.is_routed(),
+                _ if mistake.is_about_hidden_owners() => is_hidden && !plan.is_routed(),
+                _ => plan.lasting.is_none() && plan.managed.is_some() == managed,
+            };
+            if fits {
+                break plan;
+            }
+        };
+        if mistake.is_about_errands() {
+            // Providers are called all the time, by nodes that stand still or hear late what is agreed.
+            plan.misfortunes = vec![
+                Misfortune::Freeze,
+                Misfortune::Suspend,
+                Misfortune::Isolation,
+                Misfortune::OneWayCut,
+                Misfortune::SiteIsolation,
+                Misfortune::MovedByHand,
+            ];
+            (plan.lasting, plan.every, plan.habits.restless) = (None, Duration::from_millis(400), 6);
+        }
+        match mistake {
+            // An answer must be in flight when its node stops, and the node must learn late of the next primary.
+            Mistake::Rule(Fault::PermitFromReceipt) => {
+                plan.misfortunes = vec![Misfortune::Freeze, Misfortune::Suspend, Misfortune::SiteIsolation];
+                plan.every = Duration::from_millis(700);
+                plan.weather = Weather { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
+                plan
+            }
+            Mistake::Rule(Fault::UnhealthySiteNeverOwns) => {
+                plan.misfortunes = vec![Misfortune::Upstreams, Misfortune::SiteIsolation];
+                plan.without_chance()
+            }
+            _ => plan,
+        }
+    }
+
+    /// Whether a provider routes an address.
+    fn is_routed(&self) -> bool {
+        self.spec.floating_ips.iter().any(|ip| ip.provider.is_routed())
+    }
+
+    /// How wrong a clock is.
+    pub(super) fn rate(&self, random: &mut fastrand::Rng) -> i32 {
+        let most = self.drift_ppm;
+        match (self.extreme_clocks, random.bool()) {
+            (true, true) => most,
+            (true, false) => -most,
+            (false, _) => random.i32(-most..=most),
+        }
+    }
+
+    /// How soon everything must be well when nothing is wrong any more: a few leases, and what people and probes take.
+    pub(super) fn well_within(&self) -> TrueTime {
+        match self.spec.profile {
+            Profile::Lan => 10_000 * MS,
+            Profile::Wan => 30_000 * MS,
+        }
+    }
+
+    /// For people.
+    pub(super) fn describe(&self) -> String {
+        let Self { spec, every, weather, disk, pace, drift_ppm, rooms, managed, .. } = self;
+        let misfortunes = self.lasting.map_or_else(|| self.misfortunes.clone(), |only| vec![only]);
+        format!(
+            "{} nodes, {} addresses, {}; {misfortunes:?} every {every:?}; {weather:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
+            spec.nodes.len(),
+            spec.floating_ips.len(),
+            spec.profile
+        )
+    }
+}
+
+fn habits(random: &mut fastrand::Rng) -> Habits {
+    let mut chance = |max| if random.bool() { 0 } else { random.u32(..=max) };
+    let (lost, refused, fail, hang, twice) = (chance(30), chance(20), chance(30), chance(20), chance(30));
+    let restless = chance(6);
+    Habits {
+        way_max: Duration::from_millis(random.u64(1..=200)),
+        connect_max: Duration::from_millis(if random.u32(..3) == 0 { 20 } else { random.u64(20..=1_500) }),
+        task_max: Duration::from_millis(if random.bool() { 100 } else { random.u64(100..=1_500) }),
+        lost,
+        refused,
+        fail,
+        hang,
+        restless,
+        twice,
+    }
+}
+
+/// Two sites and a witness, with one or two nodes at each site.
+fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec {
+    let mut spec = base();
+    if redis {
+        spec.sessions.store = SessionStoreKind::Redis;
+        spec.sessions.url = Some("redis://10.9.0.1:6379/0".to_owned());
+    }
+    if random.bool() {
+        spec.nodes.retain(|node| [1, 3, 5].contains(&node.id.0));
+    }
+    spec.floating_ips.truncate(random.usize(1..=2));
+    if random.bool() {
+        let all = random.bool();
+        let routed = random.usize(..spec.floating_ips.len());
+        for (place, ip) in spec.floating_ips.iter_mut().enumerate() {
+            if all || place == routed {
+                ip.provider = ProviderKind::Ovh;
+                ip.address = IpAddr::from([203, 0, 113, 10 + place as u8]);
+            }
+        }
+        for node in &mut spec.nodes {
+            node.server = ServerName::new(format!("ns-{}", node.id.0)).ok();
+        }
+        let call = Duration::from_millis(random.u64(400..=1_200));
+        spec.timing.provider_call = Some(HumanDuration(call));
+    }
+    if drift_ppm > 1_000 {
+        spec.timing.drift_ppm = Some(100_000);
+    }
+    spec.policy.failovers_max = [1, 3, 1_000][random.usize(..3)];
+    spec.policy.drain_timeout = HumanDuration(Duration::from_millis([0, 150, 1_000][random.usize(..3)]));
+    spec.policy.healthy_upstreams_min = random.u32(0..=2);
+    if random.u32(..5) == 0 {
+        for ip in &mut spec.floating_ips {
+            ip.failback = Failback::After(HumanDuration(Duration::from_secs(1)));
+        }
+    }
+    for site in spec.sites.iter_mut().filter(|site| !site.witness) {
+        if random.u32(..3) > 0 {
+            site.announce = AnnounceMode::Floating;
+        }
+    }
+    spec
+}
+
+/// The text above, as a specification.
+fn base() -> ClusterSpec {
+    static BASE: OnceLock<ClusterSpec> = OnceLock::new();
+    let parsed = BASE.get_or_init(|| {
+        from_json(include_bytes!("cluster.json"))
+            .unwrap_or_else(|error| unreachable!("the file is a specification: {error}"))
+    });
+    parsed.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_model::Command;
+    use twinsite_model::spec::validate;
+
+    #[test]
+    fn every_seed_has_a_specification_that_an_operator_could_apply() {
+        for seed in 0..200 {
+            let plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
+            assert_eq!(validate::check(&plan.spec), []);
+            let first = Command::ApplySpec { spec: plan.spec.clone() };
+            assert!(
+                first.required_format() <= plan.format,
+                "of {:?}, read {:?}",
+                first.required_format(),
+                plan.format
+            );
+            let allowed = plan.spec.timing().drift_ppm;
+            assert!(plan.drift_ppm.unsigned_abs() <= allowed, "{} of {allowed}", plan.drift_ppm);
+        }
+    }
+}

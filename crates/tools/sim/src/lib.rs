@@ -1,0 +1,12 @@
+//! The seeded simulation of whole clusters. See `OVERVIEW.md`.
+
+#[cfg(not(tokio_unstable))]
+compile_error!("the simulation seeds tokio's channels: add `--cfg tokio_unstable` to RUSTFLAGS");
+
+mod clock;
+pub mod cluster;
+mod runtime;
+mod trace;
+mod violation;
+
+pub use violation::{Rule, Violation};

@@ -1,0 +1,48 @@
+//! Every rule is needed: with any one of them left out of the real controller or holder, the simulation notices.
+//!
+//! `mistakes.json` remembers a seed that showed each mistake, which is tried first. When the simulation has changed and
+//! that seed no longer shows it, the seeds from 1 on are tried, and the line printed says which one to write down.
+#![cfg(seeded_faults)]
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use twinsite_model::Fault;
+use twinsite_sim::cluster::{Mistake, Run};
+
+/// Seeds of whole clusters within which each must.
+const WITHIN_CLUSTERS: u64 = 1_000;
+
+/// The lease rules have tests of their own in the controller. `TWINSITE_MISTAKE` selects mistakes by a part of their name.
+#[test]
+fn every_mistake_is_noticed() {
+    let asked = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
+    let shown = Fault::ALL[..Fault::OF_CONTROLLER].iter().copied().map(Mistake::Rule).collect::<Vec<_>>();
+    let mut mistakes = Mistake::all();
+    mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&asked));
+    assert_ne!(mistakes, [], "there is no {asked}");
+    let remembered: BTreeMap<String, u64> = serde_json::from_str(include_str!("mistakes.json")).unwrap();
+    let next = AtomicUsize::new(0);
+    let missed = std::sync::Mutex::new(Vec::new());
+    let work = || {
+        while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let known = remembered.get(&format!("{mistake:?}")).copied();
+            let violated = |seed| Some((seed, Run::of(seed).with(*mistake).live().violation?.rule));
+            let found = known.into_iter().chain(1..=WITHIN_CLUSTERS).find_map(violated);
+            println!("{mistake:?}: {found:?}");
+            if found.is_none() {
+                missed.lock().unwrap().push(*mistake);
+            }
+        }
+    };
+    // A mistake that an assertion notices is noticed; what it says is no news.
+    let loud = std::panic::take_hook();
+    std::panic::set_hook(Box::new(|_| {}));
+    std::thread::scope(|scope| {
+        for _ in 0..std::thread::available_parallelism().map_or(1, std::num::NonZero::get) {
+            scope.spawn(work);
+        }
+    });
+    std::panic::set_hook(loud);
+    let missed = missed.into_inner().unwrap();
+    assert!(missed.is_empty(), "not noticed within {WITHIN_CLUSTERS} seeds: {missed:?}");
+}

@@ -1,0 +1,25 @@
+//! The commands of `twinsite` that only developers run. `twinsite` starts this program with its own arguments.
+
+#![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
+
+mod compare;
+mod side_by_side;
+mod sim;
+
+use std::process::ExitCode;
+use twinsite_cli::commands::tree::Command;
+use twinsite_cli::error::CliError;
+use twinsite_cli::runtime::runtime;
+
+fn main() -> ExitCode {
+    twinsite_cli::run(|arguments| match arguments.command {
+        Command::Sim(arguments) => sim::run(&arguments),
+        Command::CompareFailover(arguments) => {
+            let lab = compare::enter_lab()?;
+            runtime()?.block_on(compare::run(arguments, lab))
+        }
+        _ => Err(CliError::Usage(
+            "twinsite-tools runs only `sim` and `compare-failover`; use `twinsite`".to_owned(),
+        )),
+    })
+}

@@ -1,0 +1,71 @@
+//! `cargo xtask`: everything that checks this project, with one command for a sample and one for the full counts; and packs it.
+
+#![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
+
+mod accept;
+mod bench;
+mod checks;
+mod dist;
+mod exercises;
+mod judged;
+mod nextest;
+mod package;
+mod prerequisites;
+mod release;
+mod results;
+mod run;
+mod sbom;
+mod simulate;
+mod test;
+
+use clap::{Parser, Subcommand};
+use std::process::ExitCode;
+
+#[derive(Parser)]
+#[command(
+    name = "cargo xtask",
+    about = "Checks this project, and packs it",
+    after_help = "Examples:\n  cargo xtask test\n  cargo xtask accept exercises\n  cargo xtask sim --seeds 20000\n  cargo xtask bench failover\n  cargo xtask package"
+)]
+struct Arguments {
+    #[command(subcommand)]
+    task: Task,
+}
+
+#[derive(Subcommand)]
+enum Task {
+    /// Format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
+    Test,
+    /// The full counts; goes on where an earlier run of the same revision stopped; reports in target/reports
+    Accept(accept::Arguments),
+    /// Side by side with others, in the same run; reports in target/reports
+    #[command(subcommand)]
+    Bench(bench::Benchmark),
+    /// Build the program for benchmarks, in target/dist: with profile-guided optimisation if llvm-tools are installed
+    Dist,
+    /// The Debian packages twinsite and twinsite-tools
+    Package(package::Arguments),
+    /// Packages, static program, bill of materials and checksums, in target/package
+    Release,
+    /// The seeded simulation of whole clusters
+    Sim(simulate::Arguments),
+}
+
+fn main() -> ExitCode {
+    let result = match Arguments::parse().task {
+        Task::Test => test::run_all(),
+        Task::Accept(arguments) => accept::run_parts(&arguments),
+        Task::Bench(benchmark) => bench::measure(&benchmark),
+        Task::Dist => dist::build_dist().map(|program| anstream::println!("{}", program.display())),
+        Task::Package(arguments) => package::build(&arguments),
+        Task::Release => release::build(),
+        Task::Sim(arguments) => simulate::run(&arguments),
+    };
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            anstream::eprintln!("xtask: {error}");
+            ExitCode::FAILURE
+        }
+    }
+}

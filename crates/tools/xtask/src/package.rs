@@ -1,0 +1,126 @@
+//! `cargo xtask package`: the Debian package, from the program and what lies in `deploy`. debhelper packs it, as it does
+//! Debian's own packages.
+
+use crate::dist::cargo_dist;
+use crate::prerequisites::ensure;
+use crate::run::{TaskError, make_folder, output, root, run, target, write};
+use clap::Args;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+/// Shells, and where their completions are found in what is packed.
+const SHELLS: [(&str, &str); 3] =
+    [("bash", "bash/twinsite"), ("zsh", "zsh/_twinsite"), ("fish", "fish/twinsite.fish")];
+/// What is packed beside the program.
+const SOURCES: [&str; 4] = ["README.md", "HA_SETUP.md", "SECURITY.md", "deploy"];
+
+/// What `package` may be told.
+#[derive(Args)]
+pub struct Arguments {
+    /// Pack only this program, instead of building one with the profile `dist`
+    #[arg(long, value_name = "FILE")]
+    program: Option<PathBuf>,
+    /// Where the package goes [default: target/package]
+    #[arg(long, value_name = "DIR")]
+    to: Option<PathBuf>,
+}
+
+/// Builds the packages, and prints their paths.
+pub fn build(arguments: &Arguments) -> Result<(), TaskError> {
+    let to = match &arguments.to {
+        Some(to) => to.clone(),
+        None => empty_folder()?,
+    };
+    match &arguments.program {
+        Some(program) => pack(program, None, &to),
+        None => build_and_pack(&to),
+    }
+}
+
+/// Empties `target/package`, because the image takes any package that it finds there.
+pub fn empty_folder() -> Result<PathBuf, TaskError> {
+    let folder = target().join("package");
+    run(Command::new("rm").args(["--recursive", "--force"]).arg(&folder))?;
+    make_folder(&folder).map(|()| folder)
+}
+
+/// Builds and packs `twinsite` and `twinsite-tools`.
+pub fn build_and_pack(to: &Path) -> Result<(), TaskError> {
+    run(&mut cargo_dist(&["build", "-p", "twinsite", "-p", "twinsite-tools"], None))?;
+    pack(&target().join("dist/twinsite"), Some(&target().join("dist/twinsite-tools")), to)
+}
+
+fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError> {
+    for (program, package) in [("dpkg-buildpackage", "dpkg-dev"), ("dh", "debhelper")] {
+        if !ensure(program, package) {
+            return Err(TaskError::Failed(format!(
+                "packaging needs {program} of the Debian package {package}"
+            )));
+        }
+    }
+    make_folder(to)?;
+    // dpkg leaves what it makes beside the folder in which it works.
+    let work = tempfile::tempdir_in(to).map_err(|source| TaskError::File { path: to.to_owned(), source })?;
+    let source = work.path().join("twinsite");
+    lay_out(&source, program)?;
+    let mut pack = Command::new("dpkg-buildpackage");
+    pack.args(["--build=binary", "--no-sign"]).current_dir(&source);
+    if let Some(tools) = tools {
+        run(Command::new("install").arg("--mode=755").arg(tools).arg(source.join("built")))?;
+    } else {
+        pack.arg("--build-profiles=pkg.twinsite.notools");
+    }
+    // The symbols of a build without debug information would fill a package of their own for nothing.
+    run(pack.env("DEB_BUILD_OPTIONS", "noautodbgsym"))?;
+    for package in find_packages(work.path())? {
+        let kept = to.join(package.file_name().unwrap_or_default());
+        fs::rename(&package, &kept).map_err(|source| TaskError::File { path: kept.clone(), source })?;
+        anstream::println!("{}", kept.display());
+    }
+    Ok(())
+}
+
+/// What debhelper expects: the sources, `debian`, and under `built` what the program says of itself.
+fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
+    let built = source.join("built");
+    let manual = built.join("manual");
+    make_folder(&manual)?;
+    for part in SOURCES {
+        run(Command::new("cp").args(["--archive", "--"]).arg(root().join(part)).arg(source))?;
+    }
+    run(Command::new("mv").arg(source.join("deploy/debian")).arg(source.join("debian")))?;
+    write(&source.join("debian/changelog"), &changelog())?;
+    run(Command::new("install").arg("--mode=755").arg(program).arg(built.join("twinsite")))?;
+    run(Command::new(program).arg("manual").arg(&manual))?;
+    for (shell, file) in SHELLS {
+        let script = output(Command::new(program).args(["completion", shell]));
+        let script = script.ok_or_else(|| {
+            TaskError::Failed(format!("{} completes nothing for {shell}", program.display()))
+        })?;
+        let path = built.join("completions").join(file);
+        make_folder(path.parent().unwrap_or(&built))?;
+        write(&path, &(script + "\n"))?;
+    }
+    Ok(())
+}
+
+/// The one entry that dpkg needs: the version, and a date, which all files in the package get. That of the last commit, so
+/// that the same sources give the same package.
+fn changelog() -> String {
+    let dated = output(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root()));
+    let date = dated.or_else(|| output(Command::new("date").arg("--rfc-email"))).unwrap_or_default();
+    format!(
+        "twinsite ({}) unstable; urgency=medium\n\n  * What is new is in the history of the sources.\n\n -- twinsite maintainers \
+         <maintainers@twinsite.example>  {date}\n",
+        env!("CARGO_PKG_VERSION")
+    )
+}
+
+/// The Debian packages in a folder.
+pub fn find_packages(folder: &Path) -> Result<Vec<PathBuf>, TaskError> {
+    let entries =
+        fs::read_dir(folder).map_err(|source| TaskError::File { path: folder.to_owned(), source })?;
+    let files = entries.filter_map(|entry| Some(entry.ok()?.path()));
+    Ok(files.filter(|path| path.extension().is_some_and(|extension| extension == "deb")).collect())
+}

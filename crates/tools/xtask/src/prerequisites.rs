@@ -1,0 +1,168 @@
+//! What the tests need beside Rust: installed from Debian's packages where that is possible.
+
+use crate::run::{TaskError, cargo_home, found, output, root, run, target};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// The Debian that the package is tried in.
+const DEBIAN: &str = "bookworm";
+/// What it has beside the essential packages: a service manager, what shows and clears the rules of the kernel, and what
+/// Ansible needs.
+const DEBIAN_PACKAGES: [&str; 6] =
+    ["systemd", "systemd-sysv", "ca-certificates", "nftables", "python3", "python3-apt"];
+
+/// Makes sure that `program` is here; installs `package` if this is Debian and we are root. Says what happened.
+pub fn ensure(program: &str, package: &str) -> bool {
+    ensure_all(&[(program, package)])
+}
+
+/// Like [`ensure`] for several programs, with one run of the package manager.
+pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
+    let (programs, packages): (Vec<_>, Vec<_>) =
+        wanted.iter().copied().filter(|(program, _)| !found(program)).unzip();
+    if programs.is_empty() {
+        return true;
+    }
+    let (program, package) = (programs.join(", "), packages.join(" "));
+    let root = output(Command::new("id").arg("-u")).as_deref() == Some("0");
+    if !(root && found("apt-get")) {
+        anstream::println!("missing: {program}; `apt-get install {package}` (as root) provides it");
+        return false;
+    }
+    anstream::println!("missing: {program}; installing {package}");
+    let install = || {
+        let mut command = Command::new("apt-get");
+        command.env("DEBIAN_FRONTEND", "noninteractive");
+        // The service that the package would start is not wanted; tests start their own.
+        command
+            .env("RUNLEVEL", "1")
+            .args(["install", "--yes", "--quiet", "--no-install-recommends"])
+            .args(&packages);
+        run(&mut command)
+    };
+    let installed = install().is_ok()
+        || (run(Command::new("apt-get").args(["update", "--quiet"])).is_ok() && install().is_ok());
+    installed && programs.into_iter().all(found)
+}
+
+/// What tests of whole clusters use. What is missing here, they say they leave out.
+pub fn for_clusters() {
+    ensure_all(&[
+        ("redis-server", "redis-server"),
+        ("ip", "iproute2"),
+        ("nft", "nftables"),
+        ("keepalived", "keepalived"),
+        ("faketime", "faketime"),
+        ("stress", "stress"),
+        ("groff", "groff-base"),
+    ]);
+    if let Err(why) = npm_packages() {
+        anstream::println!("tests with real Socket.IO and Redis clients will be left out: {why}");
+    }
+}
+
+/// Installs the packages of npm that the tests of real Socket.IO and Redis clients use, as their lock file says, into the folder of
+/// what is built. Says why not, where that is so.
+fn npm_packages() -> Result<(), String> {
+    if !(ensure("node", "nodejs") && ensure("npm", "npm")) {
+        return Err("node or npm is not installed".to_owned());
+    }
+    let (source, folder) = (root().join("tests/socketio"), target().join("socketio"));
+    let read = |folder: &Path| fs::read(folder.join("package-lock.json")).ok();
+    // npm writes this last.
+    if folder.join("node_modules/.package-lock.json").is_file() && read(&folder) == read(&source) {
+        return Ok(());
+    }
+    let install = || -> Result<(), TaskError> {
+        let failed = |source| TaskError::File { path: folder.clone(), source };
+        fs::create_dir_all(&folder).map_err(failed)?;
+        for file in [".npmrc", "package.json", "package-lock.json"] {
+            fs::copy(source.join(file), folder.join(file)).map_err(failed)?;
+        }
+        // None of them needs to run anything to be installed.
+        let arguments = ["ci", "--ignore-scripts", "--no-progress", "--prefix"];
+        run(Command::new("npm").args(arguments).arg(&folder).current_dir(&folder)).map(drop)
+    };
+    install().map_err(|error| error.to_string())
+}
+
+/// Makes the root of a small Debian, in which the package is tried, in the folder of what is built; it is never written to
+/// afterwards. Says why not, where that is so.
+pub fn debian_root() -> Result<(), String> {
+    if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
+        return Err("trying the package needs root".to_owned());
+    }
+    let tools = [
+        ("debootstrap", "debootstrap"),
+        ("systemd-nspawn", "systemd-container"),
+        ("lintian", "lintian"),
+        ("dh", "debhelper"),
+        ("dpkg-buildpackage", "dpkg-dev"),
+    ];
+    if !ensure_all(&tools) {
+        return Err("a packaging tool is not installed".to_owned());
+    }
+    let (done, new) = (target().join("debian/root"), target().join("debian/new"));
+    let (has, packages) = (target().join("debian/packages"), DEBIAN_PACKAGES.join(","));
+    if done.is_dir() && fs::read_to_string(&has).is_ok_and(|has| has == packages) {
+        return Ok(());
+    }
+    anstream::println!("making the root of a small Debian, to try the package in; it is kept");
+    let make = || -> Result<(), TaskError> {
+        // One that has other packages, or was interrupted.
+        run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;
+        let include = format!("--include={packages}");
+        run(Command::new("debootstrap").args(["--variant=minbase", &include, DEBIAN]).arg(&new))?;
+        let failed = |source| TaskError::File { path: done.clone(), source };
+        fs::rename(&new, &done).map_err(failed)?;
+        fs::write(&has, &packages).map_err(failed)
+    };
+    make().map_err(|error| error.to_string())
+}
+
+/// Whether a lab can be made here: network namespaces and TAPs, and who may make them. Else why not.
+pub fn lab() -> Result<(), &'static str> {
+    if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
+        return Err("a lab needs root");
+    }
+    if !ensure("ip", "iproute2") {
+        return Err("a lab needs `ip` of the package iproute2");
+    }
+    let probe = format!("twinsite-probe-{}", std::process::id());
+    let netns = |verb| output(Command::new("ip").args(["netns", verb, &probe])).is_some();
+    if !(netns("add") && netns("delete")) {
+        return Err("network namespaces cannot be made here");
+    }
+    if fs::File::options().read(true).write(true).open("/dev/net/tun").is_err() {
+        return Err("/dev/net/tun cannot be opened here");
+    }
+    Ok(())
+}
+
+/// Whether `cargo deny fetch db` was ever run here: tests ask nothing of the network.
+pub fn advisories() -> bool {
+    holds_advisories(&cargo_home().join("advisory-dbs"))
+}
+
+/// Whether there is a database in the folder where cargo-deny keeps them. Its lock lies there from the first time that it
+/// looked, even in vain.
+fn holds_advisories(folder: &Path) -> bool {
+    let inside = fs::read_dir(folder).into_iter().flatten().flatten();
+    inside.into_iter().any(|database| database.path().join("crates").is_dir())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_is_no_database_of_advisories() {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(!holds_advisories(&folder.path().join("advisory-dbs")));
+        fs::write(folder.path().join("db.lock"), "").unwrap();
+        assert!(!holds_advisories(folder.path()));
+        fs::create_dir_all(folder.path().join("advisory-db-3157b0e258782691/crates")).unwrap();
+        assert!(holds_advisories(folder.path()));
+    }
+}

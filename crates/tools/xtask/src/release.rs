@@ -1,0 +1,39 @@
+//! `cargo xtask release`: all files of a release. The same commit, toolchain and Debian give the same bytes.
+
+use crate::dist::cargo_dist;
+use crate::run::{TaskError, run, target, write};
+use crate::{package, sbom};
+use std::path::Path;
+use std::process::Command;
+
+/// Greatest size of the program, in bytes.
+const PROGRAM_BYTES_MAX: u64 = 30_000_000;
+/// Greatest size of a package, in bytes.
+const PACKAGE_BYTES_MAX: u64 = 10_000_000;
+
+/// Writes the packages, the static program, the bill of materials and the checksums to `target/package`.
+pub fn build() -> Result<(), TaskError> {
+    let folder = package::empty_folder()?;
+    let name = concat!("twinsite-", env!("CARGO_PKG_VERSION"));
+    let program = target().join("dist/twinsite");
+    // Only the last crate is compiled twice. The packaged program comes second, and stays in `target/dist`.
+    let mut link_statically = cargo_dist(&["rustc", "-p", "twinsite"], None);
+    run(link_statically.args(["--", "-Ctarget-feature=+crt-static"]))?;
+    run(Command::new("cp")
+        .arg(&program)
+        .arg(folder.join(format!("{name}-linux-{}", std::env::consts::ARCH))))?;
+    package::build_and_pack(&folder)?;
+    write(&folder.join(format!("{name}.cdx.json")), &sbom::document()?)?;
+    let checksums = "sha256sum twinsite* > SHA256SUMS && cat SHA256SUMS";
+    run(Command::new("sh").args(["-c", checksums]).env("LC_ALL", "C").current_dir(&folder))?;
+    check_size(&program, PROGRAM_BYTES_MAX)?;
+    package::find_packages(&folder)?.iter().try_for_each(|package| check_size(package, PACKAGE_BYTES_MAX))
+}
+
+fn check_size(path: &Path, limit: u64) -> Result<(), TaskError> {
+    let size = path.metadata().map_err(|source| TaskError::File { path: path.to_owned(), source })?.len();
+    if size > limit {
+        return Err(TaskError::Failed(format!("{} has {size} bytes; reduce it to {limit}", path.display())));
+    }
+    Ok(())
+}

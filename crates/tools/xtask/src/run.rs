@@ -1,0 +1,180 @@
+//! Running other programs, and saying what happened.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant};
+
+/// How often is tried what a machine disturbs that stands still or is busy.
+pub const TRIES: u32 = 3;
+
+/// Why a task ended badly.
+#[derive(Debug, thiserror::Error)]
+pub enum TaskError {
+    /// A program could not be started.
+    #[error("cannot start `{program}`: {source}")]
+    Start {
+        /// The program.
+        program: String,
+        /// Why.
+        source: std::io::Error,
+    },
+    /// A program said no.
+    #[error("`{program}` ended with {status}")]
+    Ended {
+        /// The program and its arguments.
+        program: String,
+        /// How it ended.
+        status: ExitStatus,
+    },
+    /// What it measured says nothing, for this machine stood still meanwhile.
+    #[error("{0}")]
+    Disturbed(String),
+    /// Something was too late or came out otherwise, which a busy machine may explain, and nothing happened that must not.
+    #[error("{0}")]
+    Late(String),
+    /// Some checks failed.
+    #[error("{0}")]
+    Failed(String),
+    /// A file could not be read or written.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// Why.
+        source: std::io::Error,
+    },
+}
+
+/// The project's top folder.
+pub fn root() -> PathBuf {
+    let manifest = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest.ancestors().nth(3).unwrap_or(manifest).to_owned()
+}
+
+/// Where cargo puts what it builds.
+pub fn target() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
+}
+
+/// Folder of cargo's downloads.
+pub fn cargo_home() -> PathBuf {
+    std::env::var_os("CARGO_HOME")
+        .map_or_else(|| std::env::home_dir().unwrap_or_default().join(".cargo"), PathBuf::from)
+}
+
+/// Creates a folder with its parents.
+pub fn make_folder(path: &Path) -> Result<(), TaskError> {
+    std::fs::create_dir_all(path).map_err(|source| TaskError::File { path: path.to_owned(), source })
+}
+
+/// Reads a text file.
+pub fn read(path: &Path) -> Result<String, TaskError> {
+    std::fs::read_to_string(path).map_err(|source| TaskError::File { path: path.to_owned(), source })
+}
+
+/// Writes a text file.
+pub fn write(path: &Path, text: &str) -> Result<(), TaskError> {
+    std::fs::write(path, text).map_err(|source| TaskError::File { path: path.to_owned(), source })
+}
+
+/// `cargo`, the one that runs this.
+pub fn cargo(arguments: &[&str]) -> Command {
+    let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
+    let mut command = Command::new(cargo);
+    command.args(arguments).current_dir(root());
+    // The variable replaces the flags of `.cargo/config.toml`, which the simulation needs.
+    if let Ok(flags) = std::env::var("RUSTFLAGS") {
+        command.env("RUSTFLAGS", flags + " --cfg tokio_unstable --cfg seeded_faults");
+    }
+    // `cargo run` tells a program which package it is of. Build scripts that look at these names would run again, and
+    // everything above them be built again, each time somebody calls cargo by hand in between.
+    for name in std::env::vars_os().map(|(name, _)| name) {
+        let told = name.to_str().is_some_and(|name| {
+            name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "CARGO_BIN_NAME"
+        });
+        if told {
+            command.env_remove(name);
+        }
+    }
+    command
+}
+
+/// Runs a program to its end, its output going where ours goes.
+pub fn run(command: &mut Command) -> Result<Duration, TaskError> {
+    let began = Instant::now();
+    let program = describe(command);
+    let status = command
+        .stdin(Stdio::null())
+        .status()
+        .map_err(|source| TaskError::Start { program: program.clone(), source })?;
+    if status.success() { Ok(began.elapsed()) } else { Err(TaskError::Ended { program, status }) }
+}
+
+/// Waits until what was written so far, by builds above all, is on the disk: it would slow the disk under those who
+/// are measured next.
+pub fn settle_disk() -> Result<(), TaskError> {
+    run(&mut Command::new("sync")).map(drop)
+}
+
+/// Runs a program and returns what it printed, or nothing if it is missing or said no.
+pub fn output(command: &mut Command) -> Option<String> {
+    let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Builds everything that runs, with the profile that users run. One package by itself would have other features of what
+/// it stands on, and build that again.
+pub fn build() -> Command {
+    cargo(&["build", "--workspace", "--release"])
+}
+
+/// Like [`cargo`], and compiles test executables without optimisation.
+pub fn cargo_for_tests(arguments: &[&str]) -> Command {
+    let mut command = cargo(arguments);
+    command.env("RUSTC_WRAPPER", root().join(".cargo/rustc-for-tests"));
+    command
+}
+
+/// Whether a program is on the path.
+pub fn found(program: &str) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
+}
+
+/// A command as a person would type it, in the folder of the project.
+pub fn describe(command: &Command) -> String {
+    let program = Path::new(command.get_program());
+    let name = program.file_name().unwrap_or(command.get_program()).to_string_lossy().into_owned();
+    let root = root();
+    command.get_args().fold(name, |line, argument| {
+        let argument = Path::new(argument);
+        line + " " + &argument.strip_prefix(&root).unwrap_or(argument).to_string_lossy()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    /// Everything above a package is built again when somebody asks for another feature of it. That took half as long again
+    /// as everything else before anybody noticed.
+    #[test]
+    fn the_program_and_its_tests_ask_for_the_same_features() {
+        let packages = |arguments: &[&str]| -> BTreeSet<String> {
+            let mut command =
+                cargo(&["tree", "--offline", "--locked", "--prefix", "none", "--format", "{p} {f}"]);
+            let printed = output(command.args(arguments)).unwrap();
+            printed.lines().map(|line| line.trim_end_matches(" (*)").trim_end().to_owned()).collect()
+        };
+        let run = packages(&["--edges", "no-dev", "--package", "twinsite"]);
+        let build = packages(&["--edges", "no-dev", "--workspace"]);
+        let test = packages(&["--workspace"]);
+        assert!(run.len() > 100);
+        assert_eq!(run.iter().find(|line| line.contains("crates/tools/")), None, "the demo builds a tool");
+        let otherwise = |less: &BTreeSet<String>, more| less.difference(more).cloned().collect::<Vec<_>>();
+        let none: [&str; 0] = [];
+        assert_eq!(otherwise(&run, &build), none, "built otherwise by `cargo build --workspace`");
+        assert_eq!(otherwise(&build, &test), none, "built otherwise by `cargo test --workspace`");
+    }
+}

@@ -1,0 +1,53 @@
+//! `cargo xtask sim`: builds and runs the simulation.
+
+use crate::run::{TaskError, build, describe, run as run_program, target};
+use clap::Args;
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::process::Command;
+
+/// What to simulate.
+#[derive(Args)]
+pub struct Arguments {
+    /// Run this many seeds
+    #[arg(long, default_value_t = 1_000)]
+    seeds: u64,
+    /// Begin with this seed; one that was never used, if not given
+    #[arg(long)]
+    first: Option<u64>,
+    /// Run only this seed
+    #[arg(long, conflicts_with_all = ["seeds", "first"])]
+    seed: Option<u64>,
+    /// Print what happened, step by step (with --seed)
+    #[arg(long, requires = "seed")]
+    trace: bool,
+}
+
+/// Seeds are drawn below this: short enough to be typed, and too many to come twice.
+const SEEDS: u64 = 1_000_000_000_000;
+
+/// A seed from which on none was ever used.
+pub fn unused_seed() -> u64 {
+    RandomState::new().build_hasher().finish() % SEEDS
+}
+
+/// A simulation of this many seeds. Its own arguments say which, so that whoever prints it tells how to repeat it.
+pub fn sweep(seeds: u64, first: u64) -> Command {
+    let mut command = Command::new(target().join("release/twinsite"));
+    command.args(["sim", "--seeds", &seeds.to_string(), "--first", &first.to_string()]);
+    command
+}
+
+/// Builds and runs the simulation, and prints how to repeat the run.
+pub fn run(arguments: &Arguments) -> Result<(), TaskError> {
+    run_program(&mut build())?;
+    let mut command = match arguments.seed {
+        Some(seed) => {
+            let mut command = Command::new(target().join("release/twinsite"));
+            command.args(["sim", "--seed", &seed.to_string()]).args(arguments.trace.then_some("--trace"));
+            command
+        }
+        None => sweep(arguments.seeds, arguments.first.unwrap_or_else(unused_seed)),
+    };
+    anstream::println!("repeat it with: {}", describe(&command));
+    run_program(&mut command).map(drop)
+}

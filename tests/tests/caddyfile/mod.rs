@@ -1,0 +1,378 @@
+//! The meeting service's own Caddyfiles, as they are: `adapt`, `apply`, and then every line of them from outside, in front of
+//! real Socket.IO instances.
+
+mod guests;
+mod service;
+
+use guests::{Guests, Together};
+use service::{Asking, Page, Service, example};
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+use tokio::net::{TcpSocket, TcpStream};
+use twinsite_testbed::layout::{HTTPS_PORT, METRICS_PORT};
+use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::process::ProcessName;
+use twinsite_tests::metric;
+
+/// Texts from so many bytes on are compressed.
+const LONG: usize = 512;
+
+/// The lines of a Caddyfile that say something. Each is to be checked, as often as it is there.
+struct Lines(Vec<String>);
+
+impl Lines {
+    fn of(file: &str) -> Self {
+        let text = std::fs::read_to_string(example(file)).unwrap();
+        let lines = text.lines().map(|line| line.split("# ").next().unwrap_or_default());
+        let lines = lines
+            .map(|line| line.trim().trim_end_matches(" {"))
+            .filter(|line| !["", "{", "}"].contains(line));
+        Self(lines.map(str::to_owned).collect())
+    }
+
+    /// What comes next in the test is about this line.
+    #[track_caller]
+    fn says(&mut self, line: &str) {
+        let at = self.0.iter().position(|other| other == line);
+        self.0.remove(at.unwrap_or_else(|| panic!("`{line}` is not there (any more): {:#?}", self.0)));
+    }
+}
+
+/// `encode gzip zstd`: long texts, for who accepts it, and in the order in which the file has them.
+async fn check_compression(service: &Service) {
+    let path = format!("/?{}", "long".repeat(LONG / 4));
+    let plain = service.get(&path).await;
+    assert_eq!(
+        (plain.header("content-encoding"), plain.json()["request"]["url"].as_str()),
+        (None, Some(&*path))
+    );
+    for (accepted, encoding, magic) in [
+        ("gzip", "gzip", &b"\x1f\x8b"[..]),
+        ("zstd", "zstd", b"\x28\xb5\x2f\xfd"),
+        ("zstd, br, gzip", "gzip", b"\x1f\x8b"),
+    ] {
+        let headers = format!("Accept-Encoding: {accepted}\r\n");
+        let page = service.ask(Asking { headers: &headers, ..Asking::of(&path) }).await;
+        assert_eq!(page.header("content-encoding"), Some(encoding), "{accepted}");
+        assert!(page.body.starts_with(magic) && page.body.len() < plain.body.len(), "{accepted}: {page:?}");
+    }
+}
+
+/// What an instance has to see of a request by a client who says that `host` is asked.
+#[track_caller]
+fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str) {
+    for (name, value) in [
+        ("x-forwarded-for", client),
+        ("x-real-ip", client),
+        ("x-forwarded-proto", "https"),
+        ("x-forwarded-host", host),
+        ("x-forwarded-port", &HTTPS_PORT.to_string()),
+    ] {
+        assert_eq!(seen(name).as_deref(), Some(value), "{name}");
+    }
+}
+
+/// The same for people of a room: two by each way of Socket.IO, from addresses of their own and through both nodes.
+#[track_caller]
+fn check_guests(together: &Together, domain: &str) {
+    let host = format!("{domain}:{HTTPS_PORT}");
+    for guest in &together.guests {
+        check_headers(&|name| guest.headers.get(name).cloned(), &host, &guest.from);
+    }
+    let ways: BTreeSet<_> = together.guests.iter().map(|guest| (&guest.transport, &guest.via)).collect();
+    let addresses: BTreeSet<_> = together.guests.iter().map(|guest| &guest.from).collect();
+    assert_eq!((ways.len(), addresses.len()), (4, together.guests.len()), "{together:?}");
+}
+
+/// `read_timeout 600s` and `write_timeout 600s`: nobody waits for ten minutes here; they are what the cluster has agreed on.
+fn check_silence(service: &Service) {
+    let agreed = service.agreed();
+    let routes = agreed["route"].as_array().unwrap();
+    let route = routes.iter().find(|route| route["name"].as_str() == Some("socket-io")).unwrap();
+    for silence in ["body_idle_timeout", "tunnel_idle_timeout"] {
+        assert_eq!(route[silence].as_str(), Some("10m"), "{route}");
+    }
+}
+
+/// `health_uri`: how often the instance of a page was looked after there.
+#[track_caller]
+fn probes(page: &Page) -> f64 {
+    let probes = &page.json()["probes"];
+    assert_eq!(
+        probes["path"], "/socket.io/socket.io.js",
+        "`adapt` replaces the page behind the session store"
+    );
+    probes["count"].as_f64().unwrap()
+}
+
+/// The instances that answer to each of some clients, through both nodes.
+async fn instances(service: &Service, path: &str) -> Vec<BTreeSet<String>> {
+    let mut instances = Vec::new();
+    for from in 0..16 {
+        let mut of_client = BTreeSet::new();
+        for via in service.nodes() {
+            of_client
+                .insert(service.ask(Asking { from, via: Some(via), ..Asking::of(path) }).await.instance());
+        }
+        instances.push(of_client);
+    }
+    instances
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_line_of_the_meeting_service() {
+    const DOMAIN: &str = "meeting.example.com";
+    const UPSTREAMS: [&str; 3] = ["multiparty-1", "multiparty-2", "multiparty-3"];
+    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
+    let mut file = Lines::of("meeting.Caddyfile");
+    // It answers, and not as it should.
+    service.tell("multiparty-3", Answers::Errors);
+    let begun = Instant::now();
+    service.follow("meeting.Caddyfile", &["--site", "gra"]);
+    service.wait_for_verdicts(&[("multiparty-1", "healthy"), ("multiparty-2", "healthy")]);
+    let well = ["multiparty-1", "multiparty-2"].map(|name| service.place(name).name.to_string());
+    let known_well = begun.elapsed();
+
+    file.says("meeting.example.com");
+    let to_https = service.ask(Asking { in_clear: true, ..Asking::of("/room?a=b") }).await;
+    let location = to_https.header("location");
+    assert_eq!((to_https.status, location), (308, Some("https://meeting.example.com/room?a=b")));
+
+    file.says("encode gzip zstd");
+    check_compression(&service).await;
+
+    file.says("header");
+    let page = service.get("/").await;
+    for header in ["X-Forwarded-Proto {scheme}", "X-Forwarded-Host {host}", "X-Real-IP {remote_host}"] {
+        file.says(header);
+        // Meant for upstreams, and of no use to clients: `adapt` says so.
+        let name = header.split(' ').next().unwrap().to_lowercase();
+        assert_eq!(page.header(&name), None, "{page:?}");
+        assert!(service.warnings.contains(&format!("`{name}` is set on answers")), "{}", service.warnings);
+    }
+
+    file.says("handle /health");
+    let health = service.get("/health").await.json();
+    assert_eq!(health["status"], "ok", "{health}");
+
+    file.says("handle /socket.io/*");
+    file.says("lb_policy ip_hash");
+    // A session is known where it was opened, so its client gets there again, whatever node it asks.
+    let [one, other] = service.nodes();
+    for from in 0..8 {
+        let poll = "/socket.io/?EIO=4&transport=polling";
+        let opened = service.ask(Asking { from, via: Some(one), ..Asking::of(poll) }).await;
+        let opened = String::from_utf8(opened.body).unwrap();
+        let sid = opened.split('"').nth(3).unwrap_or_else(|| panic!("no session: {opened}"));
+        let wrong = format!("/socket.io/?EIO=4&transport=websocket&sid={sid}");
+        let answer = service.ask(Asking { from, via: Some(other), ..Asking::of(&wrong) }).await.json();
+        assert_eq!(answer["code"], 3, "another transport of a known session: {answer}");
+    }
+    let mut guests = Guests::come(&service, "board room");
+    let together = guests.together();
+    assert!(well.contains(&together.instance), "{together:?}");
+    check_guests(&together, DOMAIN);
+    file.says("header_up X-Forwarded-Proto {scheme}");
+    file.says("header_up X-Forwarded-Host {host}");
+    file.says("header_up X-Real-IP {remote_host}");
+    guests.lose_connections();
+    assert_eq!(guests.together().instance, together.instance);
+
+    file.says("transport http");
+    file.says("versions h2c 1.1");
+    // Node speaks no HTTP/2 there, and all of the above worked.
+    assert_eq!(page.json()["request"]["httpVersion"], "1.1");
+    file.says("read_timeout 600s");
+    file.says("write_timeout 600s");
+    check_silence(&service);
+
+    file.says("handle /static/*");
+    file.says("lb_policy round_robin");
+    let mut seen = BTreeSet::new();
+    // Each core of the proxy has turns of its own: with one more request than cores somebody's second turn has come.
+    for _ in 0..=std::thread::available_parallelism().unwrap().get() {
+        let page = service.get("/static/app.js").await;
+        seen.insert(page.instance());
+        assert_eq!(page.header("cache-control"), Some("public, max-age=31536000, immutable"));
+        assert_eq!(page.seen("x-forwarded-proto").as_deref(), Some("https"));
+    }
+    assert!(seen.iter().eq(&well), "{seen:?}");
+    file.says("header_up X-Forwarded-Proto {scheme}");
+    file.says("header Cache-Control \"public, max-age=31536000, immutable\"");
+
+    file.says("handle");
+    file.says("lb_policy ip_hash");
+    let of_clients = instances(&service, "/").await;
+    assert!(of_clients.iter().all(|instances| instances.len() == 1), "{of_clients:?}");
+    assert!(of_clients.iter().flatten().collect::<BTreeSet<_>>().into_iter().eq(&well), "{of_clients:?}");
+    assert_eq!(page.header("cache-control"), Some("no-store"), "not the one of /static/*");
+    check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
+    file.says("header_up X-Forwarded-Proto {scheme}");
+    file.says("header_up X-Forwarded-Host {host}");
+    file.says("header_up X-Real-IP {remote_host}");
+
+    for _ in 0..4 {
+        file.says("reverse_proxy multiparty-1:3443 multiparty-2:3443 multiparty-3:3443");
+    }
+    for _ in 0..2 {
+        file.says("health_uri /health");
+        file.says("health_interval 30s");
+    }
+    service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
+    assert!(probes(&page) >= 2.0);
+    // A verdict needs two good answers, and a new instance is asked four times as often, give or take a tenth.
+    assert!(known_well.as_secs_f64() > 30.0 / 4.0 * 0.9, "{known_well:?}");
+    assert_eq!(file.0, [""; 0], "nobody has looked at these");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_line_of_the_meeting_service_at_two_sites() {
+    const DOMAIN: &str = "meet.example.org";
+    const UPSTREAMS: [&str; 4] = ["gra-1", "gra-2", "sbg-1", "sbg-2"];
+    let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
+    let mut file = Lines::of("meeting-ha.Caddyfile");
+    file.says("(instances)");
+    file.says("health_uri /health");
+    file.says("health_status 2xx");
+    service.tell("sbg-1", Answers::Errors);
+    file.says("health_timeout 2s");
+    // That is later than twinsite would wait by itself.
+    service.tell("sbg-2", Answers::Slow);
+    service.follow("meeting-ha.Caddyfile", &[]);
+    let verdicts = [("gra-1", "healthy"), ("gra-2", "healthy"), ("sbg-1", "unhealthy"), ("sbg-2", "healthy")];
+    service.wait_for_verdicts(&verdicts);
+    let [one, other] = service.nodes();
+    let (probes_before, known_well) = (probes(&service.through(one, "/").await), Instant::now());
+    let [first, second] = ["gra-1", "gra-2"].map(|name| service.place(name).clone());
+    let (first_name, second_name) = (first.name.to_string(), second.name.to_string());
+
+    file.says("email {$ACME_EMAIL:admin@example.com}");
+    assert!(service.warnings.contains("`email` has no meaning here"), "{}", service.warnings);
+
+    file.says("http://{$DOMAIN:meeting.example.com}");
+    file.says("redir https://{host}{uri} permanent");
+    let to_https = service.ask(Asking { in_clear: true, ..Asking::of("/room?a=b") }).await;
+    assert_eq!(
+        (to_https.status, to_https.header("location")),
+        (301, Some("https://meet.example.org/room?a=b"))
+    );
+
+    file.says("{$DOMAIN:meeting.example.com}");
+    file.says("encode gzip zstd");
+    check_compression(&service).await;
+
+    file.says("header");
+    let page = service.get("/").await;
+    file.says("-Server");
+    file.says("-Content-Security-Policy");
+    assert_eq!((page.header("server"), page.header("content-security-policy")), (None, None), "{page:?}");
+    file.says("Strict-Transport-Security \"max-age=31536000; includeSubDomains\"");
+    let strict = page.header("strict-transport-security");
+    assert_eq!(strict, Some("max-age=31536000; includeSubDomains"));
+
+    file.says("handle");
+    file.says("import instances first");
+    file.says("lb_policy {args[0]}");
+    let of_clients = instances(&service, "/").await;
+    assert!(of_clients.iter().flatten().all(|instance| *instance == first_name), "{of_clients:?}");
+    check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
+    file.says("header_up X-Forwarded-For {remote_host}");
+    file.says("header_up X-Forwarded-Proto {scheme}");
+    file.says("header_up X-Forwarded-Host {host}");
+    file.says("header_up X-Forwarded-Port {port}");
+    file.says("header_up X-Real-IP {remote_host}");
+
+    file.says("max_fails 3");
+    for fails in [2, 3] {
+        assert_eq!(
+            service.through(other, "/").await.instance(),
+            first_name,
+            "fewer failures in a row change nothing"
+        );
+        for _ in 0..fails {
+            assert_eq!(service.through(other, "/hang-up").await.status, 502);
+        }
+    }
+    assert_eq!(service.through(other, "/").await.instance(), second_name);
+    let left_out = Instant::now();
+
+    file.says("@websockets");
+    file.says("path /socket.io/*");
+    file.says("header Connection *Upgrade*");
+    file.says("header Upgrade websocket");
+    file.says("handle @websockets");
+    file.says("import instances ip_hash");
+    let mut rooms = (0..).map(|number| format!("room-{number}"));
+    // One that is where the others go, to lose it with them.
+    let room = loop {
+        let room = rooms.next().unwrap();
+        if service.get(&format!("/?roomId={room}")).await.instance() == first_name {
+            break room;
+        }
+    };
+    let mut guests = Guests::come(&service, &room);
+    let together = guests.together();
+    assert_eq!(together.instance, first_name);
+    check_guests(&together, DOMAIN);
+    for node in service.nodes() {
+        let answers = |route: &str, class: &str| {
+            let name = format!("twinsite_route_answers_total{{route=\"{route}\",class=\"{class}\"}}");
+            metric(SocketAddr::new(node, METRICS_PORT), &name).unwrap_or_default()
+        };
+        assert!(answers("socket-io", "1xx") >= 2.0, "WebSockets of both ways that have some");
+        assert!(answers("socket-io", "2xx") < 1.0, "a poll is none");
+        assert!(answers("rest", "1xx") < 1.0, "a WebSocket is not for the rest");
+    }
+    guests.lose_connections();
+    assert_eq!(guests.together().instance, first_name);
+
+    for _ in 0..2 {
+        file.says("reverse_proxy gra-1:3443 gra-2:3443 sbg-1:3443 sbg-2:3443");
+        file.says("transport http");
+        file.says("dial_timeout 2s");
+    }
+    file.says("read_timeout 600s");
+    file.says("write_timeout 600s");
+    check_silence(&service);
+    file.says("fail_duration 30s");
+    // By itself twinsite would have taken it in again.
+    tokio::time::sleep(Duration::from_secs(6).saturating_sub(left_out.elapsed())).await;
+    let now = service.through(other, "/").await.instance();
+    assert!(now == second_name || left_out.elapsed() >= Duration::from_secs(30), "{:?}", left_out.elapsed());
+    file.says("health_interval 5s");
+    // By each of two nodes, at most a tenth earlier, and sooner for each time that requests have failed.
+    let elapsed = known_well.elapsed();
+    let more = probes(&service.through(one, "/").await) - probes_before;
+    assert!(more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0), "{more} probes in {elapsed:?}");
+
+    file.says("lb_try_duration 2s");
+    service.lab.cluster.kill(&ProcessName::Instance(first.name.clone())).await.unwrap();
+    let silent = Silent::at(first.address).await;
+    let asked = Instant::now();
+    assert_eq!(service.through(one, "/").await.instance(), second_name, "another is tried");
+    let waited = asked.elapsed();
+    assert!((1_900..10_000).contains(&waited.as_millis()), "not taken within 2 s: {waited:?}");
+    drop(silent);
+    assert_ne!(guests.together().instance, first_name);
+    assert_eq!(file.0, [""; 0], "nobody has looked at these");
+}
+
+/// Who takes no connection: its queue is full. A host that is gone looks so.
+struct Silent(#[allow(dead_code, reason = "held")] (std::net::TcpListener, Vec<TcpStream>));
+
+impl Silent {
+    async fn at(address: SocketAddr) -> Self {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(address).unwrap();
+        let listener = socket.listen(1).unwrap().into_std().unwrap();
+        let mut waiting = Vec::new();
+        // Each attempt that is still taken is kept; the first that is not shows that the queue is full.
+        let patience = Duration::from_millis(300);
+        while let Ok(stream) = tokio::time::timeout(patience, TcpStream::connect(address)).await {
+            waiting.push(stream.unwrap());
+        }
+        Self((listener, waiting))
+    }
+}
