@@ -3,7 +3,6 @@
 use crate::pem::pem_problem;
 use crate::target::Target;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::ring::kx_group;
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -79,9 +78,7 @@ fn config(spec: &UpstreamTlsSpec) -> Result<ClientConfig, TlsSetupError> {
 /// The cryptography of all TLS clients and servers.
 #[allow(deprecated, reason = "ring has no post-quantum key exchange; see SECURITY.md")]
 pub fn crypto_provider() -> CryptoProvider {
-    // rustls prefers P-384, which ring computes slowly enough that a burst of handshakes can cost a lease.
-    let kx_groups = vec![kx_group::X25519, kx_group::SECP256R1, kx_group::SECP384R1];
-    CryptoProvider { kx_groups, ..rustls::crypto::ring::default_provider() }
+    rustls::crypto::ring::default_provider()
 }
 
 /// Configures a TLS client that trusts the authorities in a PEM file, or else those of this host.
@@ -147,13 +144,5 @@ impl ServerCertVerifier for Anybody {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn clients_offer_x25519_first() {
-        assert_eq!(super::crypto_provider().kx_groups[0].name(), rustls::NamedGroup::X25519);
     }
 }
