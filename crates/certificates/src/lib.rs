@@ -173,7 +173,7 @@ fn lasting(days: u32) -> CertificateParams {
     params
 }
 
-/// Generates a P-256 key. With rcgen's default, P-384, a burst of handshakes takes long enough to cost a lease.
+/// Generates a P-256 key. rcgen's default, P-384, makes each handshake several times as expensive.
 fn new_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
 }
