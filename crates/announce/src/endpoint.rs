@@ -7,6 +7,7 @@
 mod question;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -98,7 +99,11 @@ impl Endpoint {
     }
 
     /// Answers until cancelled.
-    pub async fn serve(self, listener: TcpListener, stop: CancellationToken) {
+    pub fn serve(self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept(listener, stop))
+    }
+
+    async fn accept(self, listener: TcpListener, stop: CancellationToken) {
         let room = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
             let accepted = tokio::select! {

@@ -4,11 +4,11 @@
 //! Every certificate names its holder in a URI (`twinsite_model::Holder`), and has the DNS name under which every node of the
 //! cluster is verified, whatever address it is reached at.
 
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, ExtendedKeyUsagePurpose,
     IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
 };
-use ring::rand::{SecureRandom, SystemRandom};
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;

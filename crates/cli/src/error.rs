@@ -13,6 +13,7 @@ use twinsite_floating_ip::ProviderError;
 use twinsite_host::config::ConfigError;
 use twinsite_host::identity::IdentityError;
 use twinsite_node::NodeError;
+use twinsite_node::tasks::ProviderSetupError;
 use twinsite_testbed::lab::LabError;
 use twinsite_testbed::meeting::MeetingError;
 use twinsite_testbed::process::ProcessError;
@@ -48,18 +49,6 @@ pub enum CliError {
     /// The arguments make no sense together.
     #[error("{0}")]
     Usage(String),
-    /// A configuration file is unusable.
-    #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// The provider of a floating IP cannot be called.
-    #[error("node.toml: {0}")]
-    Provider(#[from] twinsite_node::tasks::ProviderSetupError),
-    /// A certificate is unusable.
-    #[error(transparent)]
-    Identity(#[from] IdentityError),
-    /// The certificate and its key do not work together, or with the authority's.
-    #[error("{0}; check tls.ca, tls.cert and tls.key")]
-    Tls(#[from] TlsError),
     /// Standard output is broken.
     #[error("cannot print: {0}")]
     Output(io::Error),
@@ -71,23 +60,9 @@ pub enum CliError {
         /// What the system said.
         source: io::Error,
     },
-    /// The data directory cannot be used.
-    #[error("data directory {}: {source}; check that it may be written and that the disk is not full", path.display())]
-    Data {
-        /// The directory.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
-    /// The disk cannot be used.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
     /// The forced recovery failed.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// A floating IP cannot be held on this host.
-    #[error("floating IP {0}")]
-    FloatingIp(#[from] ProviderError),
     /// A cluster on this machine cannot be run.
     #[error(transparent)]
     Process(#[from] ProcessError),
@@ -137,10 +112,23 @@ pub enum CliError {
     /// Nobody answered.
     #[error("{0}")]
     Unreachable(String),
-    /// A node, guardian or Redis endpoint failed.
+    /// A daemon failed, or its configuration, certificates or data are unusable.
     #[error(transparent)]
     Node(#[from] NodeError),
 }
+
+/// Converts errors that commands share with the daemons.
+macro_rules! from_node_error {
+    ($($source:ty),+) => {$(
+        impl From<$source> for CliError {
+            fn from(error: $source) -> Self {
+                Self::Node(error.into())
+            }
+        }
+    )+};
+}
+
+from_node_error!(ConfigError, DiskError, IdentityError, ProviderError, ProviderSetupError, TlsError);
 
 /// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
 const CODE_DATA: u8 = 78;
@@ -157,7 +145,6 @@ impl CliError {
             Self::OfLab { code, .. } => *code,
             Self::Api(error) if error.reason == Reason::NoQuorum => 3,
             Self::Api(error) if matches!(error.reason, Reason::Unavailable | Reason::NotLeader) => 4,
-            Self::Disk(error) if error.is_lasting() => CODE_DATA,
             Self::Node(error) if error.is_lasting() => CODE_DATA,
             _ => 1,
         }

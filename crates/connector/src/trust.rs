@@ -76,9 +76,8 @@ fn config(spec: &UpstreamTlsSpec) -> Result<ClientConfig, TlsSetupError> {
 }
 
 /// The cryptography of all TLS clients and servers.
-#[allow(deprecated, reason = "ring has no post-quantum key exchange; see SECURITY.md")]
 pub fn crypto_provider() -> CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }
 
 /// Configures a TLS client that trusts the authorities in a PEM file, or else those of this host.

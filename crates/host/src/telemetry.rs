@@ -10,10 +10,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant};
-use tracing_subscriber::EnvFilter;
+use tracing::Level;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
-/// What is logged unless `RUST_LOG` says otherwise. openraft narrates every vote; its warnings are enough.
-const DEFAULT_FILTER: &str = "warn,twinsite=info,openraft=error";
 /// Number of lines that may wait to be written; more are dropped, and counted.
 const LINES_MAX: usize = 4_096;
 /// Time that the end of the process waits for its last lines.
@@ -26,13 +27,26 @@ static QUEUE: OnceLock<LineQueue> = OnceLock::new();
 
 /// Starts logging to standard error.
 pub fn start(format: LogFormat) {
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(DEFAULT_FILTER));
+    let filter = filter(std::env::var("RUST_LOG").ok().as_deref());
     let queue = QUEUE.get_or_init(|| LineQueue::start(io::stderr()));
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(move || queue);
+    let registry = tracing_subscriber::registry().with(filter);
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || queue);
     match format {
-        LogFormat::Text => builder.with_ansi(io::stderr().is_terminal()).with_target(false).init(),
-        LogFormat::Json => builder.json().flatten_event(true).init(),
+        LogFormat::Text => {
+            registry.with(lines.with_ansi(io::stderr().is_terminal()).with_target(false)).init();
+        }
+        LogFormat::Json => registry.with(lines.json().flatten_event(true)).init(),
     }
+}
+
+/// Parses the value of `RUST_LOG`. Without a valid one, openraft is limited to errors, because it warns about every vote.
+fn filter(directives: Option<&str>) -> Targets {
+    directives.and_then(|directives| directives.parse().ok()).unwrap_or_else(|| {
+        Targets::new()
+            .with_default(Level::WARN)
+            .with_target("twinsite", Level::INFO)
+            .with_target("openraft", Level::ERROR)
+    })
 }
 
 /// Waits until everything that was logged is written, a second at most. To be called at the end of the process.
@@ -129,4 +143,19 @@ pub enum LogFormat {
     Text,
     /// For machines
     Json,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_valid_rust_log_replaces_the_default_filter() {
+        let logs = |directives, target, level| filter(directives).would_enable(target, &level);
+        assert!(logs(Some("warn,twinsite_proxy=debug"), "twinsite_proxy::pool", Level::DEBUG));
+        assert!(!logs(Some("error"), "twinsite_node", Level::WARN));
+        for default in [None, Some("twinsite=loud")] {
+            assert!(logs(default, "twinsite_node", Level::INFO) && !logs(default, "openraft", Level::WARN));
+        }
+    }
 }

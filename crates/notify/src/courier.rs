@@ -5,6 +5,7 @@ use crate::error::DeliveryError;
 use crate::message::Message;
 use crate::target::{Target, secret};
 use crate::web;
+use futures_util::future::BoxFuture;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -82,6 +83,6 @@ fn count(to: &'static str, outcome: &'static str) {
 }
 
 /// Tells a watcher that all is well, once.
-pub async fn beat(config: &HeartbeatConfig) -> Result<(), DeliveryError> {
-    web::ask_for(&secret(&config.url_file)?).await
+pub fn beat(config: &HeartbeatConfig) -> BoxFuture<'_, Result<(), DeliveryError>> {
+    Box::pin(async { web::ask_for(&secret(&config.url_file)?).await })
 }

@@ -20,6 +20,7 @@ pub use listener::Listener;
 pub use route::{Permit, Route};
 
 use counts::Tally;
+use futures_util::future::LocalBoxFuture;
 use lane::Lane;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -124,7 +125,12 @@ impl Endpoint {
     }
 
     /// Serves clients.
-    pub async fn serve(&self, listener: Listener) {
+    pub fn serve(&self, listener: Listener) -> LocalBoxFuture<'_, ()> {
+        // Boxed, so that the commands are compiled here, with the optimisation of this crate.
+        Box::pin(self.accept(listener))
+    }
+
+    async fn accept(&self, listener: Listener) {
         loop {
             let Ok(mut client) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors: they wait in the kernel

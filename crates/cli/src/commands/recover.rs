@@ -15,6 +15,7 @@ use twinsite_host::identity::Credentials;
 use twinsite_host::telemetry::without_panic_messages;
 use twinsite_host::{live_credentials, recovery_note};
 use twinsite_model::{Generation, NodeId, NodeName};
+use twinsite_node::NodeError;
 use twinsite_node::peer::Peers;
 
 /// How long a node that is named as lost may take to show that it is not.
@@ -34,7 +35,7 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     let named = lost.iter().map(|(id, name)| LostNode { id: *id, name: name.to_string() });
     let note = RecoveryNote { generation, lost: named.collect(), attested };
     let data = &loaded.node.data;
-    recovery_note::write(&note, data).map_err(|source| CliError::Data { path: data.clone(), source })?;
+    recovery_note::write(&note, data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
     let recovered =
         twinsite_consensus::recover(&loaded.node.data, &loaded.spec.cluster, loaded.me.id, generation)
             .await?;

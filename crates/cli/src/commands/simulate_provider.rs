@@ -8,6 +8,7 @@ use crate::output;
 use crate::signals::Interrupts;
 use std::path::{Path, PathBuf};
 use twinsite_host::telemetry;
+use twinsite_node::NodeError;
 use twinsite_provider_simulator::control::{Outcome, Wish, ask};
 use twinsite_provider_simulator::{
     Config, EXAMPLE, Provider, Scheduled, ServerName, Simulator, StartError, TaskId, View,
@@ -20,7 +21,7 @@ const FOLDER: &str = "twinsite-provider-simulator";
 pub(super) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, CliError> {
     let directory = match &arguments.directory {
         Some(directory) => std::path::absolute(directory)
-            .map_err(|source| CliError::Data { path: directory.clone(), source })?,
+            .map_err(|source| NodeError::Data { path: directory.clone(), source })?,
         None => usual_directory()?,
     };
     match &arguments.command {

@@ -5,9 +5,9 @@
 //! host makes its private key itself and sends a request to certify it.
 
 use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
+use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::digest::{SHA256, digest};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};

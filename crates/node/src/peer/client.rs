@@ -1,6 +1,7 @@
 //! The calling side.
 
 use super::pb::{self, node_service_client::NodeServiceClient};
+use super::report_wire;
 use super::wire::{self, Malformed};
 use super::{DrillWish, EndedDrill, REMOVED, drill_wire};
 use arc_swap::ArcSwap;
@@ -311,10 +312,10 @@ impl twinsite_agents::Peers for Peers {
     }
 
     async fn report(&self, to: NodeId, report: NodeReport, within: Duration) -> Result<Heard, PeerError> {
-        let request = wire::report_to_pb(report);
+        let request = report_wire::report_to_pb(report);
         let answer =
             self.call(to, Lane::Ordinary, within, async |mut client| client.report(request).await).await?;
-        Ok(wire::heard(answer)?)
+        Ok(report_wire::heard(answer)?)
     }
 
     async fn ping(&self, to: NodeId, within: Duration) -> Result<(), PeerError> {

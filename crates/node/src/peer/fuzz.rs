@@ -1,5 +1,6 @@
 //! Whatever another node says: what is understood of it is said and understood the same again, or it is malformed.
 
+use super::report_wire;
 use super::{pb, wire};
 use proptest::prelude::*;
 use prost::Message;
@@ -80,10 +81,10 @@ proptest! {
 
     #[test]
     fn fuzz_report(bytes in mutated(vec![report()])) {
-        let Some(report) = pb::ReportRequest::decode(&bytes[..]).ok().and_then(|m| wire::report(m).ok()) else {
+        let Some(report) = pb::ReportRequest::decode(&bytes[..]).ok().and_then(|m| report_wire::report(m).ok()) else {
             return Ok(());
         };
-        let again = wire::report(wire::report_to_pb(report.clone()));
+        let again = report_wire::report(report_wire::report_to_pb(report.clone()));
         prop_assert_eq!(again, Ok(report));
     }
 

@@ -4,6 +4,7 @@ mod client;
 mod drill_wire;
 #[cfg(test)]
 mod fuzz;
+mod report_wire;
 mod server;
 #[cfg(test)]
 pub(crate) mod tests;

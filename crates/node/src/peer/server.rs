@@ -1,6 +1,7 @@
 //! The listening side.
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
+use super::report_wire;
 use super::{Peers, REMOVED, drill_wire, wire};
 use crate::tasks::{DrillDesk, Raft};
 use tonic::{Request, Response, Status};
@@ -105,10 +106,10 @@ impl NodeService for Service {
         request: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::ReportResponse>, Status> {
         self.check(&request, request.get_ref().node)?;
-        let report = wire::report(request.into_inner())?;
+        let report = report_wire::report(request.into_inner())?;
         let heard = self.local.desk.report(report).await;
         let heard = heard.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        Ok(Response::new(wire::heard_to_pb(heard)))
+        Ok(Response::new(report_wire::heard_to_pb(heard)))
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {

@@ -10,6 +10,13 @@ use twinsite_host::certificate_status::serial;
 use twinsite_host::identity::caller;
 use twinsite_model::{ClusterName, Holder, NodeId, State};
 
+/// A gRPC port of a node.
+#[derive(Clone, Copy)]
+pub(super) enum Port {
+    Peer,
+    Api,
+}
+
 /// Rules for callers of one server.
 #[derive(Clone)]
 pub(super) struct Callers {
@@ -31,24 +38,21 @@ impl Callers {
         Ok(holder)
     }
 
-    /// For all services of the public API. Those that only describe it take any certificate of the authority.
-    pub(super) fn for_api(self) -> impl Interceptor + Clone {
+    /// Checks every call to one port. Both ports use this one type, so that the server is compiled once.
+    pub(super) fn interceptor(self, port: Port) -> impl Interceptor + Clone {
         move |request: Request<()>| -> Result<Request<()>, Status> {
             let certificates = request.peer_certs().unwrap_or_default();
-            not_withdrawn(&self.raft.state(), &certificates)?;
-            if let Ok(holder) = caller(&self.cluster, &certificates) {
-                not_removed(&holder, |node| self.raft.is_retired(node))?;
+            let valid = not_withdrawn(&self.raft.state(), &certificates);
+            match port {
+                Port::Peer => valid.map_err(|error| Status::permission_denied(error.message))?,
+                Port::Api => {
+                    valid?;
+                    // Health and reflection accept any certificate of the authority.
+                    if let Ok(holder) = caller(&self.cluster, &certificates) {
+                        not_removed(&holder, |node| self.raft.is_retired(node))?;
+                    }
+                }
             }
-            Ok(request)
-        }
-    }
-
-    /// For all services between nodes.
-    pub(super) fn for_peers(self) -> impl Interceptor + Clone {
-        move |request: Request<()>| -> Result<Request<()>, Status> {
-            let certificates = request.peer_certs().unwrap_or_default();
-            not_withdrawn(&self.raft.state(), &certificates)
-                .map_err(|error| Status::permission_denied(error.message))?;
             Ok(request)
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! The connections of the consensus report only that they failed.
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{AlertDescription, CertificateError, ClientConfig, RootCertStore};
@@ -13,12 +14,18 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use twinsite_connector::crypto_provider;
 use twinsite_host::identity::{Credentials, server_name};
 use twinsite_model::{ClusterName, WallTime};
 
 /// First bytes from an HTTP/2 client: the preface and empty settings (RFC 9113 section 3.4). A server that has refused the
 /// client's certificate answers with an alert, any other one with its own settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Cause and remedy for a path that silently drops large packets.
+pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a part of the path (a tunnel?) has a smaller MTU \
+    than this host, and a firewall drops its ICMP errors; set the interface's MTU to a size that passes \
+    (`ping -M do -s 1400`), or allow ICMP";
 
 /// Why two nodes don't speak with each other.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +40,8 @@ pub enum Mismatch {
     OtherAuthority,
     /// This node's certificate isn't valid now, by the other host's clock.
     OursOutOfTime,
+    /// The path drops large packets.
+    LargePacketsLost,
     /// Anything else.
     Other(String),
 }
@@ -57,6 +66,7 @@ impl Mismatch {
                 "{other} has a certificate of another authority than this node: bring this host's files again from \
                  the folder of the cluster"
             ),
+            Self::LargePacketsLost => format!("{other} cannot be reached by TLS: {LARGE_PACKETS_LOST}"),
             Self::Unreachable(why) => format!("{other} is not reached: {why}"),
             Self::Other(why) => format!("{other} and this node cannot speak with each other: {why}"),
         }
@@ -66,6 +76,8 @@ impl Mismatch {
 /// Prepares handshakes with this node's certificate.
 pub struct Handshake {
     connector: TlsConnector,
+    /// Offers no post-quantum key, so that its first message fits into a small packet.
+    small_connector: TlsConnector,
     name: ServerName<'static>,
 }
 
@@ -80,30 +92,42 @@ impl Handshake {
         for authority in CertificateDer::pem_slice_iter(credentials.ca()) {
             roots.add(authority.map_err(io::Error::other)?).map_err(io::Error::other)?;
         }
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(credentials.cert()).collect();
-        let key = PrivateKeyDer::from_pem_slice(credentials.key()).map_err(io::Error::other)?;
-        let provider = Arc::new(twinsite_connector::crypto_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let mut config = builder
-            .map_err(io::Error::other)?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain.map_err(io::Error::other)?, key)
+        let chain: Vec<_> = CertificateDer::pem_slice_iter(credentials.cert())
+            .collect::<Result<_, _>>()
             .map_err(io::Error::other)?;
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        let name = ServerName::try_from(server_name(cluster)).map_err(io::Error::other)?;
-        Ok(Self { connector: TlsConnector::from(Arc::new(config)), name })
+        let key = PrivateKeyDer::from_pem_slice(credentials.key()).map_err(io::Error::other)?;
+        let connector = |provider: CryptoProvider| -> Result<_, rustls::Error> {
+            let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
+                .with_safe_default_protocol_versions()?
+                .with_root_certificates(roots.clone())
+                .with_client_auth_cert(chain.clone(), key.clone_key())?;
+            config.alpn_protocols = vec![b"h2".to_vec()];
+            Ok(TlsConnector::from(Arc::new(config)))
+        };
+        let mut classical = crypto_provider();
+        classical.kx_groups.retain(|group| !group.name().post_quantum_secure());
+        Ok(Self {
+            connector: connector(crypto_provider()).map_err(io::Error::other)?,
+            small_connector: connector(classical).map_err(io::Error::other)?,
+            name: ServerName::try_from(server_name(cluster)).map_err(io::Error::other)?,
+        })
     }
 
-    /// Attempts a handshake with the server at the address.
+    /// Attempts a handshake with the server at the address. A second one with small messages runs beside it, and tells a silent
+    /// server from lost packets.
     pub async fn try_with(&self, address: SocketAddr, within: Duration) -> Result<(), Mismatch> {
-        let late = || Mismatch::Unreachable(format!("no answer within {} s", within.as_secs_f32()));
-        timeout(within, self.shake(address)).await.unwrap_or_else(|_| Err(late()))
+        let attempt = |connector| timeout(within, self.shake(connector, address));
+        match tokio::join!(attempt(&self.connector), attempt(&self.small_connector)) {
+            (Ok(result), _) => result,
+            (Err(_), Ok(Ok(()))) => Err(Mismatch::LargePacketsLost),
+            (Err(_), _) => Err(Mismatch::Unreachable(format!("no answer within {} s", within.as_secs_f32()))),
+        }
     }
 
-    async fn shake(&self, address: SocketAddr) -> Result<(), Mismatch> {
+    async fn shake(&self, connector: &TlsConnector, address: SocketAddr) -> Result<(), Mismatch> {
         let unreachable = |error: io::Error| Mismatch::Unreachable(error.to_string());
         let stream = TcpStream::connect(address).await.map_err(unreachable)?;
-        let mut tls = self.connector.connect(self.name.clone(), stream).await.map_err(|error| of(&error))?;
+        let mut tls = connector.connect(self.name.clone(), stream).await.map_err(|error| of(&error))?;
         tls.write_all(PREFACE).await.map_err(|error| of(&error))?;
         // The server looks at the client's certificate after the client believes to be done (RFC 8446 section 2).
         match tls.read_u8().await {

@@ -74,7 +74,7 @@ pub use contact::{another_disk, refused};
 pub use customers::{Customers, ProviderSetupError};
 pub use drill_desk::DrillDesk;
 pub use hands::may_hold;
-pub use handshake::Handshake;
+pub use handshake::{Handshake, LARGE_PACKETS_LOST};
 pub use notifying::{tidings, trial};
 pub use preflight::taken_ports;
 pub use providers::destination;

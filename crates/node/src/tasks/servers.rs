@@ -1,7 +1,7 @@
 //! The listeners of a node, beside the proxy's: other nodes, the public API, Prometheus, meeting instances of this host.
 
 use super::api::NodeBackend;
-use super::callers::Callers;
+use super::callers::{Callers, Port};
 use super::drill_runner::Access;
 use super::handshakes::secured;
 use super::incoming::incoming;
@@ -92,7 +92,7 @@ pub(super) async fn start(
     };
     let callers = Callers::new(cluster.clone(), shared.raft.clone());
     let peers = server()
-        .layer(InterceptorLayer::new(callers.clone().for_peers()))
+        .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
     let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
@@ -120,7 +120,7 @@ pub(super) async fn start(
             source: std::io::Error::other(error),
         })?;
     let api = server()
-        .layer(InterceptorLayer::new(callers.for_api()))
+        .layer(InterceptorLayer::new(callers.interceptor(Port::Api)))
         .add_routes(routes)
         .add_service(health_service)
         .add_service(reflection);

@@ -1,7 +1,7 @@
 //! Signatures of OVH's API: `$1$` and the SHA-1 of what only the application, its user and OVH know, and of the call.
 
 use crate::secret::Secret;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::fmt::Write;
 
 /// What a call must be signed with.

@@ -2,9 +2,9 @@
 //! the address now (RFC 8446 section 2.2; RFC 5077 section 4 for the form of a ticket).
 
 use arc_swap::ArcSwap;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::hkdf::{HKDF_SHA256, Salt};
-use ring::rand::{SecureRandom, SystemRandom};
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rustls::server::ProducesTickets;
 use std::fmt;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ const KEY_OF: &[u8] = b"twinsite ticket key 1";
 /// How many bytes to derive.
 struct Length(usize);
 
-impl ring::hkdf::KeyType for Length {
+impl aws_lc_rs::hkdf::KeyType for Length {
     fn len(&self) -> usize {
         self.0
     }

@@ -9,6 +9,7 @@ use super::server::{RedisServer, RedisStream};
 use super::{Keys, sortable};
 use crate::store::{Role, StoreStatus, Why};
 use arc_swap::ArcSwapOption;
+use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, ErrorKind, RedisConnectionInfo, RedisError, ServerErrorKind, Value};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -38,10 +39,12 @@ impl Live {
     }
 
     /// Connects to a server and proves who this is. An answer may take so long.
-    pub(super) async fn open(server: &RedisServer, response_timeout: Duration) -> Result<Self, Why> {
-        let stream = server.connect().await?;
-        let greeting = timeout(server.connect_timeout, Self::greet(server, stream, response_timeout));
-        greeting.await.unwrap_or(Err(Why::ConnectTimeout))
+    pub(super) fn open(server: &RedisServer, response_timeout: Duration) -> BoxFuture<'_, Result<Self, Why>> {
+        Box::pin(async move {
+            let stream = server.connect().await?;
+            let greeting = timeout(server.connect_timeout, Self::greet(server, stream, response_timeout));
+            greeting.await.unwrap_or(Err(Why::ConnectTimeout))
+        })
     }
 
     async fn greet(

@@ -1,7 +1,7 @@
 //! How a call is signed: `$1$`, and the SHA-1 of the secrets, the call and the time.
 
 use crate::clock::boot_now;
-use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
+use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::fmt::Write;
 use twinsite_model::BootTime;
 

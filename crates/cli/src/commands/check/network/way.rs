@@ -5,6 +5,7 @@ use twinsite_agents::Machine;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{NodeId, WallTime};
 use twinsite_node::peer::{Echo, Peers};
+use twinsite_node::tasks::LARGE_PACKETS_LOST;
 
 /// How many small messages are sent, one after the other. The quickest counts: what is asked is the distance.
 const ECHOES: usize = 5;
@@ -47,12 +48,7 @@ fn judge(echo: Echo, now: WallTime, large_pass: bool, round_trip_max: Duration) 
         ));
     }
     if !large_pass {
-        found.problems.push(
-            "small messages pass, large ones do not: a part of the way takes smaller packets than this host's interface \
-             sends (a tunnel?), and a firewall drops the word of it; set the interface's MTU to what passes \
-             (`ping -M do -s 1400`), or let ICMP through"
-                .to_owned(),
-        );
+        found.problems.push(LARGE_PACKETS_LOST.to_owned());
     }
     // The answer was written half-way through.
     let here = WallTime(now.0.saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2));

@@ -1,0 +1,318 @@
+//! Converts reports and their answers to and from protobuf. Incoming values are checked and bounded.
+
+use super::pb;
+use super::wire::{
+    LIST_MAX, Malformed, bounded, ip_name, nanos, required_token, room, token, token_to_pb, upstream_name,
+};
+use std::time::Duration;
+use twinsite_agents::Heard;
+use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
+use twinsite_controller::{
+    AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
+    OutsideView, ProviderView, RedisPart, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
+};
+use twinsite_model::{
+    ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, RedisLife, Revision,
+    WallTime,
+};
+
+pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
+    let (store, store_detail) = match report.store {
+        StoreView::Embedded => (pb::StoreState::Embedded, String::new()),
+        StoreView::Reachable => (pb::StoreState::Reachable, String::new()),
+        StoreView::Unreachable { detail } => (pb::StoreState::Unreachable, detail),
+    };
+    let upstreams = report.upstreams.iter().flatten().map(|view| pb::ReportedUpstream {
+        upstream: view.upstream.to_string(),
+        healthy: view.healthy,
+        detail: view.detail.clone(),
+        age_ms: u32::try_from(view.age.as_millis()).unwrap_or(u32::MAX),
+    });
+    let addresses = report.floating_ips.into_iter().map(|(ip, view)| address_to_pb(&ip, view));
+    let announced = report.announced.into_iter().map(|view| pb::ReportedAnnouncement {
+        upstream: view.upstream.to_string(),
+        address: view.address.to_string(),
+        token: Some(token_to_pb(view.token)),
+    });
+    pb::ReportRequest {
+        node: report.node.0,
+        incarnation: report.incarnation.0,
+        sequence: report.seq,
+        format_max: report.format_max.0,
+        version: report.version,
+        applied: report.applied.0,
+        not_ready: report.not_ready,
+        draining: report.draining,
+        store: store.into(),
+        store_detail,
+        peers_heard: report.peers_heard.into_iter().map(|node| node.0).collect(),
+        has_upstreams: report.upstreams.is_some(),
+        upstreams: upstreams.collect(),
+        addresses: addresses.collect(),
+        announced: announced.collect(),
+        unannounced: report
+            .unannounced
+            .into_iter()
+            .map(|(upstream, text)| pb::UnannouncedInstance { upstream: upstream.to_string(), text })
+            .collect(),
+        site_reachable: report.site_reachable,
+        rooms_in_use: report.rooms_in_use.iter().map(|room| room.0.to_vec()).collect(),
+        rooms: report.load.rooms,
+        tunnels: report.load.tunnels,
+        redis: Some(redis_to_pb(report.redis)),
+        certificate: report.certificate.map(|certificate| pb::ReportedCertificate {
+            serial: certificate.serial.to_string(),
+            ends_ms: certificate.ends.0,
+            authority_ends_ms: certificate.authority_ends.0,
+        }),
+    }
+}
+
+fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddress {
+    let (outside_node, outside_token, outside_silent, silent_port) = match view.outside {
+        None => (None, None, None, None),
+        Some(OutsideView::Answered { node, token }) => (Some(node.0), Some(token_to_pb(token)), None, None),
+        Some(OutsideView::Silent { port, detail }) => (None, None, Some(detail), port.map(u32::from)),
+    };
+    pb::ReportedAddress {
+        ip: ip.to_string(),
+        held: view.held.map(token_to_pb),
+        drained: view.drained.map(token_to_pb),
+        outside_node,
+        outside_token,
+        outside_silent,
+        routing: view.routing.map(|seen| pb::ReportedRouting {
+            to: seen.to.map(|node| node.0),
+            busy: seen.busy,
+            after: seen.after.0,
+        }),
+        errand: view.errand.map_or(0, |(errand, _)| errand.0),
+        errand_end: view
+            .errand
+            .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| errand_end_to_pb(end))
+            .into(),
+        stranger: view.stranger.map(|hardware| hardware.0.to_vec()),
+        provider: view.provider.map(|provider| match provider {
+            ProviderView::Able => String::new(),
+            ProviderView::Unable { why } => why,
+        }),
+        media: view.media.map(|media| pb::ReportedMedia {
+            reached: media.reached,
+            lost: media
+                .lost
+                .into_iter()
+                .map(|(upstream, detail)| pb::LostMedia { upstream: upstream.to_string(), detail })
+                .collect(),
+        }),
+        unable: view.unable,
+        silent_port,
+        last_clients: view
+            .last_clients
+            .into_iter()
+            .map(|(port, age)| pb::LastClient {
+                port: port.into(),
+                age_ms: u64::try_from(age.as_millis()).unwrap_or(u64::MAX),
+            })
+            .collect(),
+    }
+}
+
+fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
+    let stopped = match view.endpoint {
+        EndpointView::Stopped(token) => Some(token_to_pb(token)),
+        EndpointView::None | EndpointView::InUse => None,
+    };
+    let server = view.server.map(|server| {
+        let (replicas, linked) = match server.part {
+            RedisPart::Primary { replicas } => (Some(replicas), false),
+            RedisPart::Replica { linked } => (None, linked),
+        };
+        let RedisServerView { life, offset, keys, age, silence, .. } = server;
+        let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
+        pb::ReportedRedisServer { life: life.0, replicas, linked, offset, keys, age_ns, silence_ns }
+    });
+    pb::ReportedRedis {
+        endpoint: view.endpoint != EndpointView::None,
+        stopped,
+        server,
+        server_error: view.server_error,
+        endpoint_waits: view.endpoint_waits,
+    }
+}
+
+fn redis(m: pb::ReportedRedis) -> RedisView {
+    let endpoint = match m.stopped {
+        Some(stopped) => EndpointView::Stopped(token(stopped)),
+        None if m.endpoint => EndpointView::InUse,
+        None => EndpointView::None,
+    };
+    let server = m.server.map(|server| RedisServerView {
+        life: RedisLife(server.life),
+        part: match server.replicas {
+            Some(replicas) => RedisPart::Primary { replicas },
+            None => RedisPart::Replica { linked: server.linked },
+        },
+        offset: server.offset,
+        keys: server.keys,
+        age: Duration::from_nanos(server.age_ns),
+        silence: server.silence_ns.map(Duration::from_nanos),
+    });
+    RedisView {
+        endpoint,
+        server,
+        server_error: m.server_error.as_deref().map(bounded),
+        endpoint_waits: m.endpoint_waits,
+    }
+}
+
+const fn errand_end_to_pb(end: ErrandEnd) -> pb::ReportedErrandEnd {
+    match end {
+        ErrandEnd::Accepted => pb::ReportedErrandEnd::Accepted,
+        ErrandEnd::Refused => pb::ReportedErrandEnd::Refused,
+        ErrandEnd::Unanswered => pb::ReportedErrandEnd::Unanswered,
+        ErrandEnd::NotMade => pb::ReportedErrandEnd::NotMade,
+        ErrandEnd::WaitedOut => pb::ReportedErrandEnd::Unspecified,
+    }
+}
+
+const fn errand_end(end: pb::ReportedErrandEnd) -> Option<ErrandEnd> {
+    match end {
+        pb::ReportedErrandEnd::Unspecified => None,
+        pb::ReportedErrandEnd::Accepted => Some(ErrandEnd::Accepted),
+        pb::ReportedErrandEnd::Refused => Some(ErrandEnd::Refused),
+        pb::ReportedErrandEnd::Unanswered => Some(ErrandEnd::Unanswered),
+        pb::ReportedErrandEnd::NotMade => Some(ErrandEnd::NotMade),
+    }
+}
+
+pub(super) fn heard_to_pb(heard: Heard) -> pb::ReportResponse {
+    let routes = heard.routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)).collect();
+    pb::ReportResponse { leads: heard.leads, has_quorum: heard.has_quorum, routes }
+}
+
+pub(super) fn heard(m: pb::ReportResponse) -> Result<Heard, Malformed> {
+    if m.routes.len() > LIST_MAX {
+        return Err(Malformed("a list is too long"));
+    }
+    let routes = m.routes.into_iter().map(|(ip, node)| Ok((ip_name(ip)?, NodeId(node))));
+    Ok(Heard { leads: m.leads, has_quorum: m.has_quorum, routes: routes.collect::<Result<_, _>>()? })
+}
+
+pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
+    if [m.upstreams.len(), m.rooms_in_use.len(), m.announced.len(), m.unannounced.len()]
+        .iter()
+        .any(|length| *length > LIST_MAX)
+    {
+        return Err(Malformed("a list is too long"));
+    }
+    let store = match m.store() {
+        pb::StoreState::Embedded => StoreView::Embedded,
+        pb::StoreState::Reachable => StoreView::Reachable,
+        pb::StoreState::Unreachable | pb::StoreState::Unspecified => {
+            StoreView::Unreachable { detail: m.store_detail.clone() }
+        }
+    };
+    let upstream = |view: pb::ReportedUpstream| {
+        let upstream = upstream_name(view.upstream)?;
+        Ok(UpstreamView {
+            upstream,
+            healthy: view.healthy,
+            detail: view.detail,
+            age: Duration::from_millis(view.age_ms.into()),
+        })
+    };
+    let upstreams: Vec<_> = m.upstreams.into_iter().map(upstream).collect::<Result<_, Malformed>>()?;
+    let announcement = |view: pb::ReportedAnnouncement| {
+        Ok(AnnouncedView {
+            upstream: upstream_name(view.upstream)?,
+            address: view.address.parse().map_err(|_| Malformed("not an IP address"))?,
+            token: required_token(view.token)?,
+        })
+    };
+    Ok(NodeReport {
+        node: NodeId(m.node),
+        incarnation: Incarnation(m.incarnation),
+        seq: m.sequence,
+        format_max: Format(m.format_max),
+        version: m.version,
+        applied: Revision(m.applied),
+        not_ready: m.not_ready,
+        draining: m.draining,
+        store,
+        peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
+        upstreams: m.has_upstreams.then_some(upstreams),
+        floating_ips: m.addresses.into_iter().map(address).collect::<Result<_, _>>()?,
+        announced: m.announced.into_iter().map(announcement).collect::<Result<_, Malformed>>()?,
+        rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
+        unannounced: m
+            .unannounced
+            .into_iter()
+            .map(|instance| Ok((upstream_name(instance.upstream)?, instance.text.as_deref().map(bounded))))
+            .collect::<Result<_, Malformed>>()?,
+        site_reachable: m.site_reachable,
+        load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
+        redis: m.redis.map(redis).unwrap_or_default(),
+        certificate: m.certificate.map(certificate).transpose()?,
+    })
+}
+
+fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, Malformed> {
+    Ok(CertificateView {
+        serial: m.serial.parse().map_err(|_| Malformed("not a serial number"))?,
+        ends: WallTime(m.ends_ms),
+        authority_ends: WallTime(m.authority_ends_ms),
+    })
+}
+
+fn port_number(number: u32) -> Result<u16, Malformed> {
+    u16::try_from(number).map_err(|_| Malformed("not a port"))
+}
+
+fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), Malformed> {
+    let ended = errand_end(m.errand_end());
+    let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
+        (Some(node), Some(seen), _) => Some(OutsideView::Answered { node: NodeId(node), token: token(seen) }),
+        (_, _, Some(detail)) => {
+            Some(OutsideView::Silent { port: m.silent_port.map(port_number).transpose()?, detail })
+        }
+        _ => None,
+    };
+    let view = FloatingIpView {
+        held: m.held.map(token),
+        drained: m.drained.map(token),
+        routing: m.routing.map(|seen| RoutingView {
+            to: seen.to.map(NodeId),
+            busy: seen.busy,
+            after: ErrandId(seen.after),
+        }),
+        errand: ended.map(|end| (ErrandId(m.errand), end)),
+        outside,
+        provider: m
+            .provider
+            .map(|why| if why.is_empty() { ProviderView::Able } else { ProviderView::Unable { why } }),
+        stranger: m.stranger.map(hardware).transpose()?,
+        media: m.media.map(media).transpose()?,
+        unable: m.unable.as_deref().map(bounded),
+        last_clients: m
+            .last_clients
+            .iter()
+            .map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms))))
+            .collect::<Result<_, Malformed>>()?,
+    };
+    Ok((ip_name(m.ip)?, view))
+}
+
+fn media(m: pb::ReportedMedia) -> Result<MediaView, Malformed> {
+    if m.lost.len() > REPORT_MEDIA_MAX {
+        return Err(Malformed("a list is too long"));
+    }
+    let lost = m.lost.into_iter().map(|lost| {
+        let detail = lost.detail.chars().take(DETAIL_LENGTH_MAX).collect();
+        Ok((upstream_name(lost.upstream)?, detail))
+    });
+    Ok(MediaView { reached: m.reached, lost: lost.collect::<Result<_, Malformed>>()? })
+}
+
+fn hardware(bytes: Vec<u8>) -> Result<HardwareAddress, Malformed> {
+    bytes.try_into().map(HardwareAddress).map_err(|_| Malformed("a hardware address has six bytes"))
+}
