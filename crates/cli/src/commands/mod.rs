@@ -58,7 +58,9 @@ mod upkeep_arguments;
 mod upstreams;
 
 use crate::error::{CODE_DISTURBED, CliError, Exit};
+use crate::founding::Folder;
 use crate::runtime::runtime;
+use certificates_arguments::CertificatesCommand;
 use clap::CommandFactory;
 use std::io;
 use std::process::ExitCode;
@@ -67,6 +69,7 @@ use tree::{Arguments, Command};
 use twinsite_model::MoveKind;
 use twinsite_testbed::lab::Lab;
 use twinsite_testbed::meeting::{self, MeetingConfig};
+use upkeep_arguments::MembersCommand;
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -114,7 +117,7 @@ pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
         Command::Render(command) => render::run(&command),
         Command::Janitor(arguments) => Ok(janitor::run(&arguments)),
         command => {
-            tree::client_of(&command).map_or(Ok(()), connect::enter_by)?;
+            enter_cluster_network(&command)?;
             let lab = match &command {
                 Command::Demo(arguments) => demo::enter_lab(arguments)?,
                 _ => None,
@@ -125,6 +128,20 @@ pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
             outcome
         }
     }
+}
+
+/// Enters the network namespace of the command's cluster. A command with a cluster's folder must not end up in an unrelated lab.
+fn enter_cluster_network(command: &Command) -> Result<(), CliError> {
+    let (folder, client) = match command {
+        Command::Certificates(CertificatesCommand::Renew(arguments)) => {
+            (&arguments.folder, &arguments.client)
+        }
+        Command::Members(MembersCommand::Replace(arguments)) => (&arguments.folder, &arguments.client),
+        other => return tree::client_of(other).map_or(Ok(()), connect::enter_by),
+    };
+    // The command itself reports an unusable file.
+    certificates::client_file(&Folder::at(folder), client.client.as_deref())
+        .map_or(Ok(()), |file| file.enter())
 }
 
 async fn run_async(command: Command, lab: Option<Arc<Lab>>) -> Result<Exit, CliError> {
