@@ -13,7 +13,7 @@
 import { once } from "node:events";
 import { readFileSync } from "node:fs";
 import { Agent, get } from "node:https";
-import { setPriority } from "node:os";
+import { getPriority, setPriority } from "node:os";
 import { createInterface } from "node:readline";
 import { createSecureContext } from "node:tls";
 import { parseArgs } from "node:util";
@@ -29,7 +29,7 @@ let serial = 0;
 
 // Real browsers have their own processors. These share them with nodes, which raise their priority where that is permitted.
 try {
-  setPriority(-10);
+  setPriority(getPriority() - 10);
 } catch {
   // The nodes cannot raise theirs either.
 }

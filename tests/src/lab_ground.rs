@@ -1,13 +1,11 @@
 //! Whether labs can be made on this machine, and what there is of them.
 
-use crate::left_out;
+use crate::{http_get, left_out};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use std::fs::{self, File};
-use std::io::{Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 /// Whether a lab can be made here; else it is said.
 pub fn lab_is_possible(what: &str) -> bool {
@@ -62,9 +60,6 @@ pub fn connections_noted(metrics: SocketAddr) -> Option<f64> {
 
 /// What a node's metrics say of this one, named with its labels.
 pub fn metric(metrics: SocketAddr, name: &str) -> Option<f64> {
-    let mut stream = TcpStream::connect_timeout(&metrics, Duration::from_secs(1)).ok()?;
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n").ok()?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text).ok()?;
+    let text = http_get(metrics, "/metrics")?;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }

@@ -10,13 +10,15 @@ mod machine;
 mod managed_redis;
 mod probe;
 mod socketio;
+mod standing_lab;
 
 pub use lab_ground::{connections_noted, in_namespace, lab_is_possible, lab_namespaces, metric};
 pub use lone::LoneNode;
 pub use machine::Machine;
 pub use managed_redis::{PATIENCE, RedisClient, admitted};
-pub use probe::{http_get, http_ok, wait_until};
+pub use probe::{http_get, http_ok, retry, wait_until};
 pub use socketio::SocketIo;
+pub use standing_lab::StandingLab;
 
 use serde_json::Value;
 use std::fs;
@@ -100,6 +102,19 @@ impl Said {
             assert!(line.contains(part), "{part:?} is missing in: {line}");
         }
         assert!(!self.err.contains("panicked"), "{self:?}");
+    }
+
+    /// Asserts exit code 0.
+    #[track_caller]
+    #[allow(clippy::return_self_not_must_use, reason = "most callers only assert")]
+    pub fn assert_success(self) -> Self {
+        assert_eq!(self.code, 0, "{self:?}");
+        self
+    }
+
+    /// The JSON of a successful command if it meets a condition, or else all output.
+    pub fn json_if(self, wanted: impl Fn(&Value) -> bool) -> Result<Value, String> {
+        (self.code == 0).then(|| self.json()).filter(wanted).ok_or(self.out + &self.err)
     }
 
     /// Standard output as JSON.
@@ -262,17 +277,7 @@ impl Lab {
     /// # Panics
     /// If that does not happen in time.
     pub fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + within;
-        let mut last = None;
-        loop {
-            let status = self.status();
-            if let Some(status) = status.as_ref().filter(|status| wanted(status)) {
-                return status.clone();
-            }
-            last = status.or(last);
-            assert!(Instant::now() < deadline, "{what}: not within {within:?}; last: {last:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        retry(what, within, || self.ask(&["status", "--json"]).json_if(&wanted))
     }
 
     /// Waits until `status` says what is wanted, and meanwhile starts what ends, as a supervisor would.
@@ -285,18 +290,10 @@ impl Lab {
         within: Duration,
         wanted: impl Fn(&Value) -> bool,
     ) -> Value {
-        let deadline = Instant::now() + within;
-        let mut last = None;
-        loop {
+        retry(what, within, || {
             self.start_missing();
-            let status = self.status();
-            if let Some(status) = status.as_ref().filter(|status| wanted(status)) {
-                return status.clone();
-            }
-            last = status.or(last);
-            assert!(Instant::now() < deadline, "{what}: not within {within:?}; last: {last:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            self.ask(&["status", "--json"]).json_if(&wanted)
+        })
     }
 
     /// Starts whatever does not run.
@@ -318,6 +315,17 @@ impl Lab {
 /// The name of the floating IP's owner.
 pub fn owner(status: &Value) -> Option<String> {
     Some(status["floating_ips"][0]["owner"]["node"].as_str()?.to_owned())
+}
+
+/// Whether the leader hears a node.
+pub fn is_heard(status: &Value, name: &str) -> bool {
+    let mut nodes = status["nodes"].as_array().into_iter().flatten();
+    nodes.any(|node| node["name"] == name && node["heard"] == true)
+}
+
+/// Whether the leader hears every node.
+pub fn all_are_heard(status: &Value) -> bool {
+    status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
 }
 
 /// Writes how commands reach a cluster.

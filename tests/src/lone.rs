@@ -1,10 +1,10 @@
 //! One node without a cluster, for tests of what it says when something is wrong.
 
-use crate::{Said, client_file, program, run};
+use crate::{Said, client_file, program, retry, run};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_certificates::Authority;
 use twinsite_model::{PersonName, Profile, Role};
 use twinsite_testbed::layout::{Layout, Shape, Store};
@@ -114,11 +114,7 @@ impl LoneNode {
     /// If that does not happen in time.
     pub fn wait_until_listening(&self) {
         let api = self.layout.api(&self.layout.nodes[0]);
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while std::net::TcpStream::connect(api).is_err() {
-            assert!(Instant::now() < deadline, "nothing listens on {api}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        retry("the API port", Duration::from_secs(20), || std::net::TcpStream::connect(api));
     }
 
     /// Gives the node data of its own: it starts, and ends in good order. Says with which code.

@@ -1,6 +1,6 @@
 //! A small Debian machine under a systemd of its own, in which the package is tried.
 
-use crate::{Said, run_command};
+use crate::{Said, retry, run_command};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -87,15 +87,14 @@ impl Machine {
     /// If it does not in time.
     #[track_caller]
     pub fn wait(&self, script: &str) -> String {
-        let deadline = Instant::now() + SOON;
-        loop {
+        retry(script, SOON, || {
             let said = self.run(script);
             if said.code == 0 {
-                return said.out.trim().to_owned();
+                Ok(said.out.trim().to_owned())
+            } else {
+                Err(format!("{said:?}\n{}", self.journal()))
             }
-            assert!(Instant::now() < deadline, "{script}: {said:?}\n{}", self.journal());
-            std::thread::sleep(PAUSE);
-        }
+        })
     }
 
     /// Runs a program of this machine in the other one's network.

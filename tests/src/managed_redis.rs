@@ -1,10 +1,10 @@
 //! Clusters that manage the Redis of their meeting servers.
 
-use crate::{Lab, left_out};
+use crate::{Lab, left_out, retry};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::{Shape, Store};
 use twinsite_testbed::process::Launcher;
@@ -78,19 +78,13 @@ impl Lab {
     /// # Panics
     /// If that does not come about in time.
     pub fn redis_pair(&self) -> NodeName {
-        let deadline = Instant::now() + Duration::from_secs(30);
-        loop {
+        retry("a pair of servers", Duration::from_secs(30), || {
             let shown = self.ask(&["redis", "show", "--json"]);
             let primary = if shown.code == 0 { shown.json()["primary"].clone() } else { Value::Null };
-            if primary["paired"] == true
-                && let Some(Ok(node)) = primary["node"].as_str().map(str::parse::<NodeName>)
-                && self.takes_writes(&node)
-            {
-                return node;
-            }
-            assert!(Instant::now() < deadline, "there is no pair of servers: {shown:?}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            let node = primary["node"].as_str().and_then(|node| node.parse().ok());
+            node.filter(|node| primary["paired"] == true && self.takes_writes(node))
+                .ok_or(shown.out + &shown.err)
+        })
     }
 
     fn takes_writes(&self, primary: &NodeName) -> bool {

@@ -6,10 +6,10 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
-use twinsite_tests::{LoneNode, Said, left_out, run};
+use twinsite_tests::{LoneNode, Said, left_out, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
 /// The meeting server as far as its configuration goes: how it takes `config.js` in, and what it reads for each transport.
@@ -100,24 +100,12 @@ impl Site {
         let spec = self.ask(&["spec", "show"]).out;
         assert!(spec.contains("announce = \"floating\""), "{spec}");
         self.files.write("new.toml", &spec.replace("announce = \"floating\"", "announce = \"site\""));
-        let applied = self.ask(&["apply", &self.files.path("new.toml").display().to_string()]);
-        assert_eq!(applied.code, 0, "{applied:?}");
+        self.ask(&["apply", &self.files.path("new.toml").display().to_string()]).assert_success();
     }
 
     #[track_caller]
     fn until<T>(&self, what: &str, wanted: impl Fn() -> Option<T>) -> T {
-        let deadline = Instant::now() + SOON;
-        loop {
-            if let Some(found) = wanted() {
-                return found;
-            }
-            assert!(
-                Instant::now() < deadline,
-                "{what}: not within {SOON:?}; {}",
-                self.files.read("server.log")
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        retry(what, SOON, || wanted().ok_or_else(|| self.files.read("server.log")))
     }
 }
 

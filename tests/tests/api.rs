@@ -10,7 +10,7 @@ use twinsite_api::v1::{self, operation_service_client::OperationServiceClient};
 use twinsite_api::{Client, WatchMessage};
 use twinsite_model::{Event, Revision};
 use twinsite_testbed::layout::{NodePlace, Store};
-use twinsite_tests::{Lab, count};
+use twinsite_tests::{Lab, all_are_heard, count};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(20);
@@ -55,9 +55,7 @@ async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
         last = all.set_drain(&upstream, round % 2 == 0, None).await.unwrap().max(last);
         collect(&mut messages, last, &mut seen).await;
         lab.cluster.start_process(&victim).unwrap();
-        lab.wait("the node is back", SOON, |status| {
-            status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
-        });
+        lab.wait("the node is back", SOON, all_are_heard);
     }
     last = all.set_drain(&upstream, true, None).await.unwrap().max(last);
     collect(&mut messages, last, &mut seen).await;
@@ -68,9 +66,17 @@ async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
     lab.cluster.stop().await;
 }
 
+/// The cases share one cluster. The last one destroys it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn status_answers_without_a_quorum_and_says_so_first() {
+async fn the_api_answers_with_and_without_a_quorum() {
     let mut lab = Lab::start(Store::Embedded).await;
+    reflection_lists_every_service(&lab).await;
+    a_move_that_is_asked_for_twice_is_one_move(&lab).await;
+    evidence_follows_the_probes_while_the_verdict_stays(&mut lab).await;
+    status_answers_without_a_quorum_and_says_so_first(lab).await;
+}
+
+async fn status_answers_without_a_quorum_and_says_so_first(mut lab: Lab) {
     let all = lab.cluster.layout().nodes.clone();
     let victims: Vec<_> = all.iter().skip(2).map(|node| Lab::node(&node.name)).collect();
     lab.cluster.kill_all(&victims).await.unwrap();
@@ -118,12 +124,7 @@ async fn channel(lab: &Lab, node: &NodePlace) -> Channel {
 }
 
 /// Whose answer was lost asks again with the same request id, and follows the move that it began.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_that_is_asked_for_twice_is_one_move() {
-    let lab = Lab::start(Store::Embedded).await;
-    lab.wait("all is well", SOON, |status| {
-        status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
-    });
+async fn a_move_that_is_asked_for_twice_is_one_move(lab: &Lab) {
     let nodes = lab.cluster.layout().nodes.clone();
     let request = v1::SwitchoverRequest {
         mutation: Some(v1::Mutation { request_id: "asked-twice".to_owned(), expected_revision: None }),
@@ -134,7 +135,7 @@ async fn a_move_that_is_asked_for_twice_is_one_move() {
     while began.len() < 2 {
         assert!(std::time::Instant::now() < deadline, "nobody carries it out: {refusal:?}");
         for node in &nodes {
-            let mut service = OperationServiceClient::new(channel(&lab, node).await);
+            let mut service = OperationServiceClient::new(channel(lab, node).await);
             match service.switchover(request.clone()).await {
                 Ok(answer) => began.push(answer.into_inner()),
                 Err(status) => refusal = Some(status),
@@ -146,14 +147,11 @@ async fn a_move_that_is_asked_for_twice_is_one_move() {
     let moves = lab.client(&nodes).operations().await.unwrap();
     let by_hand = moves.iter().filter(|one| one.kind() == v1::OperationKind::Switchover).count();
     assert_eq!(by_hand, 1, "{moves:?}");
-    lab.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reflection_lists_every_service() {
-    let lab = Lab::start(Store::Embedded).await;
+async fn reflection_lists_every_service(lab: &Lab) {
     let node = lab.cluster.layout().nodes[0].clone();
-    let mut reflection = ServerReflectionClient::new(channel(&lab, &node).await);
+    let mut reflection = ServerReflectionClient::new(channel(lab, &node).await);
     let request = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
@@ -176,12 +174,9 @@ async fn reflection_lists_every_service() {
         "twinsite.v1.SessionService",
     ];
     assert_eq!(services, expected);
-    lab.cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn evidence_follows_the_probes_while_the_verdict_stays() {
-    let mut lab = Lab::start(Store::Embedded).await;
+async fn evidence_follows_the_probes_while_the_verdict_stays(lab: &mut Lab) {
     let instance =
         twinsite_testbed::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
     lab.cluster.freeze(&instance).unwrap();
@@ -191,5 +186,4 @@ async fn evidence_follows_the_probes_while_the_verdict_stays() {
         let evidence = status["upstreams"][0]["evidence"].to_string();
         evidence.contains("connection refused") && !evidence.contains("no whole answer")
     });
-    lab.cluster.stop().await;
 }

@@ -4,14 +4,15 @@ use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::{Profile, Timing};
 use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
-use twinsite_tests::{Said, count, http_get, http_ok, left_out, owner, program, run_command, wait_until};
+use twinsite_testbed::process::Block;
+use twinsite_tests::{
+    Said, count, http_get, http_ok, left_out, owner, program, retry, run_command, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(60);
-/// The block of loopback addresses of this test.
-const BLOCK: u8 = 140;
 
 /// The library of Debian's package `faketime`.
 fn faketime() -> PathBuf {
@@ -23,18 +24,24 @@ struct Years {
     folder: tempfile::TempDir,
     layout: Layout,
     processes: Vec<(String, Child)>,
+    _block: Block,
 }
 
 impl Years {
     /// Founds a cluster as an operator does, and starts it on copies of its hosts' files.
     fn begin() -> Self {
         let shape = Shape { nodes_per_site: 1, instances_per_site: 1, ..Shape::default() };
-        let layout = Layout::paired(BLOCK, Profile::Wan, &shape, Store::Embedded);
-        let mut this = Self { folder: tempfile::tempdir().unwrap(), layout, processes: Vec::new() };
+        let block = Block::claim().unwrap();
+        let layout = Layout::paired(block.number(), Profile::Wan, &shape, Store::Embedded);
+        let mut this =
+            Self { folder: tempfile::tempdir().unwrap(), layout, processes: Vec::new(), _block: block };
         this.set_clock(0);
         fs::create_dir(this.path("meet")).unwrap();
         fs::write(this.path("meet/cluster.toml"), toml::to_string(&this.layout.spec()).unwrap()).unwrap();
         this.must(&["init", "--spec", "meet/cluster.toml"]);
+        // Commands with `--folder` must ignore the client file of an unrelated lab.
+        let admin = fs::read_to_string(this.path("meet/people/admin/client.toml")).unwrap();
+        fs::write(this.path("client.toml"), format!("namespace = \"another-lab\"\n{admin}")).unwrap();
         for instance in this.layout.instances.clone() {
             let name = instance.name.to_string();
             let listen = instance.address.to_string();
@@ -118,20 +125,16 @@ impl Years {
     /// Waits until the address is held and answers, with this many nodes reporting.
     #[track_caller]
     fn wait_until_served(&self, heard: usize) -> Value {
-        let deadline = Instant::now() + SOON;
-        loop {
+        retry("service", SOON, || {
             let said = self.ask(&["status", "--json"]);
             let status: Value = serde_json::from_str(&said.out).unwrap_or_default();
             let ip = &status["floating_ips"][0];
             let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
             let answers = list(&ip["outside"]).iter().any(|probe| probe["node"].is_string());
             let hears = list(&status["nodes"]).iter().filter(|node| node["heard"] == true).count();
-            if said.code == 0 && ip["owner"].is_object() && answers && hears == heard {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "{status:#}\n{}", said.err);
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            let is_served = said.code == 0 && ip["owner"].is_object() && answers && hears == heard;
+            is_served.then_some(status).ok_or(said.out + &said.err)
+        })
     }
 }
 

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_tests::{Said, program, run};
+use twinsite_tests::{Said, program, retry, run};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(20);
@@ -313,14 +313,7 @@ fn ctrl_c_leaves_nothing_behind() {
     assert!(listening_in(block) >= 10, "nodes and relays listen in 127.{block}.0.0/16");
 
     kill_process(Pid::from_child(&demo.process), Signal::INT).unwrap();
-    let deadline = Instant::now() + SOON;
-    let status = loop {
-        if let Some(status) = demo.process.try_wait().unwrap() {
-            break status;
-        }
-        assert!(Instant::now() < deadline, "the demo does not end");
-        std::thread::sleep(Duration::from_millis(10));
-    };
+    let status = retry("the end of the demo", SOON, || demo.process.try_wait().unwrap().ok_or("it runs"));
     assert!(status.success(), "{status}");
     assert_eq!(processes_about(&directory), 0, "processes outlive the demo");
     assert_eq!(listening_in(block), 0, "something still listens in 127.{block}.0.0/16");

@@ -1,26 +1,21 @@
 //! What the clients of a floating IP hear when it moves between hosts: a cluster in a lab, with the timings of a wide-area
 //! network, and clients that wait for messages and say nothing themselves.
 
-use rustix::process::{Pid, Signal, kill_process};
-use std::io::{BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
-use twinsite_tests::{Said, connections_noted, in_namespace, lab_is_possible, owner, program, run_command};
+use twinsite_tests::{StandingLab, connections_noted, in_namespace, lab_is_possible, owner, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 /// A close frame with the status 1012, "Service Restart", as a server sends it.
 const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
-/// A cluster in a lab. It ends when this is dropped.
+/// A cluster in a lab, with its addresses.
 struct Running {
-    demo: Child,
-    directory: TempDir,
+    lab: StandingLab,
     layout: Layout,
 }
 
@@ -33,68 +28,14 @@ enum End {
 }
 
 impl Running {
-    /// Starts it and waits until all is well.
     fn start(environment: &[(&str, &str)]) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new(program());
-        command.args(["demo", "--lab", "--embedded", "--profile", "wan", "--directory"]);
-        command.arg(directory.path()).envs(environment.iter().copied());
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut demo = command.spawn().unwrap();
-        let said = BufReader::new(demo.stdout.take().unwrap());
         let layout = Layout::on(Ground::Lab, 0, Profile::Wan, &Shape::default(), Store::Embedded);
-        let running = Self { demo, directory, layout };
-        let (tell, told) = channel();
-        // Read to the end: nobody waits for who does not read.
-        thread::spawn(move || {
-            for line in said.lines().map_while(Result::ok) {
-                let _nobody_waits = tell.send(line);
-            }
-        });
-        let deadline = Instant::now() + SOON;
-        loop {
-            let line = told.recv_timeout(deadline.saturating_duration_since(Instant::now())).unwrap();
-            if line.starts_with("All healthy") {
-                return running;
-            }
-        }
-    }
-
-    fn namespace(&self, host: &str) -> String {
-        format!("twinsite-lab-{}-{host}", self.demo.id())
-    }
-
-    /// Runs a command on a host.
-    fn at(&self, host: &str, command: &[&str]) -> Said {
-        let mut there = Command::new("ip");
-        there.args(["netns", "exec", &self.namespace(host)]).args(command);
-        run_command(there)
-    }
-
-    /// Asks the cluster from where its clients are.
-    fn ask(&self, arguments: &[&str]) -> Said {
-        let (program, file) = (program(), self.directory.path().join("client.toml"));
-        let (program, file) = (program.to_str().unwrap(), file.to_str().unwrap());
-        self.at("clients", &[&[program], arguments, &["--client", file]].concat())
-    }
-
-    fn owner(&self) -> Option<String> {
-        let said = self.ask(&["status", "--json"]);
-        (said.code == 0).then(|| owner(&said.json()))?
-    }
-
-    /// Waits until this becomes true.
-    fn wait(&self, what: &str, wanted: impl Fn() -> bool) {
-        let deadline = Instant::now() + SOON;
-        while !wanted() {
-            assert!(Instant::now() < deadline, "{what}: not within {SOON:?}; {:?}", self.ask(&["status"]));
-            thread::sleep(Duration::from_millis(50));
-        }
+        Self { lab: StandingLab::up("connections", &[], environment), layout }
     }
 
     /// Does something on a thread where the clients are.
     fn as_client<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        in_namespace(&self.namespace("clients"), work)
+        in_namespace(&self.lab.namespace("clients"), work)
     }
 
     /// A participant's WebSocket through the floating IP.
@@ -125,17 +66,10 @@ impl Running {
             self.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != owner);
         for node in others {
             let metrics = SocketAddr::new(node.ip, METRICS_PORT);
-            self.wait("the others know the connection", || {
+            wait_until("the others know the connection", SOON, || {
                 self.as_client(move || connections_noted(metrics)).is_some_and(|noted| noted > 0.0)
             });
         }
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        kill_process(Pid::from_child(&self.demo), Signal::TERM).ok();
-        self.demo.wait().ok();
     }
 }
 
@@ -170,16 +104,16 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     }
     for (setting, end) in [("on", Some(End::Reset)), ("off", None)] {
         let running = Running::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
-        let lost = running.owner().unwrap();
+        let lost = running.lab.owner();
         let participant = running.participant();
         running.wait_until_known(&lost);
-        assert_eq!(running.at(&lost, &["ip", "link", "set", "eth0", "down"]).code, 0);
+        running.lab.run_on(&lost, "ip link set eth0 down");
         let cut = Instant::now();
         let listening = thread::spawn(move || {
             let heard = listen(participant, Duration::from_secs(13));
             (heard.1, cut.elapsed())
         });
-        running.wait("another node owns the address", || running.owner().is_some_and(|owner| owner != lost));
+        running.lab.wait("another owner", |status| owner(status).is_some_and(|owner| owner != lost));
         let owned = cut.elapsed();
         let (ended, after) = listening.join().unwrap();
         assert_eq!(ended, end, "tickle ACKs are {setting}; owned after {owned:?}, ended after {after:?}");
@@ -195,17 +129,16 @@ fn a_participant_is_told_of_a_planned_move() {
         return;
     }
     let running = Running::start(&[]);
-    let before = running.owner().unwrap();
+    let before = running.lab.owner();
     let participant = running.participant();
     let listening = thread::spawn(move || listen(participant, SOON));
     let to = if before.starts_with("gra") { "sbg" } else { "gra" };
-    let moved = running.ask(&["switchover", "--to", to]);
-    assert_eq!(moved.code, 0, "{moved:?}");
+    running.lab.ask(&["switchover", "--to", to]).assert_success();
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");
     assert_eq!(end, Some(End::Finished), "nothing was cut off");
-    running.wait("the other site owns the address", || {
-        running.owner().is_some_and(|owner| owner.starts_with(to))
+    running.lab.wait("the other site owns the address", |status| {
+        owner(status).is_some_and(|owner| owner.starts_with(to))
     });
 }
 
@@ -216,19 +149,15 @@ fn an_address_that_another_host_has_too_is_said() {
         return;
     }
     let running = Running::start(&[]);
-    let owner = running.owner().unwrap();
+    let owner = running.lab.owner();
     let stranger = running.layout.instances[0].name.to_string();
     let floating = format!("{}/32", running.layout.floating.ip());
-    let hardware = running.at(&stranger, &["cat", "/sys/class/net/eth0/address"]).out.trim().to_owned();
-    assert_eq!(running.at(&stranger, &["ip", "address", "add", &floating, "dev", "eth0"]).code, 0);
+    let hardware = running.lab.run_on(&stranger, "cat /sys/class/net/eth0/address").trim().to_owned();
+    running.lab.run_on(&stranger, &format!("ip address add {floating} dev eth0"));
     // It is found when it is next asked for, or when the address begins to be held, as here.
     let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
-    let moved = running.ask(&["switchover", "--to", to]);
-    let status = || running.ask(&["status", "--json"]);
-    running.wait("the stranger is found", || {
-        let said = status();
-        said.code == 0 && said.json()["floating_ips"][0]["stranger"] == *hardware
-    });
-    let said = running.ask(&["status"]).out;
+    let moved = running.lab.ask(&["switchover", "--to", to]);
+    running.lab.wait("the stranger is found", |status| status["floating_ips"][0]["stranger"] == *hardware);
+    let said = running.lab.ask(&["status"]).out;
     assert!(said.contains("CONFLICT") && said.contains(&hardware), "{said}; {moved:?}");
 }

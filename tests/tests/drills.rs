@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tempfile::TempDir;
 use twinsite_testbed::lab::life::Life;
-use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command};
+use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, retry, run, run_command};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(60);
@@ -58,32 +58,17 @@ impl Running {
     /// Waits until it says something.
     #[track_caller]
     fn wait_for(&self, what: &str) {
-        let deadline = Instant::now() + SOON;
-        loop {
+        retry(what, SOON, || {
             let words = fs::read_to_string(&self.words).unwrap();
-            if words.contains(what) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "{what}: never; {words}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            if words.contains(what) { Ok(()) } else { Err(words) }
+        });
     }
 
     /// How it ended.
     #[track_caller]
     fn code(&mut self) -> Option<i32> {
-        let deadline = Instant::now() + SOON;
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(
-                Instant::now() < deadline,
-                "it does not end; {}",
-                fs::read_to_string(&self.words).unwrap()
-            );
-            std::thread::sleep(Duration::from_millis(20));
-        }
+        let words = || fs::read_to_string(&self.words).unwrap();
+        retry("the end of the drill", SOON, || self.child.try_wait().unwrap().ok_or_else(words)).code()
     }
 }
 
@@ -115,15 +100,7 @@ fn descendants(of: u32) -> Vec<Life> {
 
 #[track_caller]
 fn gone(what: &str, still: impl Fn() -> Vec<String>) {
-    let deadline = Instant::now() + SOON;
-    loop {
-        let left = still();
-        if left.is_empty() {
-            return;
-        }
-        assert!(Instant::now() < deadline, "{what}: {left:?}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    retry(what, SOON, || Some(still().join(", ")).filter(|left| !left.is_empty()).map_or(Ok(()), Err));
 }
 
 /// A long wait in the middle of which a drill can be looked at.

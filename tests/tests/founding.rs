@@ -6,8 +6,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
-use std::time::{Duration, Instant};
-use twinsite_tests::{lab_is_possible, program, wait_until};
+use std::time::Duration;
+use twinsite_tests::{lab_is_possible, program, retry, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
 const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
@@ -140,16 +140,12 @@ impl Hosts {
         for host in HOSTS {
             self.run(host, start);
         }
-        let deadline = Instant::now() + SOON;
-        loop {
+        retry("an owner", SOON, || {
             let said = self.shell(DESK, &ask.replace("status", "status --json"));
             let status: Value = serde_json::from_slice(&said.stdout).unwrap_or_default();
-            if said.status.success() && status["floating_ips"][0]["owner"]["node"].is_string() {
-                return status;
-            }
-            assert!(Instant::now() < deadline, "{status:#}\n{}", String::from_utf8_lossy(&said.stderr));
-            std::thread::sleep(Duration::from_millis(200));
-        }
+            let is_owned = said.status.success() && status["floating_ips"][0]["owner"]["node"].is_string();
+            is_owned.then_some(status).ok_or(format!("{said:?}"))
+        })
     }
 
     /// What the guide says to try next, on a way that is well and on one that loses large packets without a word.

@@ -8,14 +8,13 @@ use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{HTTPS_PORT, METRICS_PORT, Shape, Store};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{Lab, metric, owner};
+use twinsite_tests::{Lab, metric, owner, retry, wait_until};
 
 const SOON: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(50);
 
 fn trusting(ca: &Path) -> Arc<ClientConfig> {
     let mut roots = RootCertStore::empty();
@@ -42,14 +41,10 @@ fn ask(to: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<(HandshakeKind,
 
 /// The first good answer.
 fn ask_until_answered(to: SocketAddr, config: &Arc<ClientConfig>) -> (HandshakeKind, String) {
-    let deadline = Instant::now() + SOON;
-    loop {
-        match ask(to, config) {
-            Ok((kind, answer)) if answer.starts_with("HTTP/1.1 200 ") => return (kind, answer),
-            other => assert!(Instant::now() < deadline, "{other:?}"),
-        }
-        std::thread::sleep(PAUSE);
-    }
+    retry("an answer", SOON, || match ask(to, config) {
+        Ok((kind, answer)) if answer.starts_with("HTTP/1.1 200 ") => Ok((kind, answer)),
+        other => Err(format!("{other:?}")),
+    })
 }
 
 /// Why nodes could not serve the address.
@@ -67,11 +62,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     let at = SocketAddr::new(lab.cluster.layout().floating.ip(), HTTPS_PORT);
 
     // Keys of tickets are agreed on soon after the start; until then each handshake is a full one.
-    let deadline = Instant::now() + SOON;
-    while ask_until_answered(at, &config).0 != HandshakeKind::Resumed {
-        assert!(Instant::now() < deadline, "no session is resumed");
-        std::thread::sleep(PAUSE);
-    }
+    wait_until("a resumed session", SOON, || ask_until_answered(at, &config).0 == HandshakeKind::Resumed);
     let first = owner(&lab.wait("an owner", SOON, |status| owner(status).is_some())).unwrap();
     lab.cluster.kill_all(&[ProcessName::Node(first.parse().unwrap())]).await.unwrap();
     lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != first));
@@ -86,11 +77,8 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     let holder = owner(&lab.status().unwrap()).unwrap();
     let holder = lab.cluster.layout().node(&holder.parse().unwrap()).unwrap().ip;
     let refused = "twinsite_certificate_loads_total{result=\"failed\"}";
-    let deadline = Instant::now() + SOON;
-    while metric(SocketAddr::new(holder, METRICS_PORT), refused).is_none_or(|count| count < 1.0) {
-        assert!(Instant::now() < deadline, "nobody looks at the file");
-        std::thread::sleep(PAUSE);
-    }
+    let metrics = SocketAddr::new(holder, METRICS_PORT);
+    wait_until("a failed load", SOON, || metric(metrics, refused).is_some_and(|count| count >= 1.0));
     ask_until_answered(at, &trusting(&root.join("ca.pem")));
     // An expired certificate serves no client. Every node reports that before clients are moved to it.
     let other = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
@@ -128,16 +116,14 @@ async fn what_the_specification_was_before_is_listed_and_comes_back() {
     assert_eq!(lab.ask(&["spec", "rollback"]).code, 2, "there is nothing to go back to");
 
     fs::write(&file, agreed.out.replacen("fall = ", "fall = 1", 1)).unwrap();
-    let applied = lab.ask(&["apply", &name]);
-    assert_eq!(applied.code, 0, "{applied:?}");
+    lab.ask(&["apply", &name]).assert_success();
     let history = lab.ask(&["spec", "history", "--json"]).json();
     assert_eq!(history["earlier"].as_array().unwrap().len(), 1, "{history}");
     assert!(lab.ask(&["spec", "history"]).out.contains("health.fall"));
     let dry = lab.ask(&["spec", "rollback", "--dry-run"]);
     assert!(dry.code == 0 && dry.out.contains("health.fall"), "{dry:?}");
     assert_ne!(lab.ask(&["spec", "show"]).out, agreed.out);
-    let back = lab.ask(&["spec", "rollback"]);
-    assert_eq!(back.code, 0, "{back:?}");
+    lab.ask(&["spec", "rollback"]).assert_success();
     assert_eq!(lab.ask(&["spec", "show"]).out, agreed.out);
     lab.ask(&["spec", "show", "--revision", "999999"]).assert_one_line(&["--revision 999999", "history"]);
 }

@@ -3,9 +3,11 @@
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_testbed::lab::life::Life;
-use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command};
+use twinsite_tests::{
+    Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command, wait_until,
+};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -110,11 +112,7 @@ fn a_killed_lab_leaves_nothing_to_the_next_one() {
     let mut first = Command::new(program());
     first.args(["demo", "--lab", "--embedded"]).stdout(Stdio::null()).stderr(Stdio::null());
     let mut first = first.spawn().unwrap();
-    let deadline = Instant::now() + SOON;
-    while lab_namespaces(first.id()).len() < 12 {
-        assert!(Instant::now() < deadline, "{:?}", lab_namespaces(first.id()));
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    wait_until("all namespaces", SOON, || lab_namespaces(first.id()).len() >= 12);
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");

@@ -190,8 +190,7 @@ async fn a_drill_ends_from_another_terminal_and_without_its_runner() {
         let status = lab.ask(&["status"]);
         assert!(status.out.contains("(stay) runs on"), "{}", status.out);
         run(&lab, &[&file]).assert_one_line(&["runs already"]);
-        let stop = lab.ask(&["drill", "abort", "--live", "--reason", "a big meeting"]);
-        assert_eq!(stop.code, 0, "{stop:?}");
+        lab.ask(&["drill", "abort", "--live", "--reason", "a big meeting"]).assert_success();
         (drill.join().unwrap(), "a big meeting")
     });
     assert_eq!((said.code, &said.json()["outcome"]), (1, &"aborted".into()), "{said:?}");

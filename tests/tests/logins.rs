@@ -134,8 +134,7 @@ async fn befall(lab: &mut Lab, fault: Fault) {
         Fault::Exchanged => {
             let servers = lab.cluster.layout().managed_servers();
             let other = servers.map(|(node, _)| node.name.clone()).find(|node| *node != primary).unwrap();
-            let said = lab.ask(&["redis", "switch", other.as_str()]);
-            assert_eq!(said.code, 0, "{said:?}");
+            lab.ask(&["redis", "switch", other.as_str()]).assert_success();
         }
         Fault::CutOff => {
             let layout = lab.cluster.layout();

@@ -216,8 +216,7 @@ async fn a_planned_change_of_the_primary_redis_loses_nothing() {
         let other = servers.iter().find(|server| **server != primary).unwrap();
         let clients = Clients::start(&lab);
         std::thread::sleep(Duration::from_millis(500));
-        let said = lab.ask(&["redis", "switch", other.as_str()]);
-        assert_eq!(said.code, 0, "{said:?}");
+        lab.ask(&["redis", "switch", other.as_str()]).assert_success();
         let began = Instant::now();
         while lab.redis_pair() != *other {
             assert!(began.elapsed() < Duration::from_secs(10));

@@ -41,11 +41,9 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     assert!(is_ready(&lab, "gra-2"));
 
     // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
-    let said = ask_as(&lab, "gra-2", &["pause", "--for", "1m"]);
-    assert_eq!(said.code, 0, "{said:?}");
+    ask_as(&lab, "gra-2", &["pause", "--for", "1m"]).assert_success();
     assert_eq!(lab.ask(&["resume"]).code, 0);
-    let said = lab.ask(&["members", "remove", "gra-2"]);
-    assert_eq!(said.code, 0, "{said:?}");
+    lab.ask(&["members", "remove", "gra-2"]).assert_success();
     assert!(
         members(&lab).iter().all(|member| member["name"] != "gra-2"),
         "the command returned before it was done"
@@ -66,15 +64,13 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     assert_eq!(said.code, 0, "three remain, and two are heard: {said:?}");
     let refused = lab.ask(&["members", "remove", "sbg-1"]);
     refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
-    let said = lab.ask(&["members", "remove", "sbg-2"]);
-    assert_eq!(said.code, 0, "{said:?}");
+    lab.ask(&["members", "remove", "sbg-2"]).assert_success();
 
     // The owner of the address, which leads, too.
     let status = lab.wait("an owner", SOON, |status| owner(status).is_some());
     let gone = owner(&status).unwrap();
     lab.ask(&["members", "lead", &gone]);
-    let said = lab.ask(&["members", "remove", &gone]);
-    assert_eq!(said.code, 0, "{said:?}");
+    lab.ask(&["members", "remove", &gone]).assert_success();
     lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != gone));
     let left = members(&lab);
     assert_eq!(left.len(), 1, "{left:?}");

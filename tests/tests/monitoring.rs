@@ -3,13 +3,12 @@
 use regex_lite::Regex;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Read, Write};
-use std::net::{SocketAddr, TcpStream};
+use std::net::SocketAddr;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{METRICS_PORT, Shape, Store};
-use twinsite_tests::{Lab, left_out, run_command};
+use twinsite_tests::{Lab, http_get, left_out, retry, run_command};
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/twinsite.json");
@@ -62,12 +61,7 @@ impl Exported {
 }
 
 fn scrape(address: SocketAddr) -> String {
-    let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).unwrap();
-    stream.set_read_timeout(Some(SOON)).unwrap();
-    stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: metrics\r\nConnection: close\r\n\r\n").unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).unwrap();
-    text.split_once("\r\n\r\n").unwrap().1.to_owned()
+    http_get(address, "/metrics").unwrap().split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 /// The queries of the alerts, which may go on in further lines.
@@ -100,8 +94,8 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
     let lab = Lab::start_shaped(Store::Embedded, Profile::Lan, shape).await;
     let nodes: Vec<_> =
         lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
-    let deadline = Instant::now() + SOON;
-    loop {
+    // Certificates are read, and upstreams probed, a moment after the start.
+    let exported = retry("every queried metric", SOON, || {
         let mut exported = Exported::default();
         for node in &nodes {
             exported.take(&scrape(*node));
@@ -109,17 +103,13 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
         let missing: Vec<_> =
             alerts.iter().chain(&dashboard).flat_map(|query| exported.missing(query)).collect();
         if missing.is_empty() {
-            // The look itself can fail.
-            assert_eq!(
-                exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(),
-                3
-            );
-            return;
+            Ok(exported)
+        } else {
+            Err(format!("{missing:?} not in {:?}", exported.names))
         }
-        // Certificates are read, and upstreams probed, a moment after the start.
-        assert!(Instant::now() < deadline, "nobody exports {missing:?}; there is {:?}", exported.names);
-        std::thread::sleep(Duration::from_millis(100));
-    }
+    });
+    // The check itself can fail.
+    assert_eq!(exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(), 3);
 }
 
 #[test]
@@ -147,8 +137,7 @@ fn each_alert_fires_for_what_it_is_about() {
     for arguments in [["check", "rules", "alerts.yml"], ["test", "rules", "alerts_test.yml"]] {
         let mut command = Command::new("promtool");
         command.args(arguments).current_dir(DEPLOY);
-        let said = run_command(command);
-        assert_eq!(said.code, 0, "{said:?}");
+        run_command(command).assert_success();
     }
     let tested = include_str!("../../deploy/prometheus/alerts_test.yml");
     let alert = Regex::new(r"- alert: (\w+)").unwrap();

@@ -47,8 +47,7 @@ fn ansible_is_here(what: &str) -> bool {
 #[test]
 fn the_playbooks_are_well_formed() {
     if ansible_is_here("the playbooks") {
-        let said = run_command(ansible(&["--syntax-check", "site.yml", "upgrade.yml"]));
-        assert_eq!(said.code, 0, "{said:?}");
+        run_command(ansible(&["--syntax-check", "site.yml", "upgrade.yml"])).assert_success();
     }
 }
 

@@ -5,8 +5,8 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-use twinsite_tests::{Said, program, run};
+use std::time::Duration;
+use twinsite_tests::{Said, program, run, wait_until};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(20);
@@ -68,16 +68,11 @@ fn trouble_is_made_seen_and_healed_without_curl() {
         assert_eq!(simulator.text(&["trouble", "down", "for=10m"]).trim(), "trouble 1: down for=10m");
         let moved = ["trouble", "move-by-hand", "address=198.51.100.7", "to=ns3000002.ip-203-0-113.eu"];
         simulator.text(&moved);
-        let deadline = Instant::now() + SOON;
-        loop {
+        wait_until("the move", SOON, || {
             let status: Value = serde_json::from_str(&simulator.text(&["status", "--json"])).unwrap();
             assert_eq!(status["troubles"][0]["what"], "down", "{status}");
-            if status["addresses"][0]["routed_to"] == "ns3000002.ip-203-0-113.eu" {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{status}");
-            std::thread::sleep(Duration::from_millis(20));
-        }
+            status["addresses"][0]["routed_to"] == "ns3000002.ip-203-0-113.eu"
+        });
         assert_eq!(simulator.text(&["heal"]).trim(), "1 trouble has ended");
 
         for (arguments, code, expected) in [

@@ -102,8 +102,7 @@ fn a_man_page_shows_its_examples_as_they_are_typed() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    let said = run(&["manual", folder.path().to_str().unwrap()]);
-    assert_eq!(said.code, 0, "{said:?}");
+    run(&["manual", folder.path().to_str().unwrap()]).assert_success();
     let source = std::fs::read_to_string(folder.path().join("twinsite-init.1")).unwrap();
     let page = feed(Command::new("groff").args(["-man", "-Tutf8", "-P-cbou", "-rLL=80n"]), &source);
     let help = run(&["init", "--help"]).out;

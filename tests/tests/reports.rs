@@ -3,10 +3,10 @@
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::Store;
-use twinsite_tests::{Lab, owner};
+use twinsite_tests::{Lab, owner, retry};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(30);
@@ -24,15 +24,10 @@ fn reports(lab: &Lab, node: &NodeName) -> Vec<(PathBuf, Value)> {
 }
 
 fn wait_for_failover(lab: &Lab, node: &NodeName) -> (PathBuf, Value) {
-    let deadline = Instant::now() + SOON;
-    loop {
+    retry(&format!("a report of the failover at {node}"), SOON, || {
         let found = reports(lab, node);
-        if let Some(report) = found.iter().find(|(_, report)| report["scenario"] == "failover") {
-            return report.clone();
-        }
-        assert!(Instant::now() < deadline, "{node} has no report of the failover: {found:?}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
+        found.iter().find(|(_, report)| report["scenario"] == "failover").cloned().ok_or(format!("{found:?}"))
+    })
 }
 
 fn page(folder: &Path) -> String {
@@ -51,8 +46,7 @@ async fn a_failover_is_reported_by_every_node_that_is_left_and_a_planned_move_is
     );
 
     let there = if home.as_str().starts_with("gra") { "sbg" } else { "gra" };
-    let moved = lab.ask(&["switchover", "--to", there]);
-    assert_eq!(moved.code, 0, "{moved:?}");
+    lab.ask(&["switchover", "--to", there]).assert_success();
     let status = lab.wait("the move", SOON, |status| {
         settled(status) && owner(status).is_some_and(|owner| owner.starts_with(there))
     });

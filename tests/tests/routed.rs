@@ -11,81 +11,22 @@ use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{JoinHandle, sleep};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
-use twinsite_tests::{Said, in_namespace, lab_is_possible, run};
+use twinsite_tests::{StandingLab, in_namespace, lab_is_possible, retry};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "198.51.100.7";
 
-/// A lab with one proxy at each site and the witness. It goes with this.
-struct Lab {
-    name: String,
-    /// What `lab up --json` said.
-    up: Value,
-}
-
-impl Lab {
-    fn up() -> Self {
-        let name = format!("test-{}-routed", std::process::id());
-        let small = ["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", "lan"];
-        let said = run(&[&["lab", "up", "--embedded", "--json", "--name", &name], &small[..]].concat());
-        assert_eq!(said.code, 0, "{said:?}");
-        Self { up: said.json(), name }
-    }
-
-    fn namespace(&self, host: &str) -> String {
-        format!("twinsite-lab-{}-{host}", self.up["pid"])
-    }
-
-    fn directory(&self) -> PathBuf {
-        PathBuf::from(self.up["directory"].as_str().unwrap())
-    }
-
-    /// Asks its cluster.
-    fn ask(&self, arguments: &[&str]) -> Said {
-        run(&[arguments, &["--client", self.up["client_file"].as_str().unwrap()]].concat())
-    }
-
-    #[track_caller]
-    fn done(&self, verb: &str, host: &str) {
-        let said = run(&["lab", verb, "--name", &self.name, host]);
-        assert_eq!(said.code, 0, "{said:?}");
-    }
-
-    /// What `status` says of the routed address, once it is as wanted.
-    #[track_caller]
-    fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
-        let deadline = Instant::now() + SOON;
-        loop {
-            let said = self.ask(&["status", "--json"]);
-            let status = if said.code == 0 { said.json() } else { Value::Null };
-            let routed = status["floating_ips"]
-                .as_array()
-                .and_then(|ips| ips.iter().find(|ip| ip["name"] == "routed"));
-            if let Some(ip) = routed.filter(|ip| wanted(ip)) {
-                return ip.clone();
-            }
-            assert!(Instant::now() < deadline, "{what}: never; last {status:#}");
-            sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// Runs `ip` on the network of a host.
-    #[track_caller]
-    fn ip(&self, host: &str, arguments: &str) {
-        let mut command = Command::new("ip");
-        command.args(["-n", &self.namespace(host)]).args(arguments.split(' '));
-        assert!(command.status().unwrap().success(), "{command:?}");
-    }
-}
-
-impl Drop for Lab {
-    fn drop(&mut self) {
-        drop(run(&["lab", "down", "--name", &self.name]));
-    }
+/// Waits until the status of the routed address meets a condition.
+#[track_caller]
+fn wait_for_address(lab: &StandingLab, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+    let find = |status: &Value| {
+        status["floating_ips"].as_array()?.iter().find(|ip| ip["name"] == "routed" && wanted(ip)).cloned()
+    };
+    find(&lab.wait(what, |status| find(status).is_some())).unwrap()
 }
 
 /// The provider: a program takes calls, and this thread carries them out, a second later, where the clients are.
@@ -96,7 +37,7 @@ struct Provider {
 }
 
 impl Provider {
-    fn start(lab: &Lab) -> Self {
+    fn start(lab: &StandingLab) -> Self {
         let program = lab.directory().join("provider");
         let text = r#"#!/bin/sh
 read -r question
@@ -160,7 +101,7 @@ struct Client {
 }
 
 impl Client {
-    fn start(lab: &Lab) -> Self {
+    fn start(lab: &StandingLab) -> Self {
         let (over, namespace) = (Arc::new(AtomicBool::new(false)), lab.namespace("clients"));
         let ends = Arc::clone(&over);
         let asks = std::thread::spawn(move || {
@@ -187,7 +128,7 @@ impl Client {
 }
 
 /// Adds the address to what is agreed, with the main address of each host as the name of its server.
-fn add_address(lab: &Lab) -> ClusterSpec {
+fn add_address(lab: &StandingLab) -> ClusterSpec {
     let shown = lab.ask(&["spec", "show"]);
     let mut spec = spec::from_toml(&shown.out).unwrap();
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
@@ -202,16 +143,12 @@ fn add_address(lab: &Lab) -> ClusterSpec {
     spec.floating_ips.push(ip);
     let file = lab.directory().join("routed.toml");
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
-    let deadline = Instant::now() + SOON;
-    loop {
-        // A young cluster first agrees on the newest format.
+    // A young cluster first agrees on the newest format.
+    retry("apply", SOON, || {
         let said = lab.ask(&["apply", file.to_str().unwrap()]);
-        if said.code == 0 {
-            return spec;
-        }
-        assert!(Instant::now() < deadline, "{said:?}");
-        sleep(Duration::from_millis(200));
-    }
+        if said.code == 0 { Ok(()) } else { Err(said.out + &said.err) }
+    });
+    spec
 }
 
 fn owner(ip: &Value) -> &str {
@@ -233,14 +170,18 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     if !lab_is_possible("an address that a provider routes") {
         return;
     }
-    let lab = Lab::up();
+    let lab = StandingLab::up(
+        "routed",
+        &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", "lan"],
+        &[],
+    );
     let provider = Provider::start(&lab);
     // The witness calls for everybody: none of the owners has credentials.
     let file = lab.directory().join("wit-1/node.toml");
     let credentials = format!("\n[provider.exec]\nprogram = \"{}\"\n", provider.program.display());
     fs::write(&file, fs::read_to_string(&file).unwrap() + &credentials).unwrap();
-    lab.done("kill", "wit-1");
-    lab.done("start", "wit-1");
+    lab.done("kill", &["wit-1"]);
+    lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);
     // The witness sees the address as strangers do: through the network of the clients.
     let gateway = in_namespace(&lab.namespace("clients"), || {
@@ -249,9 +190,9 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         let shown = String::from_utf8(shown.stdout).unwrap();
         shown.split_whitespace().nth(3).unwrap().split('/').next().unwrap().to_owned()
     });
-    lab.ip("wit-1", &format!("route add {ADDRESS} via {gateway}"));
+    lab.run_on("wit-1", &format!("ip route add {ADDRESS} via {gateway}"));
 
-    let placed = lab.wait("the address is placed and routed", is_routed_to_its_owner);
+    let placed = wait_for_address(&lab, "the address is placed and routed", is_routed_to_its_owner);
     let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));
     assert_eq!(in_namespace(&ask, who), Some(first.clone()));
     assert_eq!(placed["provider"][0]["asked_by"], "wit-1", "{placed:#}");
@@ -260,9 +201,8 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
 
     // A planned move: whoever had it serves until the provider has changed its routes.
     let client = Client::start(&lab);
-    let moved = lab.ask(&["switchover", "--ip", "routed", "--to", &other]);
-    assert_eq!(moved.code, 0, "{moved:?}");
-    lab.wait("it is routed to the other site, and everybody sees so", |ip| {
+    lab.ask(&["switchover", "--ip", "routed", "--to", &other]).assert_success();
+    wait_for_address(&lab, "it is routed to the other site, and everybody sees so", |ip| {
         owner(ip) == other && is_routed_to_its_owner(ip) && ip["agree"] == true
     });
     let (answered, silent) = client.end();
@@ -272,21 +212,21 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     // Without a quorum: its owner serves whom it has and whoever comes, long after its lease has ended.
     let client = Client::start(&lab);
     for node in [first.as_str(), "wit-1"] {
-        lab.done("freeze", node);
+        lab.done("freeze", &[node]);
     }
     sleep(Duration::from_secs(5));
     assert_eq!(client.end(), (vec![other.clone()], 0));
     for node in [first.as_str(), "wit-1"] {
         // Whoever held the lab's own address has been ended by its guardian.
         for verb in ["thaw", "start"] {
-            drop(run(&["lab", verb, "--name", &lab.name, node]));
+            lab.control(verb, &[node]);
         }
     }
-    lab.wait("it is well again", is_routed_to_its_owner);
+    wait_for_address(&lab, "it is well again", is_routed_to_its_owner);
 
     // The owner's host dies: the other one is made the owner, and the provider follows.
-    lab.done("kill", &format!("{other}/guardian"));
-    lab.done("kill", &other);
-    lab.wait("the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
+    lab.done("kill", &[&format!("{other}/guardian")]);
+    lab.done("kill", &[&other]);
+    wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
     assert_eq!(in_namespace(&ask, who), Some(first));
 }

@@ -8,7 +8,6 @@
 )]
 
 use serde::Deserialize;
-use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
@@ -19,7 +18,7 @@ use std::time::{Duration, Instant, SystemTime};
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
 use twinsite_tests::{
-    Said, SocketIo, connections_noted, in_namespace, lab_is_possible, owner, program, run, run_command,
+    SocketIo, StandingLab, connections_noted, in_namespace, lab_is_possible, retry, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -59,49 +58,29 @@ impl Event {
     }
 }
 
-/// A lab whose meeting instances are on Socket.IO. It goes with this.
-struct Lab {
-    name: String,
-    up: Value,
+/// A lab whose meeting instances are on Socket.IO.
+struct Service {
+    lab: StandingLab,
     layout: Layout,
 }
 
-impl Lab {
-    fn up(name: &str, programs: &SocketIo, tickle_acks: &str) -> Self {
-        let name = format!("test-{}-{name}", std::process::id());
-        let mut command = Command::new(program());
-        command.args(["lab", "up", "--json", "--embedded", "--profile", "wan", "--name", &name]);
-        command.args(["--nodes-per-site", "1", "--instances-per-site", "2"]);
-        command.args(["--meeting-program", &programs.meeting()]);
-        command.env("TWINSITE_TICKLE_ACKS", tickle_acks);
-        let said = run_command(command);
-        assert_eq!(said.code, 0, "{said:?}");
+impl Service {
+    fn start(programs: &SocketIo, tickle_acks: &str) -> Self {
+        let options =
+            ["--nodes-per-site", "1", "--instances-per-site", "2", "--meeting-program", &programs.meeting()];
+        let lab = StandingLab::up("socketio", &options, &[("TWINSITE_TICKLE_ACKS", tickle_acks)]);
         let shape = Shape { nodes_per_site: 1, instances_per_site: 2, ..Shape::default() };
-        let layout = Layout::on(Ground::Lab, 0, Profile::Wan, &shape, Store::Embedded);
-        Self { up: said.json(), name, layout }
-    }
-
-    fn text(&self, key: &str) -> &str {
-        self.up[key].as_str().unwrap()
-    }
-
-    fn owner(&self) -> Option<String> {
-        let said = run(&["status", "--json", "--client", self.text("client_file")]);
-        (said.code == 0).then(|| owner(&said.json()))?
-    }
-
-    fn cut(&self, host: &str) -> Said {
-        run(&["lab", "cut", "--name", &self.name, host])
+        Self { lab, layout: Layout::on(Ground::Lab, 0, Profile::Wan, &shape, Store::Embedded) }
     }
 
     /// The connections on other nodes that a node knows of.
     fn noted_at(&self, metrics: SocketAddr) -> f64 {
-        in_namespace(self.text("clients"), move || connections_noted(metrics)).unwrap_or_default()
+        in_namespace(&self.lab.namespace("clients"), move || connections_noted(metrics)).unwrap_or_default()
     }
 
     fn participants(&self, programs: &SocketIo) -> Participants {
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", self.text("clients"), "node"]).arg(programs.participants());
+        command.args(["netns", "exec", &self.lab.namespace("clients"), "node"]).arg(programs.participants());
         command.args(["--url", &format!("http://{}", self.layout.floating)]);
         command.args(["--participants", &PARTICIPANTS.to_string(), "--rooms", &ROOMS.to_string()]);
         // By their addresses alone, those of one room would be spread over the instances.
@@ -121,12 +100,6 @@ impl Lab {
     }
 }
 
-impl Drop for Lab {
-    fn drop(&mut self) {
-        drop(run(&["lab", "down", "--name", &self.name]));
-    }
-}
-
 /// They end with this.
 struct Participants {
     child: Child,
@@ -140,11 +113,9 @@ impl Participants {
 
     /// Waits until this is so of all that has happened.
     fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&[Event]) -> bool) {
-        let deadline = Instant::now() + within;
-        while !wanted(&self.events()) {
-            assert!(Instant::now() < deadline, "{what}: not within {within:?}; {:#?}", self.last());
-            thread::sleep(Duration::from_millis(50));
-        }
+        retry(what, within, || {
+            wanted(&self.events()).then_some(()).ok_or_else(|| format!("{:#?}", self.last()))
+        });
     }
 
     /// What each participant said last that is not about words.
@@ -225,29 +196,26 @@ fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
 
 /// How long each was without its room after the host of the owner was cut off, sorted, in milliseconds.
 fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
-    let lab = Lab::up(&format!("socketio-{tickle_acks}"), programs, tickle_acks);
-    let lost = lab.owner().unwrap();
-    let mut participants = lab.participants(programs);
+    let service = Service::start(programs, tickle_acks);
+    let lost = service.lab.owner();
+    let mut participants = service.participants(programs);
     participants.wait("all are in their rooms", SOON, |events| returns(events, 0).len() == PARTICIPANTS);
     participants.roll_call();
-    let others = lab.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != lost);
+    let others = service.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != lost);
     for node in others {
         let metrics = SocketAddr::new(node.ip, METRICS_PORT);
-        let deadline = Instant::now() + SOON;
-        while lab.noted_at(metrics) < PARTICIPANTS as f64 {
-            assert!(Instant::now() < deadline, "{} knows {}", node.name, lab.noted_at(metrics));
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait_until("the standby knows all connections", SOON, || {
+            service.noted_at(metrics) >= PARTICIPANTS as f64
+        });
     }
 
     let cut = now_ms();
-    let said = lab.cut(&lost);
-    assert_eq!(said.code, 0, "{said:?}");
+    service.lab.done("cut", &[&lost]);
     participants
         .wait("all are back in their rooms", SOON, |events| returns(events, cut).len() == PARTICIPANTS);
     participants.roll_call();
 
-    assert!(lab.owner().is_some_and(|owner| owner != lost));
+    assert_ne!(service.lab.owner(), lost);
     let events = participants.events();
     assert_eq!(split_rooms(&events), BTreeSet::new());
     let instances: BTreeSet<_> = events.iter().filter_map(Event::instance).collect();

@@ -14,7 +14,7 @@ use tonic_prost::ProstCodec;
 use twinsite_certificates::Authority;
 use twinsite_model::{NodeId, PersonName, Role};
 use twinsite_testbed::layout::{PEER_PORT, Store};
-use twinsite_tests::{Lab, owner};
+use twinsite_tests::{Lab, all_are_heard, owner};
 
 const SOON: Duration = Duration::from_secs(20);
 /// How long somebody opens connections, as fast as that goes.
@@ -42,8 +42,15 @@ async fn ask(lab: &Lab, at: SocketAddr, who: Option<Identity>, what: &'static st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_does_not_belong_gets_no_answer() {
+async fn strangers_get_nothing_and_the_cluster_holds() {
     let lab = Lab::start(Store::Embedded).await;
+    foreign_certificates_get_no_answer(&lab).await;
+    a_replayed_call_has_no_effect(&lab).await;
+    a_flood_of_connections_keeps_no_operator_out(&lab).await;
+    lab.cluster.stop().await;
+}
+
+async fn foreign_certificates_get_no_answer(lab: &Lab) {
     let node = lab.cluster.layout().nodes[0].clone();
     let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
     // Everything is named as it should be, by an authority that nobody here knows.
@@ -54,7 +61,7 @@ async fn who_does_not_belong_gets_no_answer() {
         || identity(stranger.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());
     for (at, what) in [(peer, OF_NODES[0]), (peer, OF_NODES[1]), (api, OF_PEOPLE)] {
         for who in [None, Some(node_elsewhere()), Some(admin_elsewhere())] {
-            let refused = ask(&lab, at, who, what).await.unwrap_err();
+            let refused = ask(lab, at, who, what).await.unwrap_err();
             // The handshake ends it: nothing of the service is heard, not even that it says no.
             assert!(
                 ![Code::PermissionDenied, Code::InvalidArgument].contains(&refused.code()),
@@ -65,15 +72,14 @@ async fn who_does_not_belong_gets_no_answer() {
     // A person of this cluster, whose certificate is good for the API, is no node.
     let tls = lab.tls();
     let person = || Some(Identity::from_pem(&tls.cert, &tls.key));
-    ask(&lab, api, person(), OF_PEOPLE).await.unwrap();
+    ask(lab, api, person(), OF_PEOPLE).await.unwrap();
     for what in OF_NODES {
-        let refused = ask(&lab, peer, person(), what).await.unwrap_err();
+        let refused = ask(lab, peer, person(), what).await.unwrap_err();
         assert!(
             [Code::PermissionDenied, Code::InvalidArgument].contains(&refused.code()),
             "{what}: {refused:?}"
         );
     }
-    lab.cluster.stop().await;
 }
 
 /// Passes on what one client says, and writes it down.
@@ -102,9 +108,7 @@ async fn overheard(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     (at, said)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_somebody_said_is_good_once() {
-    let lab = Lab::start(Store::Embedded).await;
+async fn a_replayed_call_has_no_effect(lab: &Lab) {
     let leader = lab.wait("somebody leads", SOON, |status| status["leader"].is_string());
     let leader = leader["leader"].as_str().unwrap().parse().unwrap();
     let api = lab.cluster.layout().api(lab.cluster.layout().node(&leader).unwrap());
@@ -126,7 +130,6 @@ async fn what_somebody_said_is_good_once() {
     drop(timeout(SOON, again.read_to_end(&mut answer)).await.unwrap());
     let after = lab.status().unwrap();
     assert_eq!((&after["paused"], owner(&after)), (&before["paused"], owner(&before)), "{after:#}");
-    lab.cluster.stop().await;
 }
 
 /// Opens connections as fast as that goes, says something that means nothing on every other one, and keeps them.
@@ -150,9 +153,7 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
     opened
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn connections_without_end_keep_nobody_else_out() {
-    let lab = Lab::start(Store::Embedded).await;
+async fn a_flood_of_connections_keeps_no_operator_out(lab: &Lab) {
     let before = lab.wait("somebody owns the address", SOON, |status| owner(status).is_some());
     let layout = lab.cluster.layout();
     let at = |port| layout.nodes.iter().map(move |node| SocketAddr::new(node.ip, port)).collect::<Vec<_>>();
@@ -173,8 +174,5 @@ async fn connections_without_end_keep_nobody_else_out() {
         let opened = stranger.await.unwrap();
         assert!(opened > 1_000, "that is no flood: {opened}");
     }
-    lab.wait("everybody hears everybody", SOON, |status| {
-        status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
-    });
-    lab.cluster.stop().await;
+    lab.wait("everybody hears everybody", SOON, all_are_heard);
 }

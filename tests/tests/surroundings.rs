@@ -10,24 +10,15 @@ use std::time::{Duration, Instant};
 use twinsite_certificates::Authority;
 use twinsite_testbed::layout::{NodePlace, Store};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{Lab, left_out, owner};
+use twinsite_tests::{Lab, all_are_heard, is_heard, left_out, owner, retry};
 
 /// How long anything may take to be seen.
 const SOON: Duration = Duration::from_secs(20);
-
-fn everybody_is_heard(status: &Value) -> bool {
-    status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
-}
 
 fn incarnation(status: &Value, name: &str) -> String {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     let node = nodes.find(|node| node["name"] == name).unwrap();
     node["incarnation"].as_str().unwrap().to_owned()
-}
-
-fn is_heard(status: &Value, name: &str) -> bool {
-    let mut nodes = status["nodes"].as_array().into_iter().flatten();
-    nodes.any(|node| node["name"] == name && node["heard"] == true)
 }
 
 fn log(lab: &Lab, node: &NodePlace) -> PathBuf {
@@ -37,16 +28,17 @@ fn log(lab: &Lab, node: &NodePlace) -> PathBuf {
 /// Waits for a line of a log, beyond what it held before, that has all these parts.
 #[track_caller]
 fn wait_for_line(path: &Path, beyond: usize, parts: &[&str]) -> String {
-    let deadline = Instant::now() + SOON;
-    loop {
-        let text = fs::read_to_string(path).unwrap();
-        let new = text.get(beyond..).unwrap_or_default();
-        if let Some(line) = new.lines().find(|line| parts.iter().all(|part| line.contains(part))) {
-            return line.to_owned();
-        }
-        assert!(Instant::now() < deadline, "{parts:?} is not in {}: {new}", path.display());
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    retry(&format!("{parts:?} in {}", path.display()), SOON, || find_line(path, beyond, parts))
+}
+
+/// Finds such a line, or returns the new text.
+fn find_line(path: &Path, beyond: usize, parts: &[&str]) -> Result<String, String> {
+    let text = fs::read_to_string(path).unwrap();
+    let new = text.get(beyond..).unwrap_or_default();
+    new.lines()
+        .find(|line| parts.iter().all(|part| line.contains(part)))
+        .map(str::to_owned)
+        .ok_or(new.to_owned())
 }
 
 fn length(path: &Path) -> usize {
@@ -63,34 +55,20 @@ async fn a_floating_port_that_somebody_else_has() {
     let holders: Vec<_> = layout.nodes.iter().filter(|node| node.kind.serves()).collect();
     let before: Vec<_> = holders.iter().map(|node| length(&log(&lab, node))).collect();
     lab.start_missing();
-    let deadline = Instant::now() + SOON;
     let address = layout.floating.to_string();
-    let said = 'said: loop {
-        for (node, before) in holders.iter().zip(&before) {
-            let text = fs::read_to_string(log(&lab, node)).unwrap();
-            let mut new = text.get(*before..).unwrap_or_default().lines();
-            if let Some(line) = new.find(|line| line.contains("cannot hold") && line.contains(&address)) {
-                break 'said line.to_owned();
-            }
-        }
-        assert!(Instant::now() < deadline, "nobody says that {address} is taken");
-        std::thread::sleep(Duration::from_millis(20));
-    };
+    let said = retry("a report of the port in use", SOON, || {
+        let find = |(node, before): (&&NodePlace, &usize)| {
+            find_line(&log(&lab, node), *before, &["cannot hold", &address]).ok()
+        };
+        holders.iter().zip(&before).find_map(find).ok_or("no log has one")
+    });
     for part in ["in use", "end whatever else listens there"] {
         assert!(said.contains(part), "{part:?} is not in {said}");
     }
     drop(taken);
     // Nothing was damaged, and nobody has to do more than to free the port.
-    let status =
-        lab.wait("the address is held", SOON, |status| owner(status).is_some() && everybody_is_heard(status));
-    let answered = std::iter::repeat_with(|| std::net::TcpStream::connect(layout.floating).is_ok());
-    assert!(
-        answered
-            .inspect(|_| std::thread::sleep(Duration::from_millis(20)))
-            .take(500)
-            .any(|answered| answered),
-        "nobody listens on {address}: {status:#}"
-    );
+    lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_heard(status));
+    retry(&address, SOON, || std::net::TcpStream::connect(layout.floating));
     lab.cluster.stop().await;
 }
 
@@ -100,7 +78,7 @@ async fn a_node_without_a_valid_certificate() {
     let layout = lab.cluster.layout().clone();
     let place = layout.nodes.iter().rfind(|node| node.kind.serves()).unwrap().clone();
     let process = Lab::node(&place.name);
-    let before = lab.wait("all is well", SOON, everybody_is_heard);
+    let before = lab.wait("all is well", SOON, all_are_heard);
     lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
 
     // The right name and number, signed by somebody else.
@@ -131,7 +109,7 @@ async fn a_node_without_a_valid_certificate() {
         fs::write(home.join(file), text).unwrap();
     }
     lab.cluster.start_process(&process).unwrap();
-    lab.wait("it is one of them again", SOON, everybody_is_heard);
+    lab.wait("it is one of them again", SOON, all_are_heard);
     lab.cluster.stop().await;
 }
 
@@ -168,7 +146,7 @@ impl Drop for SmallDisk {
 async fn a_disk_that_fills_while_the_node_runs() {
     let mut lab = Lab::start(Store::Embedded).await;
     let layout = lab.cluster.layout().clone();
-    let before = lab.wait("all is well", SOON, everybody_is_heard);
+    let before = lab.wait("all is well", SOON, all_are_heard);
     let holder = owner(&before).unwrap();
     let mut others = layout.nodes.iter().filter(|node| node.kind.serves() && node.name.as_str() != holder);
     let place = others.next().unwrap().clone();
@@ -192,7 +170,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     for process in [&guardian, &process] {
         lab.cluster.start_process(process).unwrap();
     }
-    lab.wait("it is back", SOON, everybody_is_heard);
+    lab.wait("it is back", SOON, all_are_heard);
 
     let beyond = length(&log(&lab, &place));
     let filler = disk.fill();
@@ -217,7 +195,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
 
     fs::remove_file(filler).unwrap();
     lab.cluster.start_process(&process).unwrap();
-    let status = lab.wait("it is back with all its data", SOON, everybody_is_heard);
+    let status = lab.wait("it is back with all its data", SOON, all_are_heard);
     let found = status["upstreams"].as_array().unwrap().iter().find(|one| one["name"] == upstream).unwrap();
     assert_eq!(found["drain"], drain, "{status:#}");
     lab.cluster.stop().await;
@@ -251,6 +229,6 @@ async fn a_recovery_while_a_quorum_lives() {
     lab.start_missing();
     // What it said in its earlier life may still stand in the state.
     lab.wait("the cluster is whole again", SOON, |status| {
-        everybody_is_heard(status) && incarnation(status, survivor.name.as_str()) != before
+        all_are_heard(status) && incarnation(status, survivor.name.as_str()) != before
     });
 }

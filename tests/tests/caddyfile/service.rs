@@ -94,8 +94,7 @@ impl Service {
         assert_eq!(adapted.code, 0, "{adapted:?}");
         fs::write(&after, &adapted.out).unwrap();
         self.warnings = adapted.err;
-        let applied = self.lab.ask(&["apply", &after.display().to_string()]);
-        assert_eq!(applied.code, 0, "{applied:?}");
+        self.lab.ask(&["apply", &after.display().to_string()]).assert_success();
     }
 
     /// Waits until the cluster has these verdicts on these upstreams of the file.

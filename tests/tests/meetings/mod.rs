@@ -198,8 +198,7 @@ impl Service {
             .await;
         }
         let before = self.browsers.roll_call();
-        let moved = self.lab.ask(&["switchover", "--to", site]);
-        assert_eq!(moved.code, 0, "{moved:?}");
+        self.lab.ask(&["switchover", "--to", site]).assert_success();
         let token = self.status()["floating_ips"][0]["owner"]["token"].clone();
         self.restart_node(&former).await;
         // Polling the cluster starts many processes, which would slow the browsers down.

@@ -119,7 +119,8 @@ async fn a_request_that_waits_at_a_hung_upstream_follows_its_room() {
         }
     });
     let mut bench = node(&[("one", hung.await), ("two", upstream("two").await)], None).await;
-    visit(&bench, ROOM, "").await;
+    // A plain request would leave a pooled connection, on which the upstream does not hang.
+    drop(join(&bench, ROOM).await);
     bench.book.move_all(&name("one"));
     let _tunnel = join(&bench, ROOM).await;
     bench.judge_late("one");

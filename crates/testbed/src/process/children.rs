@@ -2,7 +2,9 @@
 
 use super::ProcessError;
 use crate::lab;
-use rustix::process::{Pid, Signal, kill_process, kill_process_group, setpriority_process};
+use rustix::process::{
+    Pid, Signal, getpriority_process, kill_process, kill_process_group, setpriority_process,
+};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
@@ -196,11 +198,11 @@ impl Children {
         self.running.iter_mut().filter_map(ended).collect()
     }
 
-    /// Changes how a process that has just been started, and the threads that it starts from now on, are preferred by the
-    /// scheduler. Who may not do that leaves it as it is.
-    pub(super) fn set_nice(&self, name: &ProcessName, nice: i32) {
+    /// Sets the nice value of a new process and its later threads, relative to that of this thread. Has no effect without the
+    /// permission.
+    pub(super) fn change_nice(&self, name: &ProcessName, step: i32) {
         if let Some(pid) = self.running.get(name).and_then(Running::pid) {
-            setpriority_process(Some(pid), nice).ok();
+            getpriority_process(None).and_then(|own| setpriority_process(Some(pid), own + step)).ok();
         }
     }
 

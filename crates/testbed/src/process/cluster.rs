@@ -33,7 +33,7 @@ const RESTART_AFTER: Duration = Duration::from_secs(1);
 const NOT_AGAIN: i32 = 78;
 /// A node has a host of its own in reality; here it shares the processors with all others, and above all with hundreds of
 /// clients, which must not keep it from renewing its lease.
-const OWN_HOST_NICE: i32 = -10;
+const OWN_HOST_NICE_STEP: i32 = -10;
 /// How long a process may take to end when it is asked to.
 const END_PATIENCE: Duration = Duration::from_secs(15);
 
@@ -335,7 +335,7 @@ impl Cluster {
         let command = self.on_its_host(process, command);
         self.children.spawn(process, command, &log, with_stdin)?;
         if let ProcessName::Node(_) | ProcessName::Guardian(_) = process {
-            self.children.set_nice(process, OWN_HOST_NICE);
+            self.children.change_nice(process, OWN_HOST_NICE_STEP);
         }
         Ok(())
     }

@@ -15,17 +15,30 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Runs one check; a failure is noted and the others still run.
-    pub fn check(&mut self, name: &str, check: impl FnOnce() -> Result<(), TaskError>) {
+    /// Runs one check, and returns its value if it passes. A failure is noted, and the other checks still run.
+    pub fn check<T>(&mut self, name: &str, check: impl FnOnce() -> Result<T, TaskError>) -> Option<T> {
         anstream::println!("\n== {name}");
         let began = Instant::now();
-        match check() {
-            Ok(()) => self.passed.push((name.to_owned(), began.elapsed())),
+        let result = check();
+        match &result {
+            Ok(_) => self.passed.push((name.to_owned(), began.elapsed())),
             Err(error) => {
                 anstream::println!("{name}: {error}");
                 self.failed.push((name.to_owned(), error.to_string()));
             }
         }
+        result.ok()
+    }
+
+    /// Runs a drill beside other checks. Notes a pass or a safety violation. Any other result is inconclusive, and needs a retry.
+    pub fn is_inconclusive(&mut self, name: &str, drill: impl FnOnce() -> Result<Held, TaskError>) -> bool {
+        let (result, took) = attempt(name, drill);
+        match result {
+            Ok(Held::Whole) => self.passed.push((name.to_owned(), took)),
+            Ok(Held::Slowly(_)) | Err(TaskError::Disturbed(_) | TaskError::Late(_)) => return true,
+            Err(error) => self.failed.push((name.to_owned(), error.to_string())),
+        }
+        false
     }
 
     /// Adds the checks of another thread.
@@ -37,39 +50,25 @@ impl Checks {
     }
 
     /// Tests that passed, but not the first time.
-    pub fn note_again(&mut self, tests: Vec<String>) {
-        self.slow.extend(tests.into_iter().map(|test| (test, "not at the first try".to_owned())));
+    pub fn note_again(&mut self, tests: impl Iterator<Item = String>) {
+        self.slow.extend(tests.map(|test| (test, "failed at the first try".to_owned())));
     }
 
-    /// Like [`Self::check`], for an exercise. What a machine that stands still or is busy may have disturbed is tried again;
-    /// it is left out if the machine does not come to rest, and has failed if it fails each time.
-    pub fn check_exercise(&mut self, name: &str, mut exercise: impl FnMut() -> Result<Held, TaskError>) {
-        let mut ended = None;
-        let mut tries = 0;
-        while tries < TRIES {
-            tries += 1;
-            anstream::println!("\n== {name}");
-            let began = Instant::now();
-            let result = exercise();
-            match &result {
-                Ok(Held::Whole) => anstream::println!("pass ({:.1} s)", began.elapsed().as_secs_f64()),
-                Ok(Held::Slowly(limits)) => anstream::println!("pass, but slowly: {limits}"),
-                Err(error) => anstream::println!("{name}: {error}"),
-            }
-            let is_over = !matches!(result, Err(TaskError::Disturbed(_) | TaskError::Late(_)));
-            ended = Some((result, began.elapsed()));
-            if is_over {
-                break;
+    /// Retries a drill on an idle machine. It is left out if the machine stalls each time, and fails if it is late each time.
+    pub fn retry_drill(&mut self, name: &str, drill: impl Fn() -> Result<Held, TaskError>) {
+        let mut result = attempt(name, &drill).0;
+        for _ in 1..TRIES {
+            if matches!(result, Err(TaskError::Disturbed(_) | TaskError::Late(_))) {
+                result = attempt(name, &drill).0;
             }
         }
-        match ended {
-            Some((Ok(Held::Whole), took)) if tries == 1 => self.passed.push((name.to_owned(), took)),
-            Some((Ok(Held::Whole), _)) => self.slow.push((name.to_owned(), format!("at the {tries}. try"))),
-            Some((Ok(Held::Slowly(limits)), _)) => self.slow.push((name.to_owned(), limits)),
-            Some((Err(TaskError::Disturbed(_)), _)) | None => {
-                self.leave_out(name, &format!("this machine stood still each of the {TRIES} times"));
+        match result {
+            Ok(Held::Whole) => self.slow.push((name.to_owned(), "late at the first try".to_owned())),
+            Ok(Held::Slowly(limits)) => self.slow.push((name.to_owned(), limits)),
+            Err(TaskError::Disturbed(_)) => {
+                self.leave_out(name, &format!("this machine stalled each of the {TRIES} times"));
             }
-            Some((Err(error), _)) => self.failed.push((name.to_owned(), error.to_string())),
+            Err(error) => self.failed.push((name.to_owned(), error.to_string())),
         }
     }
 
@@ -109,4 +108,19 @@ impl Checks {
         anstream::println!("checks: {passed} passed, {failed} failed, {skipped} skipped");
         if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} checks failed"))) }
     }
+}
+
+/// Runs a drill once, and prints its result.
+fn attempt(
+    name: &str,
+    drill: impl FnOnce() -> Result<Held, TaskError>,
+) -> (Result<Held, TaskError>, Duration) {
+    let began = Instant::now();
+    let result = drill();
+    match &result {
+        Ok(Held::Whole) => anstream::println!("== {name}: pass ({:.1} s)", began.elapsed().as_secs_f64()),
+        Ok(Held::Slowly(limits)) => anstream::println!("== {name}: pass, but slowly: {limits}"),
+        Err(error) => anstream::println!("== {name}: {error}"),
+    }
+    (result, began.elapsed())
 }

@@ -2,8 +2,8 @@
 
 use crate::run::{TaskError, root, target};
 use serde::Deserialize;
-use std::fs;
 use std::process::Command;
+use std::{fmt, fs};
 
 /// Those that are about what most users have seen happen: run with every store, and most often.
 const CORE: [&str; 14] = [
@@ -173,6 +173,12 @@ pub fn all() -> Result<Vec<Exercise>, TaskError> {
         }));
     }
     Ok(exercises)
+}
+
+impl fmt::Display for Exercise {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "drill {}, {}", self.name, self.store)
+    }
 }
 
 impl Exercise {

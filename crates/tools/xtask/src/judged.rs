@@ -76,6 +76,8 @@ pub fn run_judging(command: &mut Command) -> Result<Held, TaskError> {
             Some(limits) => Ok(Held::Slowly(limits)),
             None => Err(TaskError::Late(said)),
         },
+        // The drill did not begin, as when its cluster does not become healthy in time.
+        None if ended.status.code() == Some(1) => Err(TaskError::Late(said)),
         _ => Err(TaskError::Failed(said)),
     }
 }

@@ -5,6 +5,7 @@
 mod accept;
 mod bench;
 mod checks;
+mod compile;
 mod dist;
 mod exercises;
 mod judged;
@@ -41,7 +42,7 @@ enum Task {
     /// Side by side with others, in the same run; reports in target/reports
     #[command(subcommand)]
     Bench(bench::Benchmark),
-    /// Build the program for benchmarks, in target/dist: with profile-guided optimisation if llvm-tools are installed
+    /// Build the program for benchmarks, in target/dist
     Dist,
     /// The Debian packages twinsite and twinsite-tools
     Package(package::Arguments),

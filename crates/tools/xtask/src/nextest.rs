@@ -1,20 +1,22 @@
-//! The tests by cargo-nextest, which gives each a process of its own and a deadline.
+//! Runs the tests with cargo-nextest, which gives each a process of its own and a deadline.
 //!
-//! Many tests are about milliseconds, and machines stand still: those of continuous integration above all, whose processors
-//! belong to others at times. Tests that failed while this one did are run once more, by themselves, and what they say then
-//! counts. So are tests of whole clusters, as exercises are: such machines are slow without standing still, too. But what must
-//! never happen fails at once, and so does any other test that failed on a machine that ran.
+//! Many tests measure milliseconds. A failed test is retried on an otherwise idle machine if it starts a cluster, or if the
+//! machine stalled during it. A safety violation is never retried.
 
-use crate::run::{TRIES, TaskError, cargo, cargo_for_tests, output, run, target, write};
+use crate::run::{TRIES, TaskError, cargo, cargo_for_tests, output, run, target, temporary_folder, write};
 use regex_lite::Regex;
-use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
-use twinsite_machine::{Awake, DISTURBS, Pulse};
+use std::{fmt, fs};
+use twinsite_machine::{DISTURBS, Pulse};
 
-/// List of the test executables. With it, a repeated run does not wait for the build lock that clippy holds.
+/// List of the test executables. With it, nextest does not call cargo for each part.
 const BINARIES: &str = "test-binaries.json";
+
+/// Prefixes of the test executables that start clusters or measure the kernel.
+const TIMED: [&str; 4] =
+    ["twinsite-tests::", "twinsite-drill", "twinsite-testbed", "twinsite-floating-ip::netlink"];
 
 /// More tests than these do not fail because a machine stood still.
 const AGAIN_MAX: usize = 20;
@@ -22,56 +24,106 @@ const AGAIN_MAX: usize = 20;
 /// The words of an audit, in a test's failure, about what must never happen.
 const NEVER: &str = r"(dual_answer_ms|stale_epoch_writes|split_rooms|two_hosts_ms|dark_frames)\W{0,3}(quot;)?\W{1,3}[1-9]|epochs_monotonic\W{0,3}(quot;)?\W{1,3}false";
 
-/// Runs all tests of the workspace; names those that had to be run more than once.
-pub fn run_all(left_out: &Path) -> Result<Vec<String>, TaskError> {
-    let report = target().join("nextest/default/junit.xml");
-    let mut list = cargo_for_tests(&["nextest", "list", "--workspace", "--release"]);
-    let binaries = output(list.args(["--list-type=binaries-only", "--message-format=json"]));
-    write(
-        &target().join(BINARIES),
-        &binaries.ok_or_else(|| TaskError::Failed("the tests do not compile".to_owned()))?,
-    )?;
-    let _awake = Awake::keep();
-    let pulse = Pulse::start().map_err(|error| TaskError::Failed(error.to_string()))?;
-    let mut command = nextest(left_out);
-    let mut again = Vec::new();
-    for tried in 1.. {
-        // What an earlier run reported is not of this one; that there is nothing is no error.
-        fs::remove_file(&report).ok();
-        let Err(problem) = run(&mut command) else { break };
-        let failed = failed_tests(&fs::read_to_string(&report).unwrap_or_default());
-        let stalled: Vec<_> = failed.iter().map(|test| test.stalled(&pulse)).collect();
-        let may_explain = (1..=AGAIN_MAX).contains(&failed.len())
-            && failed
-                .iter()
-                .zip(&stalled)
-                .all(|(test, by)| !test.must_never && (*by >= DISTURBS || test.is_of_clusters()));
-        if !may_explain || tried == TRIES {
-            return Err(problem);
-        }
-        anstream::println!("\nOnce more, for this machine stood still or was busy while these failed:");
-        for (test, stalled) in failed.iter().zip(&stalled) {
-            anstream::println!("  {} {} ({} ms)", test.binary, test.name, stalled.as_millis());
-        }
-        again.extend(failed.iter().map(|test| format!("{} {}", test.binary, test.name)));
-        let these: Vec<_> = failed.iter().map(FailedTest::filter).collect();
-        command = nextest(left_out);
-        command.args(["--filterset", &these.join(" | ")]);
-    }
-    Ok(again)
+/// A part of the tests. Its groups and its profile are in `.config/nextest.toml`.
+#[derive(Clone, Copy)]
+pub struct Part {
+    /// Its name in the summary.
+    pub name: &'static str,
+    profile: &'static str,
+    filter: &'static str,
 }
 
-fn nextest(left_out: &Path) -> Command {
-    let mut command = cargo(&["nextest", "run", "--no-fail-fast", "--binaries-metadata"]);
-    command.arg(target().join(BINARIES));
-    // Its report has the times of the tests in the time zone of whoever runs it.
-    command.env("TWINSITE_LEFT_OUT", left_out).env("TZ", "UTC");
-    command
+impl Part {
+    /// Tests that only compute.
+    pub const LOGIC: Self = Self { name: "tests of pure logic", profile: "logic", filter: "group(logic)" };
+    /// The other tests of single crates.
+    pub const CRATES: Self = Self {
+        name: "tests of crates",
+        profile: "crates",
+        filter: "all() - package(twinsite-tests) - group(logic)",
+    };
+    /// Clusters with the timings `lan`.
+    pub const LAN: Self = Self { name: "end-to-end tests, lan", profile: "serial", filter: "group(lan)" };
+    /// Meetings of real clients, with limits of a few seconds.
+    pub const MEETINGS: Self =
+        Self { name: "end-to-end tests, meetings", profile: "serial", filter: "group(meetings)" };
+    /// The other end-to-end tests, which mostly wait.
+    pub const WAN: Self = Self {
+        name: "end-to-end tests, others",
+        profile: "wan",
+        filter: "package(twinsite-tests) - group(lan) - group(meetings)",
+    };
+}
+
+/// Runs the test executables, and watches the machine for stalls meanwhile.
+pub struct Nextest {
+    pulse: Pulse,
+    /// File in which tests list the checks that they leave out.
+    left_out: PathBuf,
+}
+
+impl Nextest {
+    /// Lists the test executables.
+    pub fn new(left_out: &Path) -> Result<Self, TaskError> {
+        let mut list = cargo_for_tests(&["nextest", "list", "--workspace", "--release"]);
+        let binaries = output(list.args(["--list-type=binaries-only", "--message-format=json"]));
+        let binaries = binaries.ok_or_else(|| {
+            TaskError::Failed("`cargo nextest list --release --workspace` fails".to_owned())
+        })?;
+        write(&target().join(BINARIES), &binaries)?;
+        let pulse = Pulse::start().map_err(|error| TaskError::Failed(error.to_string()))?;
+        Ok(Self { pulse, left_out: left_out.to_owned() })
+    }
+
+    /// Runs a part once. Returns its failed tests if all of them may be retried.
+    pub fn run(&self, part: Part) -> Result<Vec<FailedTest>, TaskError> {
+        self.run_once(part.profile, part.filter)
+    }
+
+    /// Retries failed tests, one at a time.
+    pub fn retry(&self, tests: &[FailedTest]) -> Result<(), TaskError> {
+        let mut failed = tests.to_vec();
+        for _ in 1..TRIES {
+            let filters: Vec<_> = failed.iter().map(FailedTest::filter).collect();
+            failed = self.run_once("serial", &filters.join(" | "))?;
+            if failed.is_empty() {
+                return Ok(());
+            }
+        }
+        let names: Vec<_> = failed.iter().map(FailedTest::to_string).collect();
+        Err(TaskError::Failed(format!("failed {TRIES} times: {}", names.join(", "))))
+    }
+
+    fn run_once(&self, profile: &str, filter: &str) -> Result<Vec<FailedTest>, TaskError> {
+        let report = target().join("nextest").join(profile).join("junit.xml");
+        // The report of an earlier run must not be read as that of this one.
+        fs::remove_file(&report).ok();
+        let Err(problem) = run(&mut self.command(profile, filter)) else { return Ok(Vec::new()) };
+        let failed = failed_tests(&fs::read_to_string(&report).unwrap_or_default());
+        let may_be_retried = |test: &FailedTest| {
+            !test.must_never && (test.is_timed() || test.stalled(&self.pulse) >= DISTURBS)
+        };
+        if (1..=AGAIN_MAX).contains(&failed.len()) && failed.iter().all(may_be_retried) {
+            Ok(failed)
+        } else {
+            Err(problem)
+        }
+    }
+
+    fn command(&self, profile: &str, filter: &str) -> Command {
+        let mut command =
+            cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", filter]);
+        command.arg("--binaries-metadata").arg(target().join(BINARIES));
+        // Two parts share the terminal. The report has its times in the local time zone.
+        command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").env("TZ", "UTC");
+        command.env("TWINSITE_LEFT_OUT", &self.left_out).env("TMPDIR", temporary_folder());
+        command
+    }
 }
 
 /// A test that failed, and when it ran.
-#[derive(Debug, PartialEq, Eq)]
-struct FailedTest {
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FailedTest {
     binary: String,
     name: String,
     began: SystemTime,
@@ -89,13 +141,18 @@ impl FailedTest {
         pulse.most_lost(began, began + self.took)
     }
 
-    /// Whether it starts a whole cluster, whose nodes, clients and instances share this machine.
-    fn is_of_clusters(&self) -> bool {
-        self.binary.starts_with("twinsite-tests::")
+    fn is_timed(&self) -> bool {
+        TIMED.iter().any(|prefix| self.binary.starts_with(prefix))
     }
 
     fn filter(&self) -> String {
         format!("(binary_id(={}) & test(={}))", self.binary, self.name)
+    }
+}
+
+impl fmt::Display for FailedTest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.binary, self.name)
     }
 }
 
@@ -143,7 +200,7 @@ mod tests {
         assert_eq!(failed.took, Duration::from_millis(24_244));
         let began = SystemTime::UNIX_EPOCH + Duration::from_millis(1_795_878_003_500);
         assert_eq!(failed.began, began);
-        assert!(failed.is_of_clusters() && !failed.must_never);
+        assert!(failed.is_timed() && !failed.must_never);
         assert_eq!(failed_tests(""), []);
         let with = |word: &str| failed_tests(&report.replace("why &lt;so&gt;", word))[0].must_never;
         for word in [

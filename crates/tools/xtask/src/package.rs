@@ -47,7 +47,7 @@ pub fn empty_folder() -> Result<PathBuf, TaskError> {
 
 /// Builds and packs `twinsite` and `twinsite-tools`.
 pub fn build_and_pack(to: &Path) -> Result<(), TaskError> {
-    run(&mut cargo_dist(&["build", "-p", "twinsite", "-p", "twinsite-tools"], None))?;
+    run(&mut cargo_dist(&["build", "-p", "twinsite", "-p", "twinsite-tools"]))?;
     pack(&target().join("dist/twinsite"), Some(&target().join("dist/twinsite-tools")), to)
 }
 

@@ -6,9 +6,9 @@ use crate::{package, sbom};
 use std::path::Path;
 use std::process::Command;
 
-/// Target size of the program, in bytes.
+/// Maximum size of the program, in bytes.
 const PROGRAM_BYTES_MAX: u64 = 30_000_000;
-/// Target size of a package, in bytes.
+/// Maximum size of a package, in bytes.
 const PACKAGE_BYTES_MAX: u64 = 10_000_000;
 
 /// Writes the packages, the static program, the bill of materials and the checksums to `target/package`.
@@ -17,7 +17,7 @@ pub fn build() -> Result<(), TaskError> {
     let name = concat!("twinsite-", env!("CARGO_PKG_VERSION"));
     let program = target().join("dist/twinsite");
     // Only the last crate is compiled twice. The packaged program comes second, and stays in `target/dist`.
-    let mut link_statically = cargo_dist(&["rustc", "-p", "twinsite"], None);
+    let mut link_statically = cargo_dist(&["rustc", "-p", "twinsite"]);
     run(link_statically.args(["--", "-Ctarget-feature=+crt-static"]))?;
     run(Command::new("cp")
         .arg(&program)
@@ -33,7 +33,8 @@ pub fn build() -> Result<(), TaskError> {
 fn check_size(path: &Path, limit: u64) -> Result<(), TaskError> {
     let size = path.metadata().map_err(|source| TaskError::File { path: path.to_owned(), source })?.len();
     if size > limit {
-        anstream::eprintln!("warning: {} has {size} bytes, and the target is {limit}", path.display());
+        let problem = format!("{} has {size} bytes, and the limit is {limit}", path.display());
+        return Err(TaskError::Failed(problem));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! Running other programs, and saying what happened.
 
+use rustix::fs::StatVfsMountFlags;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
@@ -54,6 +55,16 @@ pub fn root() -> PathBuf {
 /// Where cargo puts what it builds.
 pub fn target() -> PathBuf {
     std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root().join("target"), PathBuf::from)
+}
+
+/// Folder for the files of test clusters: in memory where possible, so that a test that copies much does not delay the Raft log of another.
+pub fn temporary_folder() -> PathBuf {
+    const FREE_BYTES_MIN: u64 = 4 << 30;
+    let memory = Path::new("/dev/shm");
+    let is_usable = rustix::fs::statvfs(memory).is_ok_and(|about| {
+        about.f_bavail * about.f_frsize >= FREE_BYTES_MIN && !about.f_flag.contains(StatVfsMountFlags::NOEXEC)
+    });
+    if is_usable { memory.to_owned() } else { std::env::temp_dir() }
 }
 
 /// Folder of cargo's downloads.
@@ -128,7 +139,7 @@ pub fn build() -> Command {
     cargo(&["build", "--workspace", "--release"])
 }
 
-/// Like [`cargo`], and compiles test executables without optimisation.
+/// Like [`cargo`], and compiles test executables with clippy and without optimisation.
 pub fn cargo_for_tests(arguments: &[&str]) -> Command {
     let mut command = cargo(arguments);
     command.env("RUSTC_WRAPPER", root().join(".cargo/rustc-for-tests"));

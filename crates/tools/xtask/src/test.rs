@@ -1,55 +1,100 @@
 //! `cargo xtask test`: what every change must pass, on a fresh machine with Rust and nothing else.
 
 use crate::checks::Checks;
-use crate::judged::run_judging;
+use crate::compile::build_and_lint;
+use crate::exercises::{self, Exercise};
+use crate::judged::{Held, run_judging};
+use crate::nextest::{FailedTest, Nextest, Part};
 use crate::prerequisites::{advisories, debian_root, ensure_all, for_clusters, lab};
-use crate::run::{TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target};
+use crate::run::{
+    TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
+};
 use crate::simulate::sweep;
-use crate::{exercises, nextest};
+use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
+use twinsite_machine::Awake;
 
 /// Packages whose tests start whole clusters, which share two cores badly.
 const WITH_CLUSTERS: [&str; 3] = ["twinsite-tests", "twinsite-testbed", "twinsite-drill"];
-/// Priority of the checks that run beside the tests.
+/// Priority of the tests that run beside the meeting tests.
+const SECOND_NICE: i32 = 10;
+/// Priority of work that only computes. It uses the processor time that clusters leave.
 const BACKGROUND_NICE: i32 = 19;
 
 /// Runs the sample of every check. Its seeds are the same each time, so that a change fails by its own fault; `cargo xtask accept` and
 /// `cargo xtask sim` draw new ones.
 pub fn run_all() -> Result<(), TaskError> {
     let mut checks = Checks::default();
-    side_by_side(&mut checks, compile, install);
-    settle_disk()?;
-    // The checks that only compute use the processor time that waiting tests leave.
-    side_by_side(&mut checks, tests, |checks| {
-        // On Linux this affects only this thread and its children.
-        rustix::process::setpriority_process(None, BACKGROUND_NICE).ok();
-        simulation(checks);
-        lints(checks);
+    // Drills need only the program, so they run while everything else is built.
+    if side_by_side(&mut checks, build_program, 0, |_| for_clusters()).0.is_none() {
+        return checks.finish();
+    }
+    let _awake = Awake::keep();
+    let (slow_drills, (is_built, ())) = side_by_side(&mut checks, drills, BACKGROUND_NICE, |checks| {
+        side_by_side(checks, compile, BACKGROUND_NICE, install)
     });
-    drills(&mut checks);
+    if !is_built {
+        return checks.finish();
+    }
+    settle_disk()?;
+    let left_out = target().join("left-out.txt");
+    // The list of an earlier run must not be read as that of this one.
+    std::fs::remove_file(&left_out).ok();
+    if found("cargo-nextest") {
+        tests_with_nextest(&mut checks, &Nextest::new(&left_out)?);
+    } else {
+        side_by_side(
+            &mut checks,
+            |checks| tests_without_nextest(checks, &left_out),
+            BACKGROUND_NICE,
+            background,
+        );
+    }
+    for drill in &slow_drills {
+        checks.retry_drill(&drill.to_string(), || run_drill(drill));
+    }
+    checks.leave_out_lines(&left_out);
     checks.finish()
 }
 
-/// Runs two series of checks at once.
-fn side_by_side(checks: &mut Checks, first: fn(&mut Checks), second: fn(&mut Checks)) {
+/// Runs two series of checks at once, the second one with this nice value.
+fn side_by_side<A, B: Send>(
+    checks: &mut Checks,
+    first: impl FnOnce(&mut Checks) -> A,
+    nice: i32,
+    second: impl FnOnce(&mut Checks) -> B + Send,
+) -> (A, B) {
     let mut others = Checks::default();
-    std::thread::scope(|scope| {
-        scope.spawn(|| second(&mut others));
-        first(checks);
+    let results = std::thread::scope(|scope| {
+        let second = scope.spawn(|| {
+            // On Linux this affects only this thread and its children.
+            rustix::process::setpriority_process(None, nice).ok();
+            second(&mut others)
+        });
+        (first(checks), second.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     checks.merge(others);
+    results
 }
 
-fn compile(checks: &mut Checks) {
-    checks.check("build", || {
-        run(&mut cargo_for_tests(&["build", "--workspace", "--release", "--bins", "--tests"])).map(drop)
+fn build_program(checks: &mut Checks) -> Option<Duration> {
+    checks.check("build of the program", || run(&mut cargo(&["build", "--release"])))
+}
+
+/// Returns whether everything was built.
+fn compile(checks: &mut Checks) -> bool {
+    let Some(warnings) = checks.check("build of tests and tools", build_and_lint) else { return false };
+    checks.check("lints", || match warnings {
+        0 => Ok(()),
+        _ => Err(TaskError::Failed(format!("the build printed {warnings} warnings of rustc or clippy"))),
     });
+    true
 }
 
 /// Installs the programs that tests use. A test that misses its program reports that it was left out.
 fn install(checks: &mut Checks) {
     checks.check("prerequisites", || {
-        for_clusters();
         ensure_all(&[
             ("promtool", "prometheus"),
             ("ansible-playbook", "ansible-core"),
@@ -62,23 +107,10 @@ fn install(checks: &mut Checks) {
     });
 }
 
-fn lints(checks: &mut Checks) {
+/// Checks that only compute.
+fn background(checks: &mut Checks) {
+    simulation(checks);
     checks.check("format", || run(&mut cargo(&["fmt", "--all", "--check"])).map(drop));
-    checks.check("lints", || {
-        // This profile has already built the macros and build scripts.
-        run(&mut cargo(&[
-            "clippy",
-            "--release",
-            "--workspace",
-            "--all-targets",
-            "--quiet",
-            "--jobs=1",
-            "--",
-            "--deny",
-            "warnings",
-        ]))
-        .map(drop)
-    });
     if found("cargo-deny") {
         checks.check("licences and sources", || {
             run(&mut cargo(&["deny", "--offline", "check", "licenses", "bans", "sources"])).map(drop)
@@ -96,24 +128,28 @@ fn lints(checks: &mut Checks) {
     }
 }
 
-fn tests(checks: &mut Checks) {
-    let left_out = target().join("left-out.txt");
-    // What an earlier run left out is not of this one; that there is none is no error.
-    std::fs::remove_file(&left_out).ok();
-    if found("cargo-nextest") {
-        let mut again = Vec::new();
-        checks.check("unit, property and end-to-end tests", || {
-            again = nextest::run_all(&left_out)?;
-            Ok(())
-        });
-        checks.note_again(again);
-    } else {
-        for (name, mut command) in workspace_tests() {
-            command.env("TWINSITE_LEFT_OUT", &left_out);
-            checks.check(name, || run(&mut command).map(drop));
-        }
+/// Runs the parts in an order that keeps two cores busy, and never puts a `lan` cluster beside another cluster.
+fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
+    let run_part =
+        |checks: &mut Checks, part: Part| checks.check(part.name, || nextest.run(part)).unwrap_or_default();
+    let timed = |checks: &mut Checks| {
+        let (lan, crates) = (run_part(checks, Part::LAN), run_part(checks, Part::CRATES));
+        let (meetings, wan) = side_by_side(
+            checks,
+            |checks| run_part(checks, Part::MEETINGS),
+            SECOND_NICE,
+            |checks| run_part(checks, Part::WAN),
+        );
+        [lan, crates, meetings, wan].concat()
+    };
+    let (timed, logic) = side_by_side(checks, timed, BACKGROUND_NICE, |checks| {
+        background(checks);
+        run_part(checks, Part::LOGIC)
+    });
+    let failed = [timed, logic].concat();
+    if !failed.is_empty() && checks.check("retry of failed tests", || nextest.retry(&failed)).is_some() {
+        checks.note_again(failed.iter().map(FailedTest::to_string));
     }
-    checks.leave_out_lines(&left_out);
 }
 
 fn simulation(checks: &mut Checks) {
@@ -134,28 +170,29 @@ fn simulation(checks: &mut Checks) {
     });
 }
 
-fn drills(checks: &mut Checks) {
+/// Runs each drill of the sample once. Returns those that were too slow.
+fn drills(checks: &mut Checks) -> Vec<Exercise> {
     let lab = lab();
-    let exercises = match exercises::all() {
-        Ok(exercises) => exercises,
-        Err(error) => return checks.check("scenarios", || Err(error)),
-    };
-    for exercise in exercises.into_iter().filter(|exercise| exercise.is_in_sample) {
-        let name = format!("exercise {}, {}", exercise.name, exercise.store);
-        if exercise.store == "redis" && !found("redis-server") {
+    let all = checks.check("scenarios", exercises::all).unwrap_or_default();
+    let mut slow = Vec::new();
+    for drill in all.into_iter().filter(|drill| drill.is_in_sample) {
+        let name = drill.to_string();
+        if drill.store == "redis" && !found("redis-server") {
             checks.leave_out(&name, "redis-server is not installed");
-            continue;
-        }
-        if let (true, Err(why)) = (exercise.needs_lab, &lab) {
+        } else if let (true, Err(why)) = (drill.needs_lab, &lab) {
             checks.leave_out(&name, why);
-            continue;
+        } else if checks.is_inconclusive(&name, || run_drill(&drill)) {
+            slow.push(drill);
         }
-        checks.check_exercise(&name, || run_judging(exercise.command(1).arg("--json")));
     }
+    slow
 }
 
-/// All tests of the workspace, without nextest, which would give each a process and a deadline.
-fn workspace_tests() -> Vec<(&'static str, Command)> {
+fn run_drill(drill: &Exercise) -> Result<Held, TaskError> {
+    run_judging(drill.command(1).arg("--json").env("TMPDIR", temporary_folder()))
+}
+
+fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
     // What .config/nextest.toml says of whole clusters, `cargo test` must be told: one after the other.
     let mut units = cargo_for_tests(&["test", "--workspace", "--release", "--no-fail-fast"]);
     let mut clusters = cargo_for_tests(&["test", "--release", "--no-fail-fast"]);
@@ -164,5 +201,7 @@ fn workspace_tests() -> Vec<(&'static str, Command)> {
         clusters.args(["--package", package]);
     }
     clusters.args(["--", "--test-threads=1"]);
-    vec![("unit and property tests", units), ("end-to-end tests", clusters)]
+    for (name, mut command) in [("unit and property tests", units), ("end-to-end tests", clusters)] {
+        checks.check(name, || run(command.env("TWINSITE_LEFT_OUT", left_out)));
+    }
 }
