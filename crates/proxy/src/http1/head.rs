@@ -3,7 +3,7 @@
 use super::framing::{Framing, Malformed};
 use crate::headers::{is_hop_by_hop, named_in, tokens};
 use bytes::Bytes;
-use http::header::{HeaderMap, HeaderName, HeaderValue};
+use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode, Version};
 use httparse::{ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
@@ -51,6 +51,10 @@ pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, 
         headers.remove(name);
     }
     let framing = said.framing(status, version, asked_for_head)?;
+    if said.is_chunked || said.is_unclear {
+        // Only a response without a body gets here with a length. It is not forwarded (RFC 9112 section 6.3).
+        headers.remove(CONTENT_LENGTH);
+    }
     let keeps_alive = framing != Framing::Close && said.keeps_alive(version);
     let mut response = Response::new(());
     (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -182,6 +186,8 @@ mod tests {
             "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n",
         ] {
             assert_eq!(framing("200", unclear), Err(Malformed::Length), "{unclear}");
+            let empty = whole(&format!("HTTP/1.1 304 \r\n{unclear}\r\n"));
+            assert_eq!(empty.response.headers().get(CONTENT_LENGTH), None, "{unclear}");
         }
         let old = head("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
         assert!(matches!(old, Err(Malformed::Length)));
