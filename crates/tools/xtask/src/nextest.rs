@@ -3,7 +3,9 @@
 //! Many tests measure milliseconds. A failed test is retried on an otherwise idle machine if it starts a cluster, or if the
 //! machine stalled during it. A safety violation is never retried.
 
-use crate::run::{TRIES, TaskError, cargo, cargo_for_tests, output, run, target, temporary_folder, write};
+use crate::run::{
+    FIXED_SEED, TRIES, TaskError, cargo, cargo_for_tests, output, run, target, temporary_folder, write,
+};
 use regex_lite::Regex;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -42,9 +44,9 @@ impl Part {
         profile: "crates",
         filter: "all() - package(twinsite-tests) - group(logic)",
     };
-    /// Clusters with the timings `lan`.
+    /// Clusters with the timings `lan`, and other tests that bear no second cluster.
     pub const LAN: Self = Self { name: "end-to-end tests, lan", profile: "serial", filter: "group(lan)" };
-    /// Meetings of real clients, with limits of a few seconds.
+    /// A meeting test that mostly waits, but has limits of a few seconds.
     pub const MEETINGS: Self =
         Self { name: "end-to-end tests, meetings", profile: "serial", filter: "group(meetings)" };
     /// The other end-to-end tests, which mostly wait.
@@ -115,7 +117,7 @@ impl Nextest {
             cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", filter]);
         command.arg("--binaries-metadata").arg(target().join(BINARIES));
         // Two parts share the terminal. The report has its times in the local time zone.
-        command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").env("TZ", "UTC");
+        command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").env("TZ", "UTC").envs([FIXED_SEED]);
         command.env("TWINSITE_LEFT_OUT", &self.left_out).env("TMPDIR", temporary_folder());
         command
     }

@@ -139,6 +139,9 @@ pub fn build() -> Command {
     cargo(&["build", "--workspace", "--release"])
 }
 
+/// Gives property and fuzz tests the same inputs in every run, so that a change fails only by its own fault.
+pub const FIXED_SEED: (&str, &str) = ("PROPTEST_RNG_SEED", "1");
+
 /// Like [`cargo`], and compiles test executables with clippy and without optimisation.
 pub fn cargo_for_tests(arguments: &[&str]) -> Command {
     let mut command = cargo(arguments);

@@ -7,7 +7,7 @@ use crate::judged::{Held, run_judging};
 use crate::nextest::{FailedTest, Nextest, Part};
 use crate::prerequisites::{advisories, debian_root, ensure_all, for_clusters, lab};
 use crate::run::{
-    TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
+    FIXED_SEED, TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
 };
 use crate::simulate::sweep;
 use std::path::Path;
@@ -154,9 +154,7 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
 
 fn simulation(checks: &mut Checks) {
     let twinsite = target().join("release/twinsite");
-    checks.check("simulation of whole clusters, 300 seeds", || {
-        run(sweep(300, 0).args(["--threads", "1"])).map(drop)
-    });
+    checks.check("simulation of whole clusters, 300 seeds", || run(&mut sweep(300, 0)));
     checks.check("simulation of whole clusters, the same in every process", || {
         let traces = |threads| {
             let seeds = ["sim", "--seeds", "20", "--json", "--threads", threads];
@@ -202,6 +200,6 @@ fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
     }
     clusters.args(["--", "--test-threads=1"]);
     for (name, mut command) in [("unit and property tests", units), ("end-to-end tests", clusters)] {
-        checks.check(name, || run(command.env("TWINSITE_LEFT_OUT", left_out)));
+        checks.check(name, || run(command.env("TWINSITE_LEFT_OUT", left_out).envs([FIXED_SEED])));
     }
 }
