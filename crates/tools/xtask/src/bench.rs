@@ -1,10 +1,10 @@
 //! `cargo xtask bench`: twinsite beside others, in the same run on the same machine.
 
 use crate::accept::{machine, revision};
-use crate::dist::build_dist;
+use crate::dist::{build_program, build_tool};
 use crate::prerequisites::{ensure, lab};
 use crate::results::{publish_table, reports};
-use crate::run::{TaskError, describe, make_folder, output, run, settle_disk, target, write};
+use crate::run::{TaskError, describe, make_folder, output, run, settle_disk, write};
 use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use std::process::{Command, Stdio};
@@ -110,8 +110,8 @@ fn proxy(options: &[String]) -> Result<(), TaskError> {
         }
     }
     // The others come optimised from their packages, and so does this.
-    let twinsite = build_dist()?;
-    let mut command = Command::new(target().join("dist/twinsite-bench"));
+    let twinsite = build_program(&[])?;
+    let mut command = Command::new(build_tool("twinsite-bench")?);
     command.args(["proxy", "--twinsite"]).arg(twinsite).args(options);
     // A part of it is for a look, and kept by nobody.
     if options.iter().any(|option| ["--case", "--proxy"].iter().any(|part| option.starts_with(part))) {
@@ -129,8 +129,8 @@ fn redis(options: &[String]) -> Result<(), TaskError> {
             return Err(TaskError::Failed(format!("bench redis needs {program}, which is missing")));
         }
     }
-    let twinsite = build_dist()?;
-    let mut command = Command::new(target().join("dist/twinsite-bench"));
+    let twinsite = build_program(&[])?;
+    let mut command = Command::new(build_tool("twinsite-bench")?);
     command.args(["redis", "--twinsite"]).arg(twinsite).args(options);
     command.arg("--keep").arg(reports()).args(["--machine", &machine()]);
     run(&mut command)?;
@@ -144,7 +144,8 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
             return Err(TaskError::Failed(format!("bench failover needs {program}, which is missing")));
         }
     }
-    let twinsite = build_dist()?;
+    build_tool("twinsite-tools")?;
+    let twinsite = build_program(&[])?;
     settle_disk()?;
     let mut command = Command::new(twinsite);
     command.args(["compare-failover", "--runs", &arguments.runs.to_string()]);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 /// A cargo command in the profile `dist`. Its output contains no path of this machine, and cannot leave out safety rules.
-pub fn cargo_dist(arguments: &[&str]) -> Command {
+fn cargo_dist(arguments: &[&str]) -> Command {
     // The folder of a registry is named after its host.
     let registries = fs::read_dir(cargo_home().join("registry/src")).into_iter().flatten().flatten();
     let folders = [(root(), "."), (target(), "target")]
@@ -22,8 +22,32 @@ pub fn cargo_dist(arguments: &[&str]) -> Command {
     command
 }
 
-/// Builds the program, the developers' commands and the load generator. Returns the path of the program.
-pub fn build_dist() -> Result<PathBuf, TaskError> {
-    run(&mut cargo_dist(&["build", "-p", "twinsite", "-p", "twinsite-tools", "-p", "twinsite-bench"]))?;
+/// Builds the program with additional flags for its last crate. Returns its path.
+pub fn build_program(flags: &[&str]) -> Result<PathBuf, TaskError> {
+    let mut command = cargo_dist(&["rustc", "-p", "twinsite"]);
+    // Only the program has a size limit, so only it pays for the slower kind of link-time optimisation.
+    command.args(["--", "-Clto=fat"]).args(flags);
+    if cfg!(target_arch = "x86_64") {
+        // Rust links with lld there. Folding identical functions and packing relocations (glibc 2.36) shrink the program.
+        command.arg("-Clink-arg=-Wl,--icf=all,-z,pack-relative-relocs");
+    }
+    run(&mut command)?;
     Ok(target().join("dist/twinsite"))
+}
+
+/// Builds a program of `crates/tools`. Returns its path.
+pub fn build_tool(package: &str) -> Result<PathBuf, TaskError> {
+    // With all three packages, the dependencies have the same features as for the program.
+    run(&mut cargo_dist(&[
+        "build",
+        "-p",
+        "twinsite",
+        "-p",
+        "twinsite-tools",
+        "-p",
+        "twinsite-bench",
+        "--bin",
+        package,
+    ]))?;
+    Ok(target().join("dist").join(package))
 }

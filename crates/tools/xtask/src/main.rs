@@ -42,7 +42,7 @@ enum Task {
     /// Side by side with others, in the same run; reports in target/reports
     #[command(subcommand)]
     Bench(bench::Benchmark),
-    /// Build the program for benchmarks, in target/dist
+    /// Build the program as a release does, in target/dist
     Dist,
     /// The Debian packages twinsite and twinsite-tools
     Package(package::Arguments),
@@ -57,7 +57,7 @@ fn main() -> ExitCode {
         Task::Test => test::run_all(),
         Task::Accept(arguments) => accept::run_parts(&arguments),
         Task::Bench(benchmark) => bench::measure(&benchmark),
-        Task::Dist => dist::build_dist().map(|program| anstream::println!("{}", program.display())),
+        Task::Dist => dist::build_program(&[]).map(|program| anstream::println!("{}", program.display())),
         Task::Package(arguments) => package::build(&arguments),
         Task::Release => release::build(),
         Task::Sim(arguments) => simulate::run(&arguments),

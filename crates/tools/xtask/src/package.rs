@@ -1,7 +1,7 @@
 //! `cargo xtask package`: the Debian package, from the program and what lies in `deploy`. debhelper packs it, as it does
 //! Debian's own packages.
 
-use crate::dist::cargo_dist;
+use crate::dist::{build_program, build_tool};
 use crate::prerequisites::ensure;
 use crate::run::{TaskError, make_folder, output, root, run, target, write};
 use clap::Args;
@@ -47,8 +47,7 @@ pub fn empty_folder() -> Result<PathBuf, TaskError> {
 
 /// Builds and packs `twinsite` and `twinsite-tools`.
 pub fn build_and_pack(to: &Path) -> Result<(), TaskError> {
-    run(&mut cargo_dist(&["build", "-p", "twinsite", "-p", "twinsite-tools"]))?;
-    pack(&target().join("dist/twinsite"), Some(&target().join("dist/twinsite-tools")), to)
+    pack(&build_program(&[])?, Some(&build_tool("twinsite-tools")?), to)
 }
 
 fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError> {

@@ -1,7 +1,7 @@
 //! `cargo xtask release`: all files of a release. Build paths and build times are kept out of them.
 
-use crate::dist::cargo_dist;
-use crate::run::{TaskError, run, target, write};
+use crate::dist::build_program;
+use crate::run::{TaskError, run, write};
 use crate::{package, sbom};
 use std::path::Path;
 use std::process::Command;
@@ -15,10 +15,8 @@ const PACKAGE_BYTES_MAX: u64 = 10_000_000;
 pub fn build() -> Result<(), TaskError> {
     let folder = package::empty_folder()?;
     let name = concat!("twinsite-", env!("CARGO_PKG_VERSION"));
-    let program = target().join("dist/twinsite");
     // Only the last crate is compiled twice. The packaged program comes second, and stays in `target/dist`.
-    let mut link_statically = cargo_dist(&["rustc", "-p", "twinsite"]);
-    run(link_statically.args(["--", "-Ctarget-feature=+crt-static"]))?;
+    let program = build_program(&["-Ctarget-feature=+crt-static"])?;
     run(Command::new("cp")
         .arg(&program)
         .arg(folder.join(format!("{name}-linux-{}", std::env::consts::ARCH))))?;
