@@ -16,7 +16,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::spec::{Balance, HumanDuration, RouteSpec, UpstreamSpec};
 
-const SOCKETS: usize = 2_000;
+const SOCKETS: usize = if cfg!(debug_assertions) { 200 } else { 2_000 }; // fewer for the unoptimised proxy of `dev`
 const CHANGES: u32 = 50;
 
 trait Wire: AsyncRead + AsyncWrite + Unpin + Send {}

@@ -5,6 +5,7 @@ use crate::upstream::ECHO;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use rustls::ClientConfig;
+use rustls::NamedGroup;
 use rustls::client::Resumption;
 use rustls::pki_types::ServerName;
 use serde::{Deserialize, Serialize};
@@ -132,7 +133,10 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
 type Socket = WebSocketStream<Box<dyn Wire>>;
 
 fn connector() -> io::Result<TlsConnector> {
-    let provider = Arc::new(twinsite_connector::crypto_provider());
+    let mut provider = twinsite_connector::crypto_provider();
+    // The order of browsers. With that of rustls, servers without post-quantum keys would choose the slow P-384.
+    provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
+    let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
     // What is measured is the other side.

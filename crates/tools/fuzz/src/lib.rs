@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use std::path::Path;
 
-/// Inputs for each decoder, unless `PROPTEST_CASES` says otherwise.
-const CASES: u32 = 20_000;
+/// Inputs for each decoder, unless `PROPTEST_CASES` says otherwise. The profile `dev` is for quick runs while editing.
+const CASES: u32 = if cfg!(debug_assertions) { 1_000 } else { 20_000 };
 /// Damages to one input, at most.
 const DAMAGES_MAX: usize = 8;
 /// An input never grows beyond this, in bytes.
