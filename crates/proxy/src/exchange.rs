@@ -121,7 +121,7 @@ impl Exchange {
             (None, Some(affinity)) => Box::pin(affinity.upstream(&core, table, route)).await,
             (None, None) => None,
         };
-        core.retries.deposit(table.limits.retry_percent);
+        core.retries.deposit(table.limits.retry_percent, self.began);
         let mut tried: Vec<UpstreamName> = Vec::new();
         // Finding the room's place is not the upstream's time.
         let mut asked_at = if fixed.is_some() { Instant::now() } else { self.began };
@@ -168,7 +168,7 @@ impl Exchange {
                 },
                 Err(Failed::Unreached) => {
                     core.failed(next, &table.health);
-                    if !core.retries.withdraw() {
+                    if !core.retries.withdraw(Instant::now()) {
                         metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
                         return Err(Problem::Unreachable);
                     }

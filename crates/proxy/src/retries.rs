@@ -1,40 +1,59 @@
-//! How many requests of a core may be tried a second time: when everything is down, retries would double the load.
+//! Retry budget of one core. Without a budget, retries would double the load when all upstreams are down.
 
 use std::cell::Cell;
-use std::time::Instant;
+use std::time::Duration;
+use tokio::time::Instant;
 
-/// Retries that may come all at once.
-const TOKENS_MAX: f64 = 20.0;
-/// Those that are always allowed, in each second: with few requests a part of them is nothing.
-const PER_SECOND: f64 = 5.0;
+/// Number of retries in a full reserve. The reserve serves cores with few requests.
+const RESERVE_MAX: f64 = 20.0;
+/// Number of retries that the reserve gains in a second.
+const RESERVE_PER_SECOND: f64 = 5.0;
+/// A deposit counts in its own window and in the next one.
+const WINDOW: Duration = Duration::from_secs(1);
 
-/// Each request puts a part of a token in, each retry takes one out.
+/// Each request deposits a part of a token, and each retry withdraws a whole one.
+///
+/// Deposits expire instead of having a maximum. The budget thus grows with the number of requests in flight, which all fail
+/// at once when their upstream dies.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
-    tokens: Cell<f64>,
-    filled: Cell<Instant>,
+    /// Start of the current window.
+    window: Cell<Instant>,
+    /// Tokens of the current window.
+    current: Cell<f64>,
+    /// Tokens of the previous window.
+    previous: Cell<f64>,
+    reserve: Cell<f64>,
 }
 
 impl Default for RetryBudget {
     fn default() -> Self {
-        Self { tokens: Cell::new(TOKENS_MAX), filled: Cell::new(Instant::now()) }
+        let (current, previous) = (Cell::new(0.0), Cell::new(0.0));
+        Self { window: Cell::new(Instant::now()), current, previous, reserve: Cell::new(RESERVE_MAX) }
     }
 }
 
 impl RetryBudget {
-    /// A request has come.
-    pub(crate) fn deposit(&self, percent: u32) {
-        self.tokens.set((self.tokens.get() + f64::from(percent) / 100.0).min(TOKENS_MAX));
+    /// Records a request.
+    pub(crate) fn deposit(&self, percent: u32, now: Instant) {
+        self.advance(now);
+        self.current.set(self.current.get() + f64::from(percent) / 100.0);
     }
 
-    /// Whether one more attempt may be made.
-    pub(crate) fn withdraw(&self) -> bool {
-        let now = Instant::now();
-        let gone = now.saturating_duration_since(self.filled.replace(now));
-        let tokens = (self.tokens.get() + gone.as_secs_f64() * PER_SECOND).min(TOKENS_MAX);
-        let allowed = tokens >= 1.0;
-        self.tokens.set(if allowed { tokens - 1.0 } else { tokens });
-        allowed
+    /// Returns whether one more attempt is allowed.
+    pub(crate) fn withdraw(&self, now: Instant) -> bool {
+        self.advance(now);
+        let mut sources = [&self.previous, &self.current, &self.reserve].into_iter();
+        sources.find(|tokens| tokens.get() >= 1.0).map(|tokens| tokens.set(tokens.get() - 1.0)).is_some()
+    }
+
+    fn advance(&self, now: Instant) {
+        if now < self.window.get() + WINDOW {
+            return;
+        }
+        let (elapsed, tokens) = (now - self.window.replace(now), self.current.take());
+        self.previous.set(if elapsed < 2 * WINDOW { tokens } else { 0.0 });
+        self.reserve.set((self.reserve.get() + elapsed.as_secs_f64() * RESERVE_PER_SECOND).min(RESERVE_MAX));
     }
 }
 
@@ -43,21 +62,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_of_the_requests_and_a_few_more() {
-        let budget = RetryBudget::default();
-        let allowed = (0..10_000).filter(|_| {
-            budget.deposit(10);
-            budget.withdraw()
-        });
-        let allowed = allowed.count();
-        // What there was, a tenth, and a few for the time that this took.
-        assert!((1_000..1_100).contains(&allowed), "{allowed}");
-    }
-
-    #[test]
-    fn without_a_part_only_a_few() {
-        let budget = RetryBudget::default();
-        let allowed = (0..1_000).filter(|_| budget.withdraw()).count();
-        assert!((20..40).contains(&allowed), "{allowed}");
+    fn a_burst_of_failures_gets_the_share_of_recent_requests_and_the_reserve() {
+        // Percentage, seconds between 1,000 requests and their failures, and allowed retries.
+        for (percent, delay, allowed) in [(25, 0, 270), (100, 1, 1_020), (100, 2, 20), (0, 0, 20)] {
+            let budget = RetryBudget::default();
+            let start = budget.window.get();
+            (0..1_000).for_each(|_| budget.deposit(percent, start));
+            let retries = |delay| (0..2_000).filter(|_| budget.withdraw(start + delay * WINDOW)).count();
+            assert_eq!(retries(delay), allowed, "{percent} % after {delay} s");
+            assert_eq!(retries(delay + 1), 5, "the reserve refills");
+        }
     }
 }

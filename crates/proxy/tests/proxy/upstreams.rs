@@ -19,11 +19,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::protocol::Message;
-use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, HumanDuration, UpstreamProtocol};
 
@@ -237,89 +238,62 @@ async fn retries_have_an_end() {
     assert!(failed.is_some_and(|line| line.ends_with(" 200")), "{text}");
 }
 
-/// An upstream that answers after a moment, until it is killed; and how many requests it has not answered yet.
-async fn mortal(name: &'static str, killed: CancellationToken, in_flight: Arc<AtomicUsize>) -> SocketAddr {
+/// An upstream that answers after a moment. It dies with its tasks.
+async fn mortal(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let serving = {
-        let killed = killed.clone();
-        async move {
-            loop {
-                let (mut stream, _) = listener.accept().await.unwrap();
-                let in_flight = Arc::clone(&in_flight);
-                let serve = async move {
-                    let mut head = [0; 4_096];
-                    while stream.read(&mut head).await.is_ok_and(|count| count > 0) {
-                        in_flight.fetch_add(1, Ordering::SeqCst);
-                        tokio::time::sleep(Duration::from_millis(5)).await;
-                        let answer =
-                            format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n{name}", name.len());
-                        let sent = stream.write_all(answer.as_bytes()).await;
-                        in_flight.fetch_sub(1, Ordering::SeqCst);
-                        if sent.is_err() {
-                            return;
-                        }
-                    }
-                };
-                let killed = killed.clone();
-                tokio::spawn(async move { killed.run_until_cancelled(serve).await });
-            }
+    tasks.spawn(async move {
+        let mut serving = JoinSet::new();
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            serving.spawn(connections.track_future(async move {
+                while stream.read(&mut [0; 4_096]).await.is_ok_and(|count| count > 0) {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                    stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.ok();
+                }
+            }));
         }
-    };
-    tokio::spawn(async move { killed.run_until_cancelled(serving).await });
+    });
     address
 }
 
-/// Two thousand requests in a second, by clients that keep their connections; how many were not answered well.
-async fn client(to: SocketAddr, until: Instant, failures: Arc<AtomicUsize>, answers: Arc<AtomicUsize>) {
+/// Sends 40 requests on one connection. Returns the time at which the last failed request was sent.
+async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant> {
     let mut stream = TcpStream::connect(to).await.unwrap();
-    let mut answer = vec![0; 4_096];
-    let mut pace = tokio::time::interval(Duration::from_millis(50));
-    while Instant::now() < until {
-        pace.tick().await;
+    let (mut answer, mut failed) = (vec![0; 4_096], None);
+    for _ in 0..40 {
+        let sent = Instant::now();
         stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\n\r\n").await.unwrap();
         let count = timeout(SOON, stream.read(&mut answer)).await.unwrap().unwrap();
-        if answer[..count].starts_with(b"HTTP/1.1 200 ") {
-            answers.fetch_add(1, Ordering::SeqCst);
-        } else {
-            assert!(
-                answer[..count].starts_with(b"HTTP/1.1 502 "),
-                "{:?}",
-                String::from_utf8_lossy(&answer[..count])
-            );
-            failures.fetch_add(1, Ordering::SeqCst);
-        }
+        let text = String::from_utf8_lossy(&answer[..count]);
+        assert!(text.starts_with("HTTP/1.1 200 ") || text.starts_with("HTTP/1.1 502 "), "{text}");
+        failed = text.starts_with("HTTP/1.1 502 ").then_some(sent).or(failed);
+        answers.send_modify(|answers| *answers += 1);
     }
+    failed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_upstream_takes_only_its_requests_in_flight_along() {
-    let (killed, in_flight) = (CancellationToken::new(), Arc::new(AtomicUsize::new(0)));
-    let mortal = mortal("mortal", killed.clone(), Arc::clone(&in_flight)).await;
-    let other = self::mortal("other", CancellationToken::new(), Arc::default()).await;
-    let bench = Bench::with(&[("mortal", mortal), ("other", other)], |spec| {
+    let (mut victim, mut survivor, connections) = (JoinSet::new(), JoinSet::new(), TaskTracker::new());
+    let upstreams = [
+        ("mortal", mortal(&mut victim, connections.clone()).await),
+        ("other", mortal(&mut survivor, TaskTracker::new()).await),
+    ];
+    let bench = Bench::with(&upstreams, |spec| {
         spec.routes[1].balance = Balance::RoundRobin;
         spec.health.eject_after = 5;
         spec.proxy.retry_percent = 100;
     })
     .await;
-    let (failures, answers) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicUsize::new(0)));
-    let until = Instant::now() + Duration::from_secs(4);
-    let mut clients = JoinSet::new();
-    for _ in 0..100 {
-        clients.spawn(client(bench.own, until, Arc::clone(&failures), Arc::clone(&answers)));
-        tokio::time::sleep(Duration::from_millis(1)).await;
-    }
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    // Whatever comes in while this is read counts as in flight too: it was on its way.
-    let before = in_flight.load(Ordering::SeqCst);
-    killed.cancel();
-    tokio::time::sleep(Duration::from_millis(1)).await;
-    let in_flight = before.max(in_flight.load(Ordering::SeqCst));
-    while let Some(ended) = clients.join_next().await {
-        ended.unwrap();
-    }
-    let (failures, answers) = (failures.load(Ordering::SeqCst), answers.load(Ordering::SeqCst));
-    assert!(answers > 4_000, "{answers} answers are no load");
-    assert!(failures <= in_flight, "{failures} failed, {in_flight} were in flight; {answers} answers");
+    let (answers, mut progress) = watch::channel(0);
+    let clients: JoinSet<_> = (0..100).map(|_| client(bench.own, answers.clone())).collect();
+    progress.wait_for(|answers| *answers >= 500).await.unwrap();
+    victim.shutdown().await;
+    connections.close();
+    connections.wait().await;
+    let killed = Instant::now();
+    assert!(*progress.borrow() < 3_900, "the clients ended before the kill");
+    let late = clients.join_all().await.into_iter().flatten().filter(|sent| *sent > killed);
+    assert_eq!(late.count(), 0, "clients with a failed request after the kill");
 }
