@@ -214,9 +214,9 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Nobody divides a cluster for want of a look at the others.
+/// The first linearizable read after a recovery already has the new generation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_while_a_quorum_lives() {
+async fn a_recovery_is_rejected_while_a_quorum_lives_and_raises_the_generation_otherwise() {
     let mut lab = Lab::start(Store::Embedded).await;
     let layout = lab.cluster.layout().clone();
     let survivor = layout.nodes.iter().find(|node| node.site != layout.nodes[0].site).unwrap().clone();
@@ -231,4 +231,18 @@ async fn a_recovery_while_a_quorum_lives() {
     lab.wait("the cluster is whole again", SOON, |status| {
         all_are_heard(status) && incarnation(status, survivor.name.as_str()) != before
     });
+    lab.cluster
+        .kill_all(&layout.nodes.iter().map(|node| Lab::node(&node.name)).collect::<Vec<_>>())
+        .await
+        .unwrap();
+    lab.cluster.recover(&survivor.name, &lost, false).await.unwrap();
+    // Readers retry at different times, so that some read just after the election.
+    let mut readers = tokio::task::JoinSet::new();
+    lab.cluster.start_process(&Lab::node(&survivor.name)).unwrap();
+    for _ in 0..100 {
+        let client = lab.client(std::slice::from_ref(&survivor));
+        readers.spawn(async move { client.state().await.unwrap().state.unwrap().generation });
+        tokio::time::sleep(Duration::from_millis(3)).await;
+    }
+    assert_eq!(readers.join_all().await, [2; 100]);
 }

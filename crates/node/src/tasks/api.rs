@@ -154,6 +154,15 @@ impl Backend for NodeBackend {
         })?;
         let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
         caught_up.map_err(|error| ApiError::new(Reason::Unavailable, error.to_string()))?;
+        // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
+        let is_complete =
+            |state: &State| state.spec.is_some() && state.generation >= self.shared.raft.generation();
+        if !is_complete(&self.shared.raft.state()) {
+            let (_, mut changes) = self.shared.raft.subscribe();
+            let complete =
+                async { while !is_complete(&self.shared.raft.state()) && changes.next().await.is_ok() {} };
+            tokio::time::timeout(APPLY_MAX, complete).await.ok();
+        }
         Ok(self.shared.raft.state())
     }
 
