@@ -25,7 +25,7 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use twinsite_api::{Client, ClientOptions, ClientTls};
 use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::{Layout, NodePlace, Shape, Store};
@@ -148,22 +148,13 @@ pub fn run_command(mut command: Command) -> Said {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap_or_else(|error| panic!("{error}"));
-    let pid = child.id();
-    let watchdog = std::thread::spawn(move || child.wait_with_output());
-    let deadline = Instant::now() + Duration::from_mins(1);
-    while !watchdog.is_finished() {
-        if Instant::now() > deadline {
-            if let Some(pid) = i32::try_from(pid).ok().and_then(rustix::process::Pid::from_raw) {
-                let _gone = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-            }
-            panic!("{command:?} did not end within a minute");
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    match watchdog.join() {
-        Ok(Ok(output)) => Said::new(&output),
-        other => panic!("{other:?}"),
-    }
+    let (pid, (sender, ended)) = (rustix::process::Pid::from_child(&child), std::sync::mpsc::channel());
+    std::thread::spawn(move || sender.send(child.wait_with_output()));
+    let Ok(output) = ended.recv_timeout(Duration::from_mins(1)) else {
+        rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
+        panic!("{command:?} did not end within a minute");
+    };
+    Said::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }
 
 /// A running cluster with an operator's client file.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use twinsite_certificates::Authority;
 use twinsite_model::{PersonName, Profile, Role};
 use twinsite_testbed::layout::{Layout, Shape, Store};
+use twinsite_testbed::process::Block;
 
 /// The files of one node that is not running: to be spoilt and then tried.
 pub struct LoneNode {
@@ -15,25 +16,33 @@ pub struct LoneNode {
     pub folder: tempfile::TempDir,
     /// The layout that the files follow.
     pub layout: Layout,
+    /// Keeps other tests off the loopback addresses of the layout.
+    _block: Block,
 }
 
 impl LoneNode {
-    /// Writes good files for the first node of a standard cluster in this block of addresses.
-    ///
-    /// # Panics
-    /// If they cannot be written.
-    pub fn new(block: u8) -> Self {
-        Self::of(Layout::paired(block, Profile::Lan, &Shape::default(), Store::Embedded))
+    /// Writes valid files for the first node of a standard cluster.
+    pub fn standard() -> Self {
+        Self::of(|block| Layout::paired(block, Profile::Lan, &Shape::default(), Store::Embedded))
     }
 
-    /// The same for the first node of a layout.
-    ///
-    /// # Panics
-    /// If they cannot be written.
-    pub fn of(layout: Layout) -> Self {
+    /// Writes valid files for a cluster of one node and one instance.
+    pub fn single(profile: Profile) -> Self {
+        Self::of(|block| {
+            let mut layout = Layout::paired(block, profile, &Shape::default(), Store::Embedded);
+            layout.nodes.truncate(1);
+            layout.instances.truncate(1);
+            layout
+        })
+    }
+
+    /// Writes valid files for the first node of a layout in a free block of addresses.
+    pub fn of(layout: impl FnOnce(u8) -> Layout) -> Self {
+        let block = Block::claim().unwrap_or_else(|error| panic!("{error}"));
+        let layout = layout(block.number());
         let folder = tempfile::tempdir().unwrap_or_else(|error| panic!("{error}"));
         let authority = Authority::new(&layout.cluster).unwrap_or_else(|error| panic!("{error}"));
-        let this = Self { folder, layout };
+        let this = Self { folder, layout, _block: block };
         let node = &this.layout.nodes[0];
         let identity = authority.node(node.id, &this.layout.addresses_of(node));
         let identity = identity.unwrap_or_else(|error| panic!("{error}"));

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
+use twinsite_testbed::layout::METRICS_PORT;
 use twinsite_tests::{LoneNode, Said, left_out, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
@@ -36,11 +36,11 @@ struct Site {
 
 impl Site {
     /// With the server that reads a rendered configuration, or another one that a command restarts.
-    fn start(block: u8, restart: Option<&str>) -> Self {
-        let mut layout = Layout::paired(block, Profile::Lan, &Shape::default(), Store::Embedded);
-        layout.nodes.truncate(1);
-        layout.instances.truncate(1);
-        let files = LoneNode::of(layout);
+    fn start(media_port: u16, restart: Option<&str>) -> Self {
+        let files = LoneNode::single(Profile::Lan);
+        // The server binds its last media port on all addresses, so each test needs a range of its own.
+        let media = format!("\n[media]\nports = \"{media_port}-{}\"\n", media_port + 999);
+        files.write("cluster.toml", &(files.read("cluster.toml") + &media));
         let place = &files.layout.nodes[0];
         let endpoint = SocketAddr::new(place.ip, 7103);
         let instance = files.layout.instances[0].name.to_string();
@@ -146,14 +146,14 @@ fn an_address_changes_in_a_running_server() {
         left_out("announcedIp in real Node", "`node` is not installed");
         return;
     }
-    let site = Site::start(123, None);
+    let site = Site::start(20_000, None);
     let layout = &site.files.layout;
     let (floating, own) =
         (layout.floating.ip().to_string(), layout.site_address(&layout.sites[0]).to_string());
     let first = site.announces(&floating);
     assert_eq!(
         (&first["worker"]["rtcMinPort"], &first["worker"]["rtcMaxPort"]),
-        (&40_000.into(), &40_998.into())
+        (&20_000.into(), &20_998.into())
     );
 
     // The node knows it from the server itself, which has no other way to say it.
@@ -178,7 +178,7 @@ fn an_address_changes_in_a_running_server() {
     socket.set_read_timeout(Some(SOON)).unwrap();
     let question = format!("{:<128}", "twinsite-media 1 0123456789abcdef");
     for asked in ["twinsite-media 1 0123456789abcdef", "something else", &question] {
-        socket.send_to(asked.as_bytes(), ("127.0.0.1", 40_999)).unwrap();
+        socket.send_to(asked.as_bytes(), ("127.0.0.1", 20_999)).unwrap();
     }
     let mut buffer = [0; 256];
     let length = socket.recv(&mut buffer).unwrap();
@@ -208,7 +208,7 @@ fn a_server_that_learns_it_only_at_its_start_is_restarted() {
     let folder = tempfile::tempdir().unwrap();
     // The node is told where before there is anything.
     let link = folder.path().join("site");
-    let site = Site::start(124, Some(&format!("sh {}/restart.sh", link.display())));
+    let site = Site::start(21_000, Some(&format!("sh {}/restart.sh", link.display())));
     std::os::unix::fs::symlink(site.files.folder.path(), &link).unwrap();
     let layout = &site.files.layout;
     let (floating, own) =
@@ -235,7 +235,7 @@ fn an_invalid_announcement_is_shown_in_the_words_of_the_instance() {
     if Command::new("node").arg("--version").output().is_err() {
         return left_out("invalid announcements", "node is not installed");
     }
-    let site = Site::start(125, None);
+    let site = Site::start(22_000, None);
     let floating = site.files.layout.floating.ip().to_string();
     let announce =
         |text: &str| site.files.write("page.json", &serde_json::json!({ "announcedIp": text }).to_string());

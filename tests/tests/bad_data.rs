@@ -15,7 +15,7 @@ const SOON: Duration = Duration::from_secs(30);
 
 #[test]
 fn a_data_directory_of_another_cluster() {
-    let node = LoneNode::new(121);
+    let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     let files = ["cluster.toml", "ca.pem", "node.pem", "node.key"];
     let before: Vec<_> = files.iter().map(|file| node.read(file)).collect();
@@ -40,7 +40,7 @@ fn a_data_directory_of_another_cluster() {
 
 #[test]
 fn a_data_directory_of_a_newer_version() {
-    let node = LoneNode::new(125);
+    let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     let path = node.path("data/consensus.redb");
     set_format(&path, 99);
@@ -83,7 +83,7 @@ fn set_format(path: &Path, format: u64) {
 
 #[test]
 fn damaged_data() {
-    let node = LoneNode::new(122);
+    let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     let path = node.path("data/consensus.redb");
     let mut bytes = fs::read(&path).unwrap();
@@ -101,7 +101,7 @@ fn damaged_data() {
 
 #[test]
 fn a_full_disk() {
-    let node = LoneNode::new(123);
+    let node = LoneNode::standard();
     let small = node.path("small");
     fs::create_dir(&small).unwrap();
     let mounted = std::process::Command::new("mount")
@@ -120,7 +120,7 @@ fn a_full_disk() {
 
 #[test]
 fn a_damaged_or_missing_count_of_lives() {
-    let node = LoneNode::new(128);
+    let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     let path = node.path("data/lives");
     let whole = fs::read_to_string(&path).unwrap();
@@ -161,7 +161,7 @@ async fn an_emptied_disk_under_the_old_id() {
 
 #[test]
 fn a_damaged_note_of_a_recovery() {
-    let node = LoneNode::new(129);
+    let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     fs::write(node.path("data/recovery.json"), "{}\n").unwrap();
     let said = node.run();

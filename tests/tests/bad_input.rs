@@ -11,7 +11,7 @@ use twinsite_tests::{LoneNode, program, run_command};
 
 #[test]
 fn a_configuration_that_is_not_there() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     fs::remove_file(node.path("cluster.toml")).unwrap();
     node.run().assert_one_line(&["cluster.toml", "check that the path"]);
     fs::remove_file(node.path("node.toml")).unwrap();
@@ -20,7 +20,7 @@ fn a_configuration_that_is_not_there() {
 
 #[test]
 fn wrong_types_and_unknown_keys() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     node.replace("node.toml", "bootstrap = true", "bootstrap = \"yes\"");
     node.run().assert_one_line(&["node.toml", "line 3", "bool"]);
     node.replace("node.toml", "bootstrap = \"yes\"", "boostrap = true");
@@ -33,21 +33,21 @@ fn wrong_types_and_unknown_keys() {
 
 #[test]
 fn a_node_that_the_specification_does_not_know() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     node.replace("node.toml", "gra-1", "gra-9");
     node.run().assert_one_line(&["node.toml", "gra-9", "gra-1, gra-2"]);
 }
 
 #[test]
 fn duplicate_ids() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     node.replace("cluster.toml", "id = 2", "id = 1");
     node.run().assert_one_line(&["cluster.toml", "node[2] (gra-2).id", "already used by node[1] (gra-1).id"]);
 }
 
 #[test]
 fn a_timing_inequality_that_does_not_hold() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     let text = node.read("cluster.toml");
     node.write(
         "cluster.toml",
@@ -58,7 +58,7 @@ fn a_timing_inequality_that_does_not_hold() {
 
 #[test]
 fn somebody_elses_certificate() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     let authority = Authority::new(&node.layout.cluster).unwrap();
     let other = &node.layout.nodes[1];
     let identity = authority.node(other.id, &node.layout.addresses_of(other)).unwrap();
@@ -73,9 +73,9 @@ fn somebody_elses_certificate() {
 
 #[test]
 fn ports_in_use() {
-    let node = LoneNode::new(120);
-    let metrics = "\n[metrics]\nlisten = \"127.120.1.1:7102\"\n";
-    node.write("node.toml", &(node.read("node.toml") + metrics));
+    let node = LoneNode::standard();
+    let metrics = format!("\n[metrics]\nlisten = \"{}:7102\"\n", node.layout.nodes[0].ip);
+    node.write("node.toml", &(node.read("node.toml") + &metrics));
     // The proxy is started when there is a guardian.
     let mut guardian = node.spawn("guardian");
     for (port, key) in
@@ -93,7 +93,7 @@ fn files_that_cannot_be_read() {
     let configuration = ["node.toml", "cluster.toml"];
     for file in configuration.into_iter().chain(["ca.pem", "node.pem", "node.key"]) {
         let is_configuration = configuration.contains(&file);
-        let node = LoneNode::new(120);
+        let node = LoneNode::standard();
         let remedy = if is_configuration { "check that the path is right" } else { "check tls.ca" };
         let good = fs::read(node.path(file)).unwrap();
         fs::remove_file(node.path(file)).unwrap();
@@ -111,7 +111,7 @@ fn files_that_cannot_be_read() {
 /// What nobody may read is refused to whoever is nobody; `root` has to become somebody else to see it.
 #[test]
 fn a_file_that_this_user_may_not_read() {
-    let node = LoneNode::new(120);
+    let node = LoneNode::standard();
     let open = fs::Permissions::from_mode(0o755);
     fs::set_permissions(node.folder.path(), open.clone()).unwrap();
     fs::set_permissions(node.path("node.toml"), fs::Permissions::from_mode(0o000)).unwrap();
@@ -132,7 +132,7 @@ fn a_file_that_this_user_may_not_read() {
 
 #[test]
 fn an_operator_without_a_valid_certificate() {
-    let node = LoneNode::new(124);
+    let node = LoneNode::standard();
     let stranger = Authority::new(&node.layout.cluster)
         .unwrap()
         .person(Role::Admin, &PersonName::new("eve").unwrap())

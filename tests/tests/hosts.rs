@@ -23,7 +23,7 @@ impl Host {
             return None;
         }
         let shape = Shape { family, ..Shape::default() };
-        let layout = Layout::on(Ground::Lab, 121, Profile::Lan, &shape, Store::Embedded);
+        let layout = |block| Layout::on(Ground::Lab, block, Profile::Lan, &shape, Store::Embedded);
         let namespace = format!("twhost{}-{name}", std::process::id());
         ip(&["netns", "add", &namespace]);
         let host = Self { namespace, node: LoneNode::of(layout), guardian: None };

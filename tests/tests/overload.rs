@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{API_PORT, HTTP_PORT, Layout, METRICS_PORT, PEER_PORT, Shape, Store};
+use twinsite_testbed::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
 use twinsite_tests::{LoneNode, Said, count, metric, program, run};
 
 const SOON: Duration = Duration::from_secs(20);
@@ -50,13 +50,9 @@ enum Got {
 
 impl Node {
     /// Starts it, with so many descriptors, and waits until it serves.
-    async fn start(block: u8, descriptors: u64, connections_max: u32) -> Self {
-        let mut layout = Layout::paired(block, Profile::Wan, &Shape::default(), Store::Embedded);
-        layout.nodes.truncate(1);
-        layout.instances.truncate(1);
-        let upstream = TcpListener::bind(layout.instances[0].address).await.unwrap();
-        tokio::spawn(work_slowly(upstream));
-        let files = LoneNode::of(layout);
+    async fn start(descriptors: u64, connections_max: u32) -> Self {
+        let files = LoneNode::single(Profile::Wan);
+        tokio::spawn(work_slowly(TcpListener::bind(files.layout.instances[0].address).await.unwrap()));
         files.replace(
             "cluster.toml",
             "connections_max = 10000",
@@ -242,7 +238,7 @@ async fn ten_times_as_many_clients_as_there_is_room_for() {
     const GOODBYES: u32 = 256;
     /// A head may be as long, by default.
     const KB_EACH: u64 = 64;
-    let node = Node::start(121, 4_096, ROOM).await;
+    let node = Node::start(4_096, ROOM).await;
     let seconds = count("TWINSITE_OVERLOAD_SECONDS", 4);
     let capacity = ROOM as usize * 1_000 / WORK.as_millis() as usize;
     let before = node.memory("VmRSS");
@@ -276,7 +272,7 @@ async fn ten_times_as_many_clients_as_there_is_room_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_leave_descriptors_to_the_node() {
     const DESCRIPTORS: u64 = 400;
-    let node = Node::start(122, DESCRIPTORS, 10_000).await;
+    let node = Node::start(DESCRIPTORS, 10_000).await;
     let mut held = Vec::new();
     for number in 0..DESCRIPTORS as usize * 2 {
         held.push(connect(node.own, node.client(number)).await);
@@ -308,7 +304,7 @@ async fn clients_leave_descriptors_to_the_node() {
 /// Something else has used up the very last one: nothing turns in circles, and all goes on when there are some again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_wait_when_no_descriptor_is_left() {
-    let mut node = Node::start(123, 400, 10_000).await;
+    let mut node = Node::start(400, 10_000).await;
     let floating = node.files.layout.floating;
     node.until("the address is served", async || ask(floating, node.client(1)).await.0 == Got::Answer(200))
         .await;

@@ -1,6 +1,7 @@
 //! The Debian package: packed, checked by lintian, installed on a small Debian under a systemd of its own, run there as an
 //! operator would, upgraded, and taken away without a trace.
 
+use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -75,16 +76,22 @@ const EXPOSURE_MAX: &str = "30";
 const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o -path /sys -o -path /dev \
                      -o -path /var/log/journal \\) -prune -o -print | sort";
 
-/// Packs the program that the other tests run.
+/// Packs the program that the other tests run, once for all tests of a run. Copies the package to a folder.
 pub(crate) fn pack(to: &Path) -> PathBuf {
-    let mut command = Command::new(program().with_file_name("xtask"));
-    command.args(["package", "--program"]).arg(program()).arg("--to").arg(to);
-    command.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
-    let said = run_command(command);
-    assert_eq!(said.code, 0, "{said:?}");
-    let package = said.out.lines().last().map(PathBuf::from).unwrap();
-    assert!(package.is_file(), "{said:?}");
-    package
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("package");
+    let lock = fs::File::create(folder.with_extension("lock")).unwrap();
+    lock.lock().unwrap();
+    let run = std::env::var("NEXTEST_RUN_ID").unwrap_or_else(|_| std::process::id().to_string());
+    let package = folder.join(run + ".deb");
+    if !package.exists() {
+        fs::remove_dir_all(&folder).ok();
+        let mut command = Command::new(program().with_file_name("xtask"));
+        command.args(["package", "--program"]).arg(program()).arg("--to").arg(&folder);
+        command.env("DPKG_DEB_COMPRESSOR_TYPE", "gzip").env("DPKG_DEB_COMPRESSOR_LEVEL", "1");
+        fs::rename(run_command(command).assert_success().out.lines().last().unwrap(), &package).unwrap();
+    }
+    let copy = to.join("twinsite_test_all.deb");
+    fs::copy(package, &copy).map(|_| copy).unwrap()
 }
 
 /// What an operator writes, beside the example.
@@ -290,9 +297,9 @@ fn removed_and_purged(machine: &Machine, before: &str) {
     machine.must("test -e /etc/twinsite/node.toml && test -e /var/lib/twinsite/lives");
     machine.must("dpkg --purge twinsite");
     let after = machine.must(FILES);
-    let left: Vec<_> = after.lines().filter(|file| !before.lines().any(|known| known == *file)).collect();
-    // Users of a system are not taken away: files that they own may be anywhere.
-    let backups = ["/etc/group-", "/etc/gshadow-", "/etc/passwd-", "/etc/shadow-"];
-    let left: Vec<_> = left.into_iter().filter(|file| !backups.contains(file)).collect();
+    // System users stay, because their files may be anywhere. So does the log of dpkg.
+    let kept = ["/etc/group-", "/etc/gshadow-", "/etc/passwd-", "/etc/shadow-", "/var/log/dpkg.log"];
+    let known: HashSet<_> = before.lines().chain(kept).collect();
+    let left: Vec<_> = after.lines().filter(|file| !known.contains(file)).collect();
     assert!(left.is_empty(), "{left:?}");
 }

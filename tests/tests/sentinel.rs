@@ -46,7 +46,7 @@ fn the_endpoint_goes_where_the_sentinels_say() {
     if !Launcher::new("").has_redis() {
         return left_out("an endpoint that follows Sentinels", "redis-server is not installed");
     }
-    let lone = LoneNode::new(126);
+    let lone = LoneNode::standard();
     let folder = lone.folder.path().display().to_string();
     let [first, second, sentinel, listen] = [(); 4].map(|()| free_port());
     let own = ["--save", "", "--dir", &folder, "--repl-diskless-sync-delay", "0"];
