@@ -3,6 +3,7 @@
 - name: Install and configure
   hosts: twinsite
   become: true
+  gather_facts: false
   any_errors_fatal: true
   vars:
     twinsite_nodes: "{{ lookup('ansible.builtin.file', twinsite_cluster_file) }}"
@@ -59,6 +60,7 @@
 - name: Start the guardians, then the nodes
   hosts: twinsite
   become: true
+  gather_facts: false
   any_errors_fatal: true
   tasks:
     - name: Start each service on every host before the next one

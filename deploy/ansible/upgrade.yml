@@ -3,6 +3,7 @@
 - name: Find out who has a floating IP
   hosts: twinsite
   become: true
+  gather_facts: false
   any_errors_fatal: true
   tasks:
     - name: Ask the cluster
@@ -20,6 +21,7 @@
 - name: Upgrade those that have none
   hosts: twinsite_others
   become: true
+  gather_facts: false
   serial: 1
   any_errors_fatal: true
   tasks:
@@ -29,6 +31,7 @@
 - name: Upgrade the owners, whose addresses move to nodes that are upgraded already
   hosts: twinsite_owners
   become: true
+  gather_facts: false
   serial: 1
   any_errors_fatal: true
   tasks:

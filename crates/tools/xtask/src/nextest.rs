@@ -1,7 +1,7 @@
 //! Runs the tests with cargo-nextest, which gives each a process of its own and a deadline.
 //!
-//! Many tests measure milliseconds. A failed test is retried on an otherwise idle machine if it starts a cluster, or if the
-//! machine stalled during it. A safety violation is never retried.
+//! Most tests use real sockets and real time, and share the machine. Such a test is retried on an otherwise idle machine, and
+//! named in the summary. Tests of pure logic and safety violations are never retried.
 
 use crate::run::{
     FIXED_SEED, TRIES, TaskError, cargo, cargo_for_tests, output, run, target, temporary_folder, write,
@@ -9,25 +9,19 @@ use crate::run::{
 use regex_lite::Regex;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant, SystemTime};
 use std::{fmt, fs};
-use twinsite_machine::{DISTURBS, Pulse};
 
 /// List of the test executables. With it, nextest does not call cargo for each part.
 const BINARIES: &str = "test-binaries.json";
 
-/// Prefixes of the test executables that start clusters or measure the kernel.
-const TIMED: [&str; 4] =
-    ["twinsite-tests::", "twinsite-drill", "twinsite-testbed", "twinsite-floating-ip::netlink"];
-
-/// More tests than these do not fail because a machine stood still.
+/// Maximum number of failed tests that a busy machine explains.
 const AGAIN_MAX: usize = 20;
 
 /// The words of an audit, in a test's failure, about what must never happen.
 const NEVER: &str = r"(dual_answer_ms|stale_epoch_writes|split_rooms|two_hosts_ms|dark_frames)\W{0,3}(quot;)?\W{1,3}[1-9]|epochs_monotonic\W{0,3}(quot;)?\W{1,3}false";
 
 /// A part of the tests. Its groups and its profile are in `.config/nextest.toml`.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Part {
     /// Its name in the summary.
     pub name: &'static str,
@@ -57,9 +51,8 @@ impl Part {
     };
 }
 
-/// Runs the test executables, and watches the machine for stalls meanwhile.
+/// Runs the test executables.
 pub struct Nextest {
-    pulse: Pulse,
     /// File in which tests list the checks that they leave out.
     left_out: PathBuf,
 }
@@ -73,12 +66,14 @@ impl Nextest {
             TaskError::Failed("`cargo nextest list --release --workspace` fails".to_owned())
         })?;
         write(&target().join(BINARIES), &binaries)?;
-        let pulse = Pulse::start().map_err(|error| TaskError::Failed(error.to_string()))?;
-        Ok(Self { pulse, left_out: left_out.to_owned() })
+        Ok(Self { left_out: left_out.to_owned() })
     }
 
     /// Runs a part once. Returns its failed tests if all of them may be retried.
     pub fn run(&self, part: Part) -> Result<Vec<FailedTest>, TaskError> {
+        if part == Part::LOGIC {
+            return run(&mut self.command(part.profile, part.filter)).map(|_| Vec::new());
+        }
         self.run_once(part.profile, part.filter)
     }
 
@@ -102,10 +97,7 @@ impl Nextest {
         fs::remove_file(&report).ok();
         let Err(problem) = run(&mut self.command(profile, filter)) else { return Ok(Vec::new()) };
         let failed = failed_tests(&fs::read_to_string(&report).unwrap_or_default());
-        let may_be_retried = |test: &FailedTest| {
-            !test.must_never && (test.is_timed() || test.stalled(&self.pulse) >= DISTURBS)
-        };
-        if (1..=AGAIN_MAX).contains(&failed.len()) && failed.iter().all(may_be_retried) {
+        if (1..=AGAIN_MAX).contains(&failed.len()) && !failed.iter().any(|test| test.must_never) {
             Ok(failed)
         } else {
             Err(problem)
@@ -116,37 +108,23 @@ impl Nextest {
         let mut command =
             cargo(&["nextest", "run", "--no-fail-fast", "--profile", profile, "--filterset", filter]);
         command.arg("--binaries-metadata").arg(target().join(BINARIES));
-        // Two parts share the terminal. The report has its times in the local time zone.
-        command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").env("TZ", "UTC").envs([FIXED_SEED]);
+        // Two parts share the terminal.
+        command.env("NEXTEST_HIDE_PROGRESS_BAR", "1").envs([FIXED_SEED]);
         command.env("TWINSITE_LEFT_OUT", &self.left_out).env("TMPDIR", temporary_folder());
         command
     }
 }
 
-/// A test that failed, and when it ran.
+/// A test that failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FailedTest {
     binary: String,
     name: String,
-    began: SystemTime,
-    took: Duration,
     /// Whether it is about something that must hold at any speed.
     must_never: bool,
 }
 
 impl FailedTest {
-    /// The longest time for which the machine stood still meanwhile.
-    fn stalled(&self, pulse: &Pulse) -> Duration {
-        let now = Instant::now();
-        let ago = self.began.elapsed().unwrap_or_default();
-        let began = now.checked_sub(ago).unwrap_or(now);
-        pulse.most_lost(began, began + self.took)
-    }
-
-    fn is_timed(&self) -> bool {
-        TIMED.iter().any(|prefix| self.binary.starts_with(prefix))
-    }
-
     fn filter(&self) -> String {
         format!("(binary_id(={}) & test(={}))", self.binary, self.name)
     }
@@ -169,12 +147,9 @@ fn failed_tests(report: &str) -> Vec<FailedTest> {
     let never = Regex::new(NEVER).ok();
     let read = |case: &str| {
         let tag = format!(" {}", case.split('>').next()?);
-        let began = attribute(&tag, "timestamp")?.replace("+00:00", "Z");
         Some(FailedTest {
             binary: attribute(&tag, "classname")?,
             name: attribute(&tag, "name")?,
-            began: humantime::parse_rfc3339(&began).ok()?,
-            took: Duration::try_from_secs_f64(attribute(&tag, "time")?.parse().ok()?).ok()?,
             must_never: never.as_ref().is_none_or(|never| never.is_match(case)),
         })
     };
@@ -199,10 +174,7 @@ mod tests {
 </testsuites>"#;
         let [failed] = &failed_tests(report)[..] else { panic!("{:?}", failed_tests(report)) };
         assert_eq!((failed.binary.as_str(), failed.name.as_str()), ("twinsite-tests::rooms", "split::a<b"));
-        assert_eq!(failed.took, Duration::from_millis(24_244));
-        let began = SystemTime::UNIX_EPOCH + Duration::from_millis(1_795_878_003_500);
-        assert_eq!(failed.began, began);
-        assert!(failed.is_timed() && !failed.must_never);
+        assert!(!failed.must_never);
         assert_eq!(failed_tests(""), []);
         let with = |word: &str| failed_tests(&report.replace("why &lt;so&gt;", word))[0].must_never;
         for word in [

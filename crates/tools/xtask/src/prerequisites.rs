@@ -94,7 +94,7 @@ pub fn debian_root() -> Result<(), String> {
         return Err("trying the package needs root".to_owned());
     }
     let tools = [
-        ("debootstrap", "debootstrap"),
+        ("mmdebstrap", "mmdebstrap"),
         ("systemd-nspawn", "systemd-container"),
         ("lintian", "lintian"),
         ("dh", "debhelper"),
@@ -113,7 +113,7 @@ pub fn debian_root() -> Result<(), String> {
         // One that has other packages, or was interrupted.
         run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;
         let include = format!("--include={packages}");
-        run(Command::new("debootstrap").args(["--variant=minbase", &include, DEBIAN]).arg(&new))?;
+        run(Command::new("mmdebstrap").args(["--variant=minbase", &include, DEBIAN]).arg(&new))?;
         let failed = |source| TaskError::File { path: done.clone(), source };
         fs::rename(&new, &done).map_err(failed)?;
         fs::write(&has, &packages).map_err(failed)

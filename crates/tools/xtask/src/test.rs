@@ -11,13 +11,12 @@ use crate::run::{
 };
 use crate::simulate::sweep;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 use twinsite_machine::Awake;
 
 /// Packages whose tests start whole clusters, which share two cores badly.
 const WITH_CLUSTERS: [&str; 3] = ["twinsite-tests", "twinsite-testbed", "twinsite-drill"];
-/// Priority of the tests that run beside the meeting tests.
+/// Priority of the tests that run beside the tests of crates and meetings.
 const SECOND_NICE: i32 = 10;
 /// Priority of work that only computes. It uses the processor time that clusters leave.
 const BACKGROUND_NICE: i32 = 19;
@@ -31,13 +30,21 @@ pub fn run_all() -> Result<(), TaskError> {
         return checks.finish();
     }
     let _awake = Awake::keep();
-    let (slow_drills, (is_built, ())) = side_by_side(&mut checks, drills, BACKGROUND_NICE, |checks| {
-        side_by_side(checks, compile, BACKGROUND_NICE, install)
-    });
+    let all = checks.check("scenarios", exercises::all).unwrap_or_default();
+    let (in_lab, on_loopback): (Vec<_>, Vec<_>) =
+        all.into_iter().filter(|drill| drill.is_in_sample).partition(|drill| drill.needs_lab);
+    let (mut slow_drills, (is_built, ())) = side_by_side(
+        &mut checks,
+        |checks| drills(checks, on_loopback),
+        BACKGROUND_NICE,
+        |checks| side_by_side(checks, compile, BACKGROUND_NICE, install),
+    );
     if !is_built {
         return checks.finish();
     }
     settle_disk()?;
+    // Changes of addresses and packet filters wait for kernel threads, which a compiler delays even at the lowest priority.
+    slow_drills.extend(drills(&mut checks, in_lab));
     let left_out = target().join("left-out.txt");
     // The list of an earlier run must not be read as that of this one.
     std::fs::remove_file(&left_out).ok();
@@ -133,10 +140,10 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
     let run_part =
         |checks: &mut Checks, part: Part| checks.check(part.name, || nextest.run(part)).unwrap_or_default();
     let timed = |checks: &mut Checks| {
-        let (lan, crates) = (run_part(checks, Part::LAN), run_part(checks, Part::CRATES));
-        let (meetings, wan) = side_by_side(
+        let lan = run_part(checks, Part::LAN);
+        let ((crates, meetings), wan) = side_by_side(
             checks,
-            |checks| run_part(checks, Part::MEETINGS),
+            |checks| (run_part(checks, Part::CRATES), run_part(checks, Part::MEETINGS)),
             SECOND_NICE,
             |checks| run_part(checks, Part::WAN),
         );
@@ -153,27 +160,25 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
 }
 
 fn simulation(checks: &mut Checks) {
-    let twinsite = target().join("release/twinsite");
-    checks.check("simulation of whole clusters, 300 seeds", || run(&mut sweep(300, 0)));
-    checks.check("simulation of whole clusters, the same in every process", || {
+    checks.check("simulation of whole clusters, seeds 20 to 299", || run(&mut sweep(280, 20)));
+    checks.check("simulation of whole clusters, seeds 0 to 19, the same in every process", || {
         let traces = |threads| {
-            let seeds = ["sim", "--seeds", "20", "--json", "--threads", threads];
-            let said = output(Command::new(&twinsite).args(seeds))?;
+            let said = output(sweep(20, 0).args(["--json", "--threads", threads]))?;
             serde_json::from_str::<serde_json::Value>(&said).ok()?["trace"].as_str().map(str::to_owned)
         };
         match (traces("1"), traces("3")) {
             (Some(one), Some(other)) if one == other => Ok(()),
-            (one, other) => Err(TaskError::Failed(format!("20 seeds gave {one:?}, and then {other:?}"))),
+            (one, other) => Err(TaskError::Failed(format!(
+                "the traces are {one:?} and {other:?}; run `twinsite sim --first 0 --seeds 20`"
+            ))),
         }
     });
 }
 
-/// Runs each drill of the sample once. Returns those that were too slow.
-fn drills(checks: &mut Checks) -> Vec<Exercise> {
-    let lab = lab();
-    let all = checks.check("scenarios", exercises::all).unwrap_or_default();
-    let mut slow = Vec::new();
-    for drill in all.into_iter().filter(|drill| drill.is_in_sample) {
+/// Runs each drill once. Returns those that were too slow.
+fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
+    let (lab, mut slow) = (lab(), Vec::new());
+    for drill in drills {
         let name = drill.to_string();
         if drill.store == "redis" && !found("redis-server") {
             checks.leave_out(&name, "redis-server is not installed");
