@@ -24,6 +24,7 @@ mod media;
 mod meetings;
 mod members;
 mod monitoring;
+mod notifications;
 mod overload;
 mod package;
 mod playbooks;
