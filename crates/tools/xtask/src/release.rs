@@ -1,6 +1,6 @@
 //! `cargo xtask release`: all files of a release. Build paths and build times are kept out of them.
 
-use crate::dist::build_program;
+use crate::dist::{build_program, counts};
 use crate::run::{TaskError, run, write};
 use crate::{package, sbom};
 use std::path::Path;
@@ -11,7 +11,7 @@ const PROGRAM_BYTES_MAX: u64 = 30_000_000;
 /// Maximum size of a package, in bytes.
 const PACKAGE_BYTES_MAX: u64 = 10_000_000;
 
-/// Writes the packages, the static program, the bill of materials and the checksums to `target/package`.
+/// Writes the packages, the static program, the training counts, the bill of materials and the checksums to `target/package`.
 pub fn build() -> Result<(), TaskError> {
     let folder = package::empty_folder()?;
     let name = concat!("twinsite-", env!("CARGO_PKG_VERSION"));
@@ -21,6 +21,7 @@ pub fn build() -> Result<(), TaskError> {
         .arg(&program)
         .arg(folder.join(format!("{name}-linux-{}", std::env::consts::ARCH))))?;
     package::build_and_pack(&folder)?;
+    run(Command::new("cp").arg(counts()?).arg(folder.join(format!("{name}.profdata"))))?;
     write(&folder.join(format!("{name}.cdx.json")), &sbom::document()?)?;
     let checksums = "sha256sum twinsite* > SHA256SUMS && cat SHA256SUMS";
     run(Command::new("sh").args(["-c", checksums]).env("LC_ALL", "C").current_dir(&folder))?;
