@@ -86,7 +86,8 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
     let manual = built.join("manual");
     make_folder(&manual)?;
     for part in SOURCES {
-        run(Command::new("cp").args(["--archive", "--"]).arg(root().join(part)).arg(source))?;
+        // dpkg resets only times after the last commit, so the copies must not keep older ones.
+        run(Command::new("cp").args(["--recursive", "--"]).arg(root().join(part)).arg(source))?;
     }
     run(Command::new("mv").arg(source.join("deploy/debian")).arg(source.join("debian")))?;
     write(&source.join("debian/changelog"), &changelog())?;
