@@ -116,7 +116,7 @@ fn a_killed_lab_leaves_nothing_to_the_next_one() {
     kill_process(Pid::from_child(&first), Signal::KILL).unwrap();
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
-    let said = exercise("leader-lost");
+    let said = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--exercise", "leader-lost"]);
     // Also disturbed by a busy machine: it ran, and this is not about its times.
     assert!(matches!(said.code, 0 | CODE_DISTURBED), "{said:?}");
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());

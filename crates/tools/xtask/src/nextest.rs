@@ -40,9 +40,9 @@ impl Part {
     };
     /// Clusters with the timings `lan`, and other tests that bear no second cluster.
     pub const LAN: Self = Self { name: "end-to-end tests, lan", profile: "serial", filter: "group(lan)" };
-    /// A meeting test that mostly waits, but has limits of a few seconds.
+    /// Meeting tests that mostly wait, but have limits of a few seconds.
     pub const MEETINGS: Self =
-        Self { name: "end-to-end tests, meetings", profile: "serial", filter: "group(meetings)" };
+        Self { name: "end-to-end tests, meetings", profile: "crates", filter: "group(meetings)" };
     /// The other end-to-end tests, which mostly wait.
     pub const WAN: Self = Self {
         name: "end-to-end tests, others",

@@ -1,6 +1,6 @@
 //! What the tests need beside Rust: installed from Debian's packages where that is possible.
 
-use crate::run::{TaskError, cargo_home, found, output, root, run, target};
+use crate::run::{TaskError, cargo_home, found, make_folder, output, root, run, target};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
@@ -112,6 +112,7 @@ pub fn debian_root() -> Result<(), String> {
     let make = || -> Result<(), TaskError> {
         // One that has other packages, or was interrupted.
         run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;
+        make_folder(&new)?;
         let include = format!("--include={packages}");
         run(Command::new("mmdebstrap").args(["--variant=minbase", &include, DEBIAN]).arg(&new))?;
         let failed = |source| TaskError::File { path: done.clone(), source };
