@@ -43,7 +43,7 @@ pub fn run_all() -> Result<(), TaskError> {
         return checks.finish();
     }
     settle_disk()?;
-    // Changes of addresses and packet filters wait for kernel threads, which a compiler delays even at the lowest priority.
+    // Lab drills need both cores, so nothing runs beside them.
     slow_drills.extend(drills(&mut checks, in_lab));
     let left_out = target().join("left-out.txt");
     // The list of an earlier run must not be read as that of this one.
