@@ -13,8 +13,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 
 /// Each request deposits a part of a token, and each retry withdraws a whole one.
 ///
-/// Deposits expire instead of having a maximum. The budget thus grows with the number of requests in flight, which all fail
-/// at once when their upstream dies.
+/// Deposits expire instead of having a maximum. The budget thus grows with the request rate, as does the burst of failures
+/// after the loss of an upstream.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     /// Start of the current window.

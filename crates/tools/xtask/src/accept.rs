@@ -302,7 +302,7 @@ fn exercises() -> Result<Vec<Job>, TaskError> {
             (false, true) => CORE_RUNS,
             (false, false) => RUNS,
         };
-        let mut command = exercise.command(runs);
+        let mut command = exercise.command(runs, "lan");
         command.arg("--json");
         Job { item: format!("{}, {}", exercise.name, exercise.store), command, json: true }
     });

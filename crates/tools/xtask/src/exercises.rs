@@ -182,12 +182,12 @@ impl fmt::Display for Exercise {
 }
 
 impl Exercise {
-    /// `twinsite demo --exercise NAME`, as a user would type it.
-    pub fn command(&self, runs: u32) -> Command {
+    /// `twinsite demo --exercise NAME`, with this timing profile unless the scenario has its own.
+    pub fn command(&self, runs: u32, profile: &str) -> Command {
         let mut command = Command::new(target().join("release/twinsite"));
         command.args(["demo", "--exercise", &self.name, "--runs", &runs.to_string()]);
         if !self.own_timings {
-            command.args(["--profile", "lan"]);
+            command.args(["--profile", profile]);
         }
         if self.needs_lab {
             command.arg("--lab");

@@ -43,7 +43,6 @@ pub fn run_all() -> Result<(), TaskError> {
         return checks.finish();
     }
     settle_disk()?;
-    // Lab drills need both cores, so nothing runs beside them.
     slow_drills.extend(drills(&mut checks, in_lab));
     let left_out = target().join("left-out.txt");
     // The list of an earlier run must not be read as that of this one.
@@ -192,7 +191,9 @@ fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
 }
 
 fn run_drill(drill: &Exercise) -> Result<Held, TaskError> {
-    run_judging(drill.command(1).arg("--json").env("TMPDIR", temporary_folder()))
+    // In a lab on two cores, the partly optimised program often misses the short leases of `lan`.
+    let profile = if drill.needs_lab { "wan" } else { "lan" };
+    run_judging(drill.command(1, profile).arg("--json").env("TMPDIR", temporary_folder()))
 }
 
 fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
