@@ -74,7 +74,7 @@ enum Taken {
 
 /// Why an attempt brought no answer.
 enum Failed {
-    /// Nothing was sent: another upstream can be tried with the same request.
+    /// Another upstream can be tried: nothing was sent, or the request may be repeated.
     Unreached,
     /// It may have been acted upon.
     Lost(Problem),
@@ -272,7 +272,14 @@ impl Exchange {
                 error @ (Unanswered::Lost(_) | Unanswered::Malformed(_)) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer");
                     pool.failed(&upstream.target);
-                    return Err(Failed::Lost(Problem::Unreachable));
+                    // The kernel accepts connections for a dying process, and then resets them.
+                    let is_lost = matches!(error, Unanswered::Lost(_));
+                    let may_retry = is_lost && self.is_repeatable() && self.asked.room.is_none();
+                    return Err(if may_retry {
+                        Failed::Unreached
+                    } else {
+                        Failed::Lost(Problem::Unreachable)
+                    });
                 }
             }
             fresh = true;
