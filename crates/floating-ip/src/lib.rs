@@ -16,7 +16,6 @@ mod listen;
 mod loopback;
 mod netlink;
 mod ports;
-mod priority;
 mod provider;
 pub mod routed;
 
@@ -29,5 +28,4 @@ pub use netlink::{
     Forwarded, ForwardingError, HostFinding, LIT_AT_MOST, Listener, Listeners, Netlink, Program, clear,
     examine, forward_media, is_local, obstacle, packets_are_not_forwarded, take_over,
 };
-pub use priority::{Scheduling, raise_thread_priority};
 pub use provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};

@@ -1,11 +1,11 @@
-//! Whether the machine that measures ran evenly: drills judge milliseconds, and a machine that stood still for a third of
-//! a second (its hypervisor gave the processors to others, somebody suspended it) has measured itself. `OVERVIEW.md` has
-//! the argument and the numbers.
+//! Scheduling on this machine: the priority of threads, and the detection of stalls. See `OVERVIEW.md`.
 
 mod awake;
+mod priority;
 mod stolen;
 
 pub use awake::Awake;
+pub use priority::{Scheduling, raise_thread_priority};
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -14,10 +14,10 @@ use twinsite_agents::{Peers as _, tell};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{Release, ReleasedBy};
 use twinsite_floating_ip::guardian::{self, Ended, GuardianConfig, Releases};
-use twinsite_floating_ip::raise_thread_priority;
 use twinsite_host::live_credentials::{self, LiveCredentials};
 use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{config, service_manager, telemetry};
+use twinsite_machine::raise_thread_priority;
 use twinsite_model::NodeId;
 
 /// How long one node may take to answer.

@@ -13,7 +13,6 @@ use super::orphans;
 use super::presence::Presence;
 use crate::clock::Lease;
 use crate::connection::Connection;
-use crate::priority::raise_thread_priority;
 use std::io;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
+use twinsite_machine::raise_thread_priority;
 use twinsite_model::{HardwareAddress, Token};
 
 /// The longest moment for which an address is lit at a time: so long does a frozen holder's kernel go on answering.

@@ -12,10 +12,10 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::task::JoinError;
 use twinsite_agents::{set_urgent_runtime, urgent_runtime};
 use twinsite_consensus::{Consensus, ElectionBias, Identity, Options, RedbDisk, TokioRuntime};
-use twinsite_floating_ip::raise_thread_priority;
 use twinsite_host::config::Loaded;
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_host::telemetry;
+use twinsite_machine::raise_thread_priority;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{Incarnation, Timing};
 

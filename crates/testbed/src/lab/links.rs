@@ -101,6 +101,8 @@ fn open(
     ways: Vec<Vec<Option<Arc<Direction>>>>,
 ) -> Result<(tokio::runtime::Runtime, Carrier), LabError> {
     enter(namespace)?;
+    // Lease renewals cross these links, and must not wait for the clients of a drill.
+    twinsite_machine::raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(|error| LabError::Link(error.to_string()))?;
     let entered = runtime.enter();

@@ -27,7 +27,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinSet;
+use twinsite_machine::raise_thread_priority;
 use twinsite_model::SiteName;
 
 /// One relayed address: what nodes of `from` dial at `via` arrives at `target` in site `to`.
@@ -69,6 +71,9 @@ pub enum WanError {
         /// Why.
         source: io::Error,
     },
+    /// The relays' thread cannot be started.
+    #[error("cannot start the thread of the relays: {0}")]
+    Thread(#[source] io::Error),
     /// The kernel refused a packet filter.
     #[error("cannot cut {from} -> {to}: {source}")]
     Filter {
@@ -100,6 +105,16 @@ pub struct Wan {
     directions: Arc<BTreeMap<Pair, Arc<Direction>>>,
     listeners: BTreeMap<Pair, Vec<Arc<Relay>>>,
     tasks: JoinSet<()>,
+    /// Runs the relays between nodes, with the priority of lease renewals. Clients on the same machine must not delay the network.
+    runtime: Option<Runtime>,
+}
+
+impl Drop for Wan {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.runtime.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 impl Wan {
@@ -117,11 +132,18 @@ impl Wan {
             directions.entry((passage.to.clone(), passage.from.clone())).or_default();
         }
         let directions = Arc::new(directions);
-        let mut wan = Self { directions, listeners: BTreeMap::new(), tasks: JoinSet::new() };
+        let mut builder = Builder::new_multi_thread();
+        builder.enable_all().worker_threads(1).thread_name("wan").on_thread_start(|| {
+            raise_thread_priority();
+        });
+        let runtime = builder.build().map_err(WanError::Thread)?;
+        let urgent = runtime.handle().clone();
+        let mut wan =
+            Self { directions, listeners: BTreeMap::new(), tasks: JoinSet::new(), runtime: Some(runtime) };
         for passage in passages {
             let there = wan.direction(&passage.from, &passage.to)?;
             let back = wan.direction(&passage.to, &passage.from)?;
-            let relay = wan.relay(passage.via, passage.target, Route::Fixed(there, back), held)?;
+            let relay = wan.relay(&urgent, passage.via, passage.target, Route::Fixed(there, back), held)?;
             wan.listeners.entry((passage.from.clone(), passage.to.clone())).or_default().push(relay);
         }
         // Not among the listeners: whether an attempt crosses a cut is only known when the holder is.
@@ -131,18 +153,20 @@ impl Wan {
                 directions: Arc::clone(&wan.directions),
                 holder: Arc::clone(holder),
             };
-            wan.relay(passage.via, passage.target, route, held)?;
+            wan.relay(&Handle::current(), passage.via, passage.target, route, held)?;
         }
         Ok(wan)
     }
 
     fn relay(
         &mut self,
+        runtime: &Handle,
         via: SocketAddr,
         target: SocketAddr,
         route: Route,
         held: &Arc<impl Send + Sync + 'static>,
     ) -> Result<Arc<Relay>, WanError> {
+        let _entered = runtime.enter();
         let relay = Relay::listen(via, target, route).map_err(|source| WanError::Listen { via, source })?;
         let relay = Arc::new(relay);
         let (serving, held) = (Arc::clone(&relay), Arc::clone(held));

@@ -202,6 +202,7 @@ async fn pump(
             }
             read = from.read_buf(&mut buffer), if !ended && in_flight < IN_FLIGHT_MAX => {
                 // Bytes and errors that come in while the path is cut say nothing to the other end.
+                let shape = *changes.borrow();
                 let read = match read {
                     Ok(read) => read,
                     Err(_) if shape.cut => 0,
