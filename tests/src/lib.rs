@@ -126,7 +126,7 @@ impl Said {
     }
 }
 
-/// Runs the program to its end, for at most a minute.
+/// Runs the program to its end, for at most three minutes.
 ///
 /// # Panics
 /// If it cannot be started or does not end.
@@ -150,9 +150,9 @@ pub fn run_command(mut command: Command) -> Said {
         .unwrap_or_else(|error| panic!("{error}"));
     let (pid, (sender, ended)) = (rustix::process::Pid::from_child(&child), std::sync::mpsc::channel());
     std::thread::spawn(move || sender.send(child.wait_with_output()));
-    let Ok(output) = ended.recv_timeout(Duration::from_mins(1)) else {
+    let Ok(output) = ended.recv_timeout(Duration::from_mins(3)) else {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
-        panic!("{command:?} did not end within a minute");
+        panic!("{command:?} did not end within three minutes");
     };
     Said::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }

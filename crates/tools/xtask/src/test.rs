@@ -16,7 +16,7 @@ use twinsite_machine::Awake;
 
 /// Packages whose tests start whole clusters, which share two cores badly.
 const WITH_CLUSTERS: [&str; 3] = ["twinsite-tests", "twinsite-testbed", "twinsite-drill"];
-/// Priority of the tests that run beside the tests of crates and meetings.
+/// Priority of the tests that run beside the tests of crates.
 const SECOND_NICE: i32 = 10;
 /// Priority of work that only computes. It uses the processor time that clusters leave.
 const BACKGROUND_NICE: i32 = 19;
@@ -140,9 +140,10 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
         |checks: &mut Checks, part: Part| checks.check(part.name, || nextest.run(part)).unwrap_or_default();
     let timed = |checks: &mut Checks| {
         let lan = run_part(checks, Part::LAN);
-        let ((crates, meetings), wan) = side_by_side(
+        let meetings = run_part(checks, Part::MEETINGS);
+        let (crates, wan) = side_by_side(
             checks,
-            |checks| (run_part(checks, Part::CRATES), run_part(checks, Part::MEETINGS)),
+            |checks| run_part(checks, Part::CRATES),
             SECOND_NICE,
             |checks| run_part(checks, Part::WAN),
         );
@@ -191,9 +192,7 @@ fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
 }
 
 fn run_drill(drill: &Exercise) -> Result<Held, TaskError> {
-    // In a lab on two cores, the partly optimised program often misses the short leases of `lan`.
-    let profile = if drill.needs_lab { "wan" } else { "lan" };
-    run_judging(drill.command(1, profile).arg("--json").env("TMPDIR", temporary_folder()))
+    run_judging(drill.command(1, "lan").arg("--json").env("TMPDIR", temporary_folder()))
 }
 
 fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
