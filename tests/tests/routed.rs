@@ -187,6 +187,10 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     let gateway = in_namespace(&lab.namespace("clients"), || {
         let shown = Command::new("ip").args(["-oneline", "-4", "address", "show", "br0"]).output().unwrap();
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
+        // An ICMP redirect would tie the witness to the first owner.
+        for interface in ["all", "br0"] {
+            fs::write(format!("/proc/sys/net/ipv4/conf/{interface}/send_redirects"), "0").unwrap();
+        }
         let shown = String::from_utf8(shown.stdout).unwrap();
         shown.split_whitespace().nth(3).unwrap().split('/').next().unwrap().to_owned()
     });

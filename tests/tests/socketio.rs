@@ -24,8 +24,8 @@ use twinsite_tests::{
 const SOON: Duration = Duration::from_secs(60);
 const ROOMS: usize = 6;
 const PARTICIPANTS: usize = 24;
-/// With the timings of a wide-area network.
-const LEASE_MS: u64 = 3_000;
+/// The lease of `wan`, and 3 s for the client's reconnection.
+const GAP_MAX_MS: u64 = 6_000;
 
 /// What a participant says of itself.
 #[derive(Debug, Clone, Deserialize)]
@@ -242,16 +242,22 @@ fn percentile(sorted: &[u64], percent: usize) -> u64 {
     sorted[(sorted.len() * percent).div_ceil(100) - 1]
 }
 
+/// Returns the programs of a test that needs them and a lab.
+fn programs(what: &str) -> Option<SocketIo> {
+    lab_is_possible(what).then(|| SocketIo::installed(what))?
+}
+
 #[test]
 fn participants_of_a_lost_host_are_soon_back_in_their_rooms() {
-    let what = "real Socket.IO clients of a lost host";
-    if !lab_is_possible(what) {
-        return;
-    }
-    let Some(programs) = SocketIo::installed(what) else { return };
-    let with = lost_host(&programs, "on");
-    assert!(percentile(&with, 95) <= LEASE_MS + 3_000, "{with:?}");
-    let without = lost_host(&programs, "off");
-    // Who only listens believes in a dead connection for 20 to 45 s, until a ping of the server is overdue.
-    assert!(percentile(&without, 50) > 2 * percentile(&with, 95), "{without:?}, and with them {with:?}");
+    let Some(programs) = programs("real Socket.IO clients of a lost host") else { return };
+    let gaps = lost_host(&programs, "on");
+    assert!(percentile(&gaps, 95) <= GAP_MAX_MS, "{gaps:?}");
+}
+
+/// A client that only listens keeps a dead connection for 20 to 45 s, until the server's ping is overdue.
+#[test]
+fn without_tickle_acks_participants_wait_for_their_timeout() {
+    let Some(programs) = programs("real Socket.IO clients without tickle ACKs") else { return };
+    let gaps = lost_host(&programs, "off");
+    assert!(percentile(&gaps, 50) > 2 * GAP_MAX_MS, "{gaps:?}");
 }

@@ -272,9 +272,11 @@ impl Exchange {
                 error @ (Unanswered::Lost(_) | Unanswered::Malformed(_)) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer");
                     pool.failed(&upstream.target);
-                    // The kernel accepts connections for a dying process, and then resets them.
-                    let is_lost = matches!(error, Unanswered::Lost(_));
-                    let may_retry = is_lost && self.is_repeatable() && self.asked.room.is_none();
+                    // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
+                    // retried, because a request that crashes its upstream would crash the next one too.
+                    let is_reset = matches!(&error, Unanswered::Lost(error)
+                        if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe));
+                    let may_retry = is_reset && self.is_repeatable() && self.asked.room.is_none();
                     return Err(if may_retry {
                         Failed::Unreached
                     } else {

@@ -21,9 +21,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tokio_tungstenite::tungstenite::protocol::Message;
+use tokio_util::task::TaskTracker;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, HumanDuration, UpstreamProtocol};
 
@@ -238,41 +239,47 @@ async fn retries_have_an_end() {
 }
 
 /// An upstream that answers after a moment. It dies with its tasks.
-async fn mortal(tasks: &mut JoinSet<()>) -> SocketAddr {
+async fn mortal(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tasks.spawn(async move {
         let mut serving = JoinSet::new();
         loop {
             let (mut stream, _) = listener.accept().await.unwrap();
-            serving.spawn(async move {
+            serving.spawn(connections.track_future(async move {
                 while stream.read(&mut [0; 4_096]).await.is_ok_and(|count| count > 0) {
                     tokio::time::sleep(Duration::from_millis(5)).await;
                     stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.ok();
                 }
-            });
+            }));
         }
     });
     address
 }
 
-/// Sends 40 requests on one connection. All must succeed.
-async fn client(to: SocketAddr, answers: watch::Sender<usize>) {
+/// Sends 40 requests on one connection. Returns the time at which the last failed request was sent.
+async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant> {
     let mut stream = TcpStream::connect(to).await.unwrap();
-    let mut answer = vec![0; 4_096];
+    let (mut answer, mut failed) = (vec![0; 4_096], None);
     for _ in 0..40 {
+        let sent = Instant::now();
         stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\n\r\n").await.unwrap();
         let count = timeout(SOON, stream.read(&mut answer)).await.unwrap().unwrap();
         let text = String::from_utf8_lossy(&answer[..count]);
-        assert!(text.starts_with("HTTP/1.1 200 "), "{text}");
+        assert!(text.starts_with("HTTP/1.1 200 ") || text.starts_with("HTTP/1.1 502 "), "{text}");
+        failed = text.starts_with("HTTP/1.1 502 ").then_some(sent).or(failed);
         answers.send_modify(|answers| *answers += 1);
     }
+    failed
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_upstream_fails_no_idempotent_request() {
-    let (mut victim, mut survivor) = (JoinSet::new(), JoinSet::new());
-    let upstreams = [("mortal", mortal(&mut victim).await), ("other", mortal(&mut survivor).await)];
+async fn a_killed_upstream_takes_only_its_requests_in_flight_along() {
+    let (mut victim, mut survivor, connections) = (JoinSet::new(), JoinSet::new(), TaskTracker::new());
+    let upstreams = [
+        ("mortal", mortal(&mut victim, connections.clone()).await),
+        ("other", mortal(&mut survivor, TaskTracker::new()).await),
+    ];
     let bench = Bench::with(&upstreams, |spec| {
         spec.routes[1].balance = Balance::RoundRobin;
         spec.health.eject_after = 5;
@@ -283,15 +290,23 @@ async fn a_killed_upstream_fails_no_idempotent_request() {
     let clients: JoinSet<_> = (0..100).map(|_| client(bench.own, answers.clone())).collect();
     progress.wait_for(|answers| *answers >= 500).await.unwrap();
     victim.shutdown().await;
+    connections.close();
+    connections.wait().await;
+    let killed = Instant::now();
     assert!(*progress.borrow() < 3_900, "the clients ended before the kill");
-    clients.join_all().await;
+    let late = clients.join_all().await.into_iter().flatten().filter(|sent| *sent > killed);
+    assert_eq!(late.count(), 0, "clients with a failed request after the kill");
 }
 
 #[tokio::test]
-async fn only_idempotent_requests_are_retried_after_a_new_connection_is_lost() {
-    let dying = scripted(|mut stream| async move { drop(stream.read(&mut [0; 4_096]).await) }).await;
-    let upstreams = [("dying", dying), ("good", upstream("good").await)];
-    let bench = Bench::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
-    assert!(ask(bench.own, &get("/web/").replace("GET", "POST")).await.starts_with("HTTP/1.1 502 "));
-    assert_eq!(who_answers(&bench, 1).await, BTreeMap::from([("good".to_owned(), 1)]));
+async fn only_an_idempotent_request_on_a_reset_connection_goes_to_another_upstream() {
+    // Closing with unread bytes sends a reset.
+    for (method, bytes_read, status) in [("GET", 1, "200"), ("POST", 1, "502"), ("GET", 4_096, "502")] {
+        let bad =
+            scripted(move |mut stream| async move { drop(stream.read(&mut vec![0; bytes_read]).await) });
+        let upstreams = [("bad", bad.await), ("good", upstream("good").await)];
+        let bench = Bench::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
+        let answer = ask(bench.own, &get("/web/").replace("GET", method)).await;
+        assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{method}, {bytes_read}: {answer}");
+    }
 }

@@ -182,8 +182,10 @@ async fn a_target_that_is_down_resets() {
     let bench = Bench::new().await;
     let via = bench.via;
     drop(bench.target);
-    let mut near = timeout(PATIENCE, TcpStream::connect(via)).await.unwrap().unwrap();
-    is_reset(&mut near).await;
+    match timeout(PATIENCE, TcpStream::connect(via)).await.unwrap() {
+        Ok(mut near) => is_reset(&mut near).await,
+        Err(error) => assert_eq!(error.kind(), io::ErrorKind::ConnectionReset),
+    }
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@
 //! [`WITHIN`] ticks from before its node asked whether the errand stands; that node's clock may be slow, so that it
 //! really ends up to [`DRIFT`] later; who recalls waits [`WAIT`].
 
-use stateright::{Checker, Model, Property};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const WITHIN: u8 = 1;
 const DRIFT: u8 = 1;
@@ -341,7 +341,8 @@ fn with_every_rule_one_call_is_made_at_a_time_and_in_order() {
 #[test]
 fn without_any_one_rule_calls_meet_or_overtake_each_other() {
     for rule in Without::ALL {
-        let checker = Errands(Some(rule)).checker().threads(threads()).spawn_bfs().join();
+        let checker = Errands(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
+        let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("one call at a time, and in order");
         let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and nothing is ever wrong"));
         println!("without {rule:?}: {:?}", path.into_actions());

@@ -6,7 +6,7 @@
 //! one restart of the first owner, one renewal of each node under way, one forced recovery, a few ticks. A lease lasts [`LEASE`] ticks from its renewal's *send*
 //! time; a holder's clock may be slow, so that it really ends up to [`DRIFT`] later; a fence waits [`WAIT`].
 
-use stateright::{Checker, Model, Property};
+use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
 
 const LEASE: u8 = 1;
@@ -455,7 +455,8 @@ fn with_every_rule_no_two_nodes_ever_answer() {
 #[test]
 fn without_any_one_rule_two_nodes_answer() {
     for rule in Without::ALL {
-        let checker = Lease(Some(rule)).checker().threads(threads()).spawn_bfs().join();
+        let checker = Lease(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
+        let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("at most one node answers");
         let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and nothing is ever wrong"));
         println!("without {rule:?}: {:?}", path.into_actions());

@@ -15,7 +15,8 @@ struct Says(Serving);
 impl Accepted for Says {
     fn accept(&self, mut stream: TcpStream) {
         stream.set_nonblocking(false).unwrap();
-        write!(stream, "{}", self.0.token()).unwrap();
+        // The client may have closed already.
+        write!(stream, "{}", self.0.token()).ok();
     }
 }
 
