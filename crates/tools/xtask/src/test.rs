@@ -150,8 +150,10 @@ fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
         [lan, crates, meetings, wan].concat()
     };
     let (timed, logic) = side_by_side(checks, timed, BACKGROUND_NICE, |checks| {
+        // The simulation comes last, because it uses every core until its end.
+        let logic = run_part(checks, Part::LOGIC);
         background(checks);
-        run_part(checks, Part::LOGIC)
+        logic
     });
     let failed = [timed, logic].concat();
     if !failed.is_empty() && checks.check("retry of failed tests", || nextest.retry(&failed)).is_some() {
