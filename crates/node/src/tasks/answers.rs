@@ -97,7 +97,10 @@ fn quiet(reason: &QuietReason) -> v1::QuietReason {
         ),
         QuietReason::LeaderYoung { remaining } => (
             "leader-young",
-            format!("the leader is new and listens to everybody for another {} ms", remaining.as_millis()),
+            format!(
+                "the leader waits up to {} ms for reports of nodes, after an election or an owner's crash",
+                remaining.as_millis()
+            ),
             &[],
         ),
         QuietReason::FailoverPending { why } => (

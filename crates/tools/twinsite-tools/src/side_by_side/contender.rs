@@ -124,7 +124,8 @@ impl Contender for WithTwinsite {
                 self.repair()?;
                 let left = deadline.saturating_duration_since(Instant::now());
                 match engine::made_ready(&mut self.cluster, self.api.as_ref(), leader, left).await {
-                    Ok(_) => return Ok(()),
+                    // Without the reset, three faults in a row count as a crash loop, and the third move waits.
+                    Ok(_) => return Ok(self.api.reset_breaker().await?),
                     Err(error) if left.is_zero() => return Err(error.into()),
                     Err(_) => sleep(READY_AGAIN).await,
                 }
