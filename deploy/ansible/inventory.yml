@@ -1,5 +1,5 @@
-# Two sites with two proxies each, and a witness elsewhere. The names are those of cluster.toml. `twinsite_instances` are the
-# meeting instances that run on a host: they read what they announce in /run/twinsite/announced.
+# Two sites with two proxies each, and a witness elsewhere. The names match cluster.toml. `twinsite_instances` lists the
+# meeting instances on a host, which read their announced address in /run/twinsite/announced.
 twinsite:
   hosts:
     gra-1: { ansible_host: 10.1.0.1, twinsite_instances: [gra-meet-1, gra-meet-2] }
@@ -12,7 +12,7 @@ twinsite:
     twinsite_package: files/twinsite_0.1.0_amd64.deb # made by `cargo xtask package`
     twinsite_cluster_file: files/cluster.toml
     twinsite_credentials: files/credentials # ca.pem, and for each host a folder with node.pem, node.key and passwords
-    # One host of a new cluster brings it to life.
+    # The one host that bootstraps a new cluster.
     twinsite_bootstrap: gra-1
-    # Where Prometheus finds each host.
+    # The metrics address of each host.
     twinsite_metrics: "{{ ansible_host }}:7102"

@@ -1,5 +1,5 @@
-# Brings a cluster to life, or a further host into line: ansible-playbook --inventory inventory.yml site.yml
-# It restarts nothing. What it changes on a host that runs counts from the next start: upgrade.yml does that, one at a time.
+# Sets up a cluster, or configures a further host: ansible-playbook --inventory inventory.yml site.yml
+# It restarts no service. Changes on a running host take effect at the next start; upgrade.yml restarts one host at a time.
 - name: Install and configure
   hosts: twinsite
   become: true
@@ -10,13 +10,13 @@
     twinsite_cluster: "{{ twinsite_nodes | regex_search('(?m)^cluster = \"([^\"]+)\"', '\\1') | first }}"
     twinsite_api: "{{ twinsite_nodes | regex_findall('(?m)^api = \"([^\"]+)\"') }}"
   tasks:
-    - name: Bring the package
+    - name: Copy the package
       ansible.builtin.copy:
         src: "{{ twinsite_package }}"
         dest: "/var/cache/apt/archives/{{ twinsite_package | basename }}"
         mode: "0644"
 
-    - name: Install the package, which starts and restarts nothing
+    - name: Install the package, without starting or restarting services
       ansible.builtin.apt:
         deb: "/var/cache/apt/archives/{{ twinsite_package | basename }}"
 
@@ -28,7 +28,7 @@
         group: twinsite
         mode: "0640"
 
-    - name: Write what this host knows by itself
+    - name: Write this host's settings
       ansible.builtin.template:
         src: "{{ item }}.j2"
         dest: "/etc/twinsite/{{ item }}"
@@ -37,7 +37,7 @@
         mode: "0640"
       loop: [node.toml, client.toml]
 
-    - name: Bring the cluster's authority, and this host's certificate, key and passwords
+    - name: Copy the cluster's authority, and this host's certificate, key and passwords
       ansible.builtin.copy:
         src: "{{ item }}"
         dest: /etc/twinsite/credentials/
@@ -49,11 +49,11 @@
         - "{{ twinsite_credentials }}/{{ inventory_hostname }}/"
       no_log: true
 
-    - name: Have services that run use a renewed certificate, which systemd hands over only when they start
+    - name: Pass a renewed certificate to running services, because systemd does so only at their start
       ansible.builtin.command: twinsite certificates install
       changed_when: false
 
-    - name: Check the host as the node will find it
+    - name: Check the host and its configuration
       ansible.builtin.command: twinsite check --config /etc/twinsite/node.toml
       changed_when: false
 
@@ -70,7 +70,7 @@
         state: started
       loop: [twinsite-guardian, twinsite-node]
 
-    - name: Wait until the host hears a quorum
+    - name: Wait for a quorum
       ansible.builtin.command: twinsite status --json
       register: twinsite_status
       until: twinsite_status.rc == 0 and (twinsite_status.stdout | from_json).quorum

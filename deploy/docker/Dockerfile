@@ -1,4 +1,4 @@
-# The program of the Debian package, by itself. From the project's folder:
+# An image with only the program from the Debian package. Build it in the project's folder:
 #   cargo xtask package
 #   docker build --file deploy/docker/Dockerfile --tag twinsite target/package
 ARG BASE=debian:bookworm-slim
@@ -8,7 +8,7 @@ COPY twinsite_*.deb /package/
 RUN dpkg-deb --extract /package/twinsite_*.deb /package/files
 
 FROM ${BASE}
-# For those whose certificates public authorities have signed: Redis by TLS, providers.
+# Public authorities, for Redis over TLS and for providers' APIs.
 RUN test -x /usr/sbin/update-ca-certificates || { apt-get update \
  && apt-get install --yes --no-install-recommends ca-certificates \
  && rm --recursive /var/lib/apt/lists/*; }

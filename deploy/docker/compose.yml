@@ -1,14 +1,14 @@
-# One host of a cluster: its node, and the guardian that outlives it. /etc/twinsite holds the same files as without
-# containers (HA_SETUP.md, section 2). `docker compose up --detach`; to end, `docker compose stop node`, then `guardian`.
+# One host of a cluster: its node and its guardian. /etc/twinsite holds the same files as without containers (HA_SETUP.md).
+# Start with `docker compose up --detach`. To stop, run `docker compose stop node`, then the same for `guardian`.
 
 x-host: &host
   image: twinsite
-  # The addresses are the host's own: a floating IP is put on its interface, and clients are seen with theirs.
+  # The floating IP goes on the host's interface, and the proxy must see the clients' real addresses.
   network_mode: host
-  # The guardian ends a node that hangs by the number of its process, which both must see alike. Neither may live in the
-  # other's space: it would end with it.
+  # The guardian kills a hung node by its process id, so both need the same PID namespace. It must be the host's, because a
+  # container's namespace ends with that container.
   pid: host
-  # User 0 of the container, with nothing of root's rights but what is named.
+  # Runs as user 0, with only the capabilities listed below.
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   read_only: true
@@ -16,7 +16,7 @@ x-host: &host
   volumes:
     - /etc/twinsite:/etc/twinsite:ro
     - /var/lib/twinsite:/var/lib/twinsite
-    # Where meeting instances read what they announce.
+    # Meeting instances read their announced address here.
     - /run/twinsite/announced:/run/twinsite/announced
   logging:
     driver: local
@@ -26,7 +26,7 @@ services:
     <<: *host
     command: [guardian, --config, /etc/twinsite/node.toml, --log, json]
     cap_add: [IPC_LOCK, NET_ADMIN, NET_BIND_SERVICE]
-    # The last process that the kernel ends when memory runs out.
+    # Exempt from the OOM killer.
     oom_score_adj: -1000
     ulimits:
       memlock: -1
@@ -39,5 +39,5 @@ services:
     oom_score_adj: -500
     ulimits:
       nofile: 65536
-    # Clients and floating IPs are handed over before it ends.
+    # Time to hand over clients and floating IPs.
     stop_grace_period: 45s

@@ -1,4 +1,4 @@
-# promtool test rules alerts_test.yml: each alert is seen to fire for what it is about, and none beside it.
+# promtool test rules alerts_test.yml: checks that each alert fires for its condition, and that no other alert does.
 rule_files:
   - alerts.yml
 evaluation_interval: 15s
@@ -12,7 +12,7 @@ tests:
       - { series: 'up{job="node-exporter", instance="sbg-1"}', values: "0x240" }
       - { series: 'twinsite_quorum_known{job="twinsite-meet", instance="gra-1"}', values: "1x240" }
       - { series: 'twinsite_quorum_known{job="twinsite-meet", instance="sbg-1"}', values: "1x240" }
-      # One scrape sees the old owner, the next one the new: both at once, or nobody, for a moment.
+      # One scrape sees the old owner and the next one the new owner, so two nodes or none appear to answer for a moment.
       - { series: 'twinsite_floating_ip_answers{job="twinsite-meet", ip="public", instance="gra-1"}', values: "1x20 1 0x40 0 1x177" }
       - { series: 'twinsite_floating_ip_answers{job="twinsite-meet", ip="public", instance="sbg-1"}', values: "0x20 1 1x40 0 0x177" }
       - { series: 'twinsite_alarm{job="twinsite-meet", alarm="redundancy-lost", instance="gra-1"}', values: "0x240" }
@@ -140,7 +140,7 @@ tests:
           - { labels: '{alertname="TwinsitePaused"}', value: 1 }
           - { labels: '{alertname="TwinsiteVersionsDiffer"}', value: 1 }
 
-  # As HA_SETUP.md has it.
+  # The query from docs/redis.md.
   - name: how many bytes replicas of a managed Redis are behind
     interval: 15s
     input_series:

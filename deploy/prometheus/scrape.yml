@@ -1,4 +1,4 @@
-# For prometheus.yml: the nodes of a cluster. The name of the job begins with `twinsite`; give each cluster its own.
+# Scrape job for prometheus.yml. Give each cluster its own job, with a name that begins with `twinsite`.
 scrape_configs:
   - job_name: twinsite-meet
     scrape_interval: 5s

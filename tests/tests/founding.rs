@@ -1,5 +1,5 @@
-//! A cluster out of nothing but what the guide, `HA_SETUP.md`, says to type: five hosts in a network of their own, the commands copied from the
-//! document as they stand there. Only `scp` and `systemctl` are ours, which do to a folder what they would do to a host.
+//! Sets up a cluster of five hosts in network namespaces, with the verbatim commands of `HA_SETUP.md`.
+//! Only `scp` and `systemctl` are stubs, which act on a folder instead of a host.
 
 use serde_json::Value;
 use std::fs;
@@ -11,18 +11,18 @@ use twinsite_tests::{lab_is_possible, program, retry, wait_until};
 
 const GUIDE: &str = include_str!("../../HA_SETUP.md");
 const HOSTS: [&str; 5] = ["10.1.0.1", "10.1.0.2", "10.2.0.1", "10.2.0.2", "10.3.0.1"];
-/// Whoever runs the cluster.
+/// Address of the operator's machine.
 const DESK: &str = "10.0.0.9";
 const SOON: Duration = Duration::from_secs(60);
 
-/// Copies what was to go to a host by SSH into its folder.
+/// Stub of `scp` that copies into the folder of the target host.
 const SCP: &str = r#"#!/bin/sh
 [ "$1" = -r ] || exit 64
 host="${3#root@}"
 cp -r "$2" "$HOSTS/${host%%:*}${host#*:}"
 "#;
 
-/// Starts units as they are in `deploy/systemd`, as far as a folder can.
+/// Stub of `systemctl` that runs the `ExecStart` line of the units in `deploy/systemd`.
 const SYSTEMCTL: &str = r#"#!/bin/sh
 [ "$1 $2" = "enable --now" ] || exit 64
 shift 2
@@ -34,7 +34,7 @@ for unit in "$@"; do
 done
 "#;
 
-/// Hosts on one switch, each with folders of its own.
+/// Hosts on one switch, each with its own folders.
 struct Hosts {
     folder: tempfile::TempDir,
     prefix: String,
@@ -89,11 +89,11 @@ impl Hosts {
         self.folder.path().join(host)
     }
 
-    /// A shell on a host, with its folders where the system has them.
+    /// Runs a shell command on a host, with the host's folders mounted at the system paths.
     fn shell(&self, host: &str, line: &str) -> Output {
         let home = self.of(host);
         let mounts = ["etc", "var/lib", "run"].map(|folder| {
-            // Over the whole folder that holds it, so that nothing is made on this machine; what else is there stays in reach.
+            // An overlay on the parent folder leaves this machine unchanged, and keeps its other files visible.
             format!(
                 "mkdir -p {0}/upper/{folder} {0}/scratch/{folder} && \
                  mount -t overlay overlay -o lowerdir=/{folder},upperdir={0}/upper/{folder},workdir={0}/scratch/{folder} /{folder} && \
@@ -114,7 +114,7 @@ impl Hosts {
             .unwrap()
     }
 
-    /// The same, which must succeed.
+    /// Runs a shell command on a host, asserts its success, and returns its output.
     #[track_caller]
     fn run(&self, host: &str, line: &str) -> String {
         let output = self.shell(host, line);
@@ -129,7 +129,7 @@ impl Hosts {
 }
 
 impl Hosts {
-    /// Starts the meeting instances and every host, and waits until somebody owns the address. What `status` says then.
+    /// Starts the meeting instances and every host, and returns the status once the address has an owner.
     fn come_to_life(&self, start: &str, ask: &str) -> Value {
         for (host, name) in [("10.1.0.1", "gra-meet-1"), ("10.2.0.1", "sbg-meet-1")] {
             let start = format!(
@@ -148,7 +148,7 @@ impl Hosts {
         })
     }
 
-    /// What the guide says to try next, on a way that is well and on one that loses large packets without a word.
+    /// Runs `check --network` on a healthy network, then on one that silently drops large packets.
     fn try_the_network(&self, host: &str) {
         let check = "twinsite check --config /etc/twinsite/node.toml --network";
         self.run(host, check);
@@ -190,13 +190,13 @@ impl Drop for Hosts {
     fn drop(&mut self) {
         for host in HOSTS.iter().copied().chain([DESK, "switch"]) {
             let namespace = self.namespace(host);
-            // It ends what runs there first: a namespace without a name goes on.
+            // Kill the processes first, because they would keep a deleted namespace alive.
             sh(&format!("ip netns pids {namespace} | xargs -r kill -9; ip netns delete {namespace}"));
         }
     }
 }
 
-/// The commands below a heading of the guide, block by block.
+/// Returns the shell blocks in one section of the guide.
 fn commands(heading: &str) -> Vec<String> {
     let (_, section) =
         GUIDE.split_once(&format!("\n{heading}\n")).unwrap_or_else(|| panic!("no section {heading}"));
@@ -211,8 +211,8 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
         return;
     }
     let hosts = Hosts::new();
-    let [_install, found, bring, start, ask] =
-        commands("## 2. From nothing to a cluster").try_into().unwrap();
+    let [_install, found, _found_at_ovh, bring, start, ask] =
+        commands("## From servers to a cluster").try_into().unwrap();
     hosts.run(DESK, &found);
     hosts.run(DESK, &bring);
     let status = hosts.come_to_life(&start, &ask);
@@ -221,7 +221,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
 
     hosts.try_the_network("10.2.0.1");
 
-    // A host that makes its key itself, on a machine that had one before.
+    // An invited host creates its own key, here on a machine that already has one.
     let invited = std::thread::scope(|scope| {
         let inviting = scope.spawn(|| {
             hosts.run(
@@ -249,7 +249,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     });
     assert!(invited.contains("sbg-2 has its files"), "{invited}");
 
-    // Who may only look.
+    // A viewer can read, but cannot make changes.
     hosts.run(DESK, "twinsite certify eva --role viewer --folder meet");
     let client = "--client meet/people/eva/client.toml";
     hosts.run(DESK, &format!("twinsite status {client} && twinsite switchover --to sbg --plan {client}"));
@@ -259,7 +259,7 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
 
     hosts.replace_sbg_2(&start);
 
-    // Everything is lost but the folder.
+    // All hosts are lost, and only the cluster's folder remains.
     let owner = |status: &Value| status["floating_ips"][0]["owner"]["token"].to_string();
     hosts.run(DESK, "twinsite backup --folder meet --client meet/people/admin/client.toml");
     for host in HOSTS {
@@ -270,6 +270,6 @@ fn the_guide_leads_from_nothing_to_a_cluster() {
     let after = hosts.come_to_life(&start, &ask);
     assert!(
         owner(&after) > owner(&status),
-        "what remembers the former cluster takes this one for the newer: {after:#}"
+        "the restored cluster must have a newer token than the former one: {after:#}"
     );
 }

@@ -1,4 +1,4 @@
-//! Alerts and dashboard ask only for what a running node exports, and each alert says where its remedy is written.
+//! Checks that the alerts and the dashboard query only exported metrics, and that each alert has a runbook.
 
 use regex_lite::Regex;
 use serde_json::Value;
@@ -12,14 +12,14 @@ use twinsite_tests::{Lab, http_get, left_out, retry, run_command};
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/twinsite.json");
-const GUIDE: &str = include_str!("../../HA_SETUP.md");
+const GUIDE: &str = include_str!("../../docs/alarms.md");
 const DEPLOY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/prometheus");
 const SOON: Duration = Duration::from_secs(30);
 
-/// Labels that Prometheus adds, and the names that it makes itself.
+/// Labels that Prometheus adds.
 const OF_PROMETHEUS: [&str; 2] = ["job", "instance"];
 
-/// The names of metrics, and for each label the values that were seen.
+/// The exported metric names, and the observed values of each label.
 #[derive(Default)]
 struct Exported {
     names: BTreeSet<String>,
@@ -38,7 +38,7 @@ impl Exported {
         }
     }
 
-    /// What a query asks for and nobody exports.
+    /// Returns the metrics and labels of a query that no node exports.
     fn missing(&self, query: &str) -> Vec<String> {
         let name = Regex::new(r"\b(twinsite|process)_[a-z_]+\b").unwrap();
         let unknown = name.find_iter(query).map(|found| found.as_str());
@@ -64,7 +64,7 @@ fn scrape(address: SocketAddr) -> String {
     http_get(address, "/metrics").unwrap().split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-/// The queries of the alerts, which may go on in further lines.
+/// Returns the queries of the alerts, which may span several lines.
 fn alert_queries() -> Vec<String> {
     let query = Regex::new(r"(?m)^        expr: (\|\n(?: {10}.*\n)+|.*\n)").unwrap();
     query.captures_iter(ALERTS).map(|found| found[1].to_owned()).collect()
@@ -94,7 +94,7 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
     let lab = Lab::start_shaped(Store::Embedded, Profile::Lan, shape).await;
     let nodes: Vec<_> =
         lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
-    // Certificates are read, and upstreams probed, a moment after the start.
+    // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.
     let exported = retry("every queried metric", SOON, || {
         let mut exported = Exported::default();
         for node in &nodes {
@@ -108,7 +108,7 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
             Err(format!("{missing:?} not in {:?}", exported.names))
         }
     });
-    // The check itself can fail.
+    // The check must detect an unknown metric, label and label value.
     assert_eq!(exported.missing(r#"sum by (jib) (twinsite_leeds{alarm="drift", class="6xx"})"#).len(), 3);
 }
 
@@ -117,7 +117,7 @@ fn each_alert_names_its_section_of_the_guide() {
     let alert = Regex::new(r"- alert: (\w+)").unwrap();
     for found in alert.captures_iter(ALERTS) {
         let name = &found[1];
-        let runbook = format!("runbook: \"HA_SETUP.md#{}\"", name.to_lowercase());
+        let runbook = format!("runbook: \"docs/alarms.md#{}\"", name.to_lowercase());
         assert!(ALERTS.contains(&runbook), "{runbook}");
         let section =
             GUIDE.split(&format!("\n### {name}\n")).nth(1).unwrap_or_else(|| panic!("no section {name}"));

@@ -1,4 +1,4 @@
-- name: Wait until the cluster can do without this node
+- name: Wait until the cluster tolerates the loss of this node
   ansible.builtin.command: twinsite status --json
   register: twinsite_before
   until: >-
@@ -9,17 +9,17 @@
   delay: 2
   changed_when: false
 
-- name: Bring the package
+- name: Copy the package
   ansible.builtin.copy:
     src: "{{ twinsite_package }}"
     dest: "/var/cache/apt/archives/{{ twinsite_package | basename }}"
     mode: "0644"
 
-- name: Install the package; the node goes on with the former version
+- name: Install the package; the running node keeps the former version
   ansible.builtin.apt:
     deb: "/var/cache/apt/archives/{{ twinsite_package | basename }}"
 
-- name: Move its floating IPs away, so that nobody's request fails
+- name: Move its floating IPs away, so that no request fails
   ansible.builtin.command: "twinsite switchover --ip {{ item.name }}"
   loop: "{{ (twinsite_before.stdout | from_json).floating_ips }}"
   loop_control:
@@ -27,7 +27,7 @@
   when: (item.owner | default({}, true)).node | default('') == inventory_hostname
   changed_when: true
 
-- name: Stop the node, which lets go of everything in good order
+- name: Stop the node gracefully
   ansible.builtin.systemd:
     name: twinsite-node
     state: stopped
@@ -43,7 +43,7 @@
     name: twinsite-node
     state: started
 
-- name: Wait until the others hear it, and it leaves as much room for failures as before
+- name: Wait until the node reports, and the cluster tolerates as many failures as before
   ansible.builtin.command: twinsite status --json
   register: twinsite_after
   until: >-
