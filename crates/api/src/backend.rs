@@ -1,4 +1,4 @@
-//! What the services need of a node.
+//! The interface that a node implements for the API services.
 
 use crate::error::ApiError;
 use crate::v1;
@@ -10,73 +10,74 @@ use twinsite_model::{
     Revision, RoomKey, State, Token, UpstreamName,
 };
 
-/// What surrounds every change.
+/// Metadata that accompanies every mutating call.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mutation {
-    /// The caller's id, so that a repetition is recognised.
+    /// Request id chosen by the caller, so that a retry is recognised.
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
 }
 
-/// What came of it.
+/// Result of a move request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct MoveAnswer {
-    /// The operation to follow; none when only planned.
+    /// The operation to follow; `None` for a plan-only request.
     pub operation: Option<OperationId>,
     /// The state's revision.
     pub revision: Revision,
-    /// Set when only planned.
+    /// The plan; set only for a plan-only request.
     pub plan: Option<v1::Plan>,
 }
 
-/// Where a room is.
+/// The placement of a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoomPlace {
     /// The room's key.
     pub room: RoomKey,
-    /// Its upstream.
+    /// The upstream that serves the room.
     pub upstream: UpstreamName,
-    /// The token under which it was placed.
+    /// The token under which the room was placed.
     pub token: Token,
-    /// People in it, as far as this node has heard lately.
+    /// Number of participants, according to the latest reports that this node received.
     pub participants: u32,
 }
 
-/// A drill that a person wants.
+/// An operator's request to run a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrillCall {
-    /// What surrounds it.
+    /// Request id and expected revision.
     pub mutation: Mutation,
     /// The scenario, as text.
     pub scenario: String,
-    /// What messages call the scenario.
+    /// Name of the scenario file, for messages.
     pub file: String,
-    /// The address; none for the only one.
+    /// The floating IP; `None` selects the only one.
     pub ip: Option<FloatingIpName>,
-    /// Say what would be done, and do nothing.
+    /// Preview the drill without running it.
     pub dry_run: bool,
 }
 
-/// How a drill goes, message by message. The drill goes on when nobody listens any more.
+/// Stream of a drill's progress messages. Dropping the receiver does not stop the drill.
 pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse, ApiError>>;
 
-/// A node, as the services see it. Changes go through the leader: a node that does not lead says who does.
+/// A node, as the services use it. Only the leader accepts changes; other nodes return a leader hint.
 #[tonic::async_trait]
 pub trait Backend: Send + Sync + 'static {
-    /// This node.
+    /// Returns this node's id and name.
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
     fn local_state(&self) -> Arc<State>;
-    /// The state as of now, by a quorum round.
+    /// Returns the current state, confirmed by a quorum round.
     async fn linearizable(&self) -> Result<Arc<State>, ApiError>;
-    /// How the cluster is, as far as this node knows.
+    /// Returns this node's view of the cluster's health.
     async fn health(&self) -> v1::ClusterHealth;
     /// Adds the newest probe results and announcements to the agreed state of the upstreams. A follower has none.
     async fn refresh_upstreams(&self, upstreams: &mut [v1::UpstreamState]);
-    /// Whether this node knows that a quorum exists, and how long ago it last knew.
+    /// Returns whether this node knows of a quorum, and the time since the last confirmation.
     fn quorum(&self) -> (bool, Option<Duration>);
-    /// Why things are as they are. Only the leader knows all; any node explains what it has itself, if that is asked for.
+    /// Explains the placement of a floating IP. The full explanation needs the leader; on request, any node
+    /// explains its local view.
     async fn explain(
         &self,
         ip: FloatingIpName,
@@ -90,7 +91,7 @@ pub trait Backend: Send + Sync + 'static {
         request: MoveRequest,
         plan_only: bool,
     ) -> Result<MoveAnswer, ApiError>;
-    /// Calls a move off.
+    /// Aborts a move.
     async fn abort(
         &self,
         caller: &str,
@@ -98,7 +99,7 @@ pub trait Backend: Send + Sync + 'static {
         ip: FloatingIpName,
         reason: String,
     ) -> Result<Revision, ApiError>;
-    /// Stops automatic moves for a while.
+    /// Pauses automatic moves for a limited time.
     async fn pause(
         &self,
         caller: &str,
@@ -108,7 +109,7 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Revision, ApiError>;
     /// Ends the pause.
     async fn resume(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError>;
-    /// Begins or ends the draining of an upstream.
+    /// Starts or stops draining an upstream.
     async fn set_drain(
         &self,
         caller: &str,
@@ -119,7 +120,7 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Revision, ApiError>;
     /// Closes the breaker.
     async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError>;
-    /// Makes the Redis beside another node primary.
+    /// Promotes the Redis server of another node to primary.
     async fn switch_redis(
         &self,
         caller: &str,
@@ -127,7 +128,7 @@ pub trait Backend: Send + Sync + 'static {
         to: NodeId,
         reason: String,
     ) -> Result<Revision, ApiError>;
-    /// Replaces the specification, which was validated.
+    /// Replaces the specification with a validated one.
     async fn apply_spec(
         &self,
         caller: &str,
@@ -136,18 +137,18 @@ pub trait Backend: Send + Sync + 'static {
     ) -> Result<Revision, ApiError>;
     /// Adds or changes a node.
     async fn put_node(&self, caller: &str, mutation: Mutation, node: NodeSpec) -> Result<Revision, ApiError>;
-    /// Takes a node out for good. Returns whether the consensus counts without it already.
+    /// Removes a node permanently. Also returns whether the node has already left the Raft membership.
     async fn retire_node(
         &self,
         caller: &str,
         mutation: Mutation,
         node: NodeId,
     ) -> Result<(Revision, bool), ApiError>;
-    /// The lowest node id above all that were ever used.
+    /// Returns the lowest node id above all ids ever used.
     fn next_node_id(&self) -> NodeId;
-    /// Certificates that nodes use now, and those that were withdrawn.
+    /// Lists the certificates that nodes use now, and the withdrawn ones.
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError>;
-    /// Withdraws a certificate before its end.
+    /// Withdraws a certificate before it expires.
     async fn withdraw_certificate(
         &self,
         caller: &str,
@@ -155,26 +156,26 @@ pub trait Backend: Send + Sync + 'static {
         serial: CertificateSerial,
         reason: String,
     ) -> Result<Revision, ApiError>;
-    /// Gives this node a new certificate of its own.
+    /// Installs a new certificate on this node.
     async fn install_certificate(
         &self,
         caller: &str,
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError>;
-    /// Hands leadership over.
+    /// Transfers leadership to another node.
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError>;
-    /// Runs a drill on this node, whoever leads; or says what it would do.
+    /// Runs or previews a drill on this node, which need not be the leader.
     async fn run_drill(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError>;
-    /// Asks for the end of the drill that runs, wherever it does.
+    /// Requests that the running drill stop, on whichever node it runs.
     async fn abort_drill(
         &self,
         caller: &str,
         mutation: Mutation,
         reason: String,
     ) -> Result<Revision, ApiError>;
-    /// Rooms in this node's memory, in the order of their keys.
+    /// Returns the rooms in this node's memory, sorted by key.
     fn pins(&self) -> Vec<RoomPlace>;
-    /// Gives a room another place, and says where it is then.
+    /// Moves a room to another upstream. Returns the room's upstream after the call.
     async fn move_room(
         &self,
         caller: &str,
@@ -182,6 +183,6 @@ pub trait Backend: Send + Sync + 'static {
         from: UpstreamName,
         to: UpstreamName,
     ) -> Result<UpstreamName, ApiError>;
-    /// Open connections through each node that was heard of.
+    /// Returns the open connections of each node that has reported them.
     fn connections(&self) -> v1::ListConnectionsResponse;
 }

@@ -1,5 +1,5 @@
-//! The client that commands, drills and programs use: it finds the leader, survives the loss of single nodes, and
-//! bounds everything in time.
+//! The API client for commands, drills and programs. It finds the leader, tolerates the loss of single nodes,
+//! and gives every call a deadline.
 
 mod calls;
 mod certificates;
@@ -24,10 +24,10 @@ use twinsite_model::dial::DialMap;
 /// The pause between rounds over all nodes.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
-/// PEM: the authority's certificate, and the caller's certificate and key.
+/// The CA certificate, and the caller's certificate and key, in PEM.
 #[derive(Clone)]
 pub struct ClientTls {
-    /// The cluster's authority.
+    /// The cluster's CA certificate.
     pub ca: Vec<u8>,
     /// The caller's certificate.
     pub cert: Vec<u8>,
@@ -35,32 +35,32 @@ pub struct ClientTls {
     pub key: Vec<u8>,
 }
 
-/// How a cluster is reached.
+/// Connection settings of a client.
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// The API addresses of its nodes; any of them leads to the leader.
+    /// API addresses of the nodes. Any node redirects the client to the leader.
     pub endpoints: Vec<SocketAddr>,
     /// The caller's identity.
     pub tls: ClientTls,
     /// The name under which every node's certificate is verified.
     pub domain: String,
-    /// Translations of addresses.
+    /// Address translations.
     pub dial: DialMap,
-    /// How long a whole call may take, over all nodes.
+    /// Timeout of a whole call, across all nodes.
     pub patience: Duration,
-    /// How long one node may take.
+    /// Timeout of one attempt at one node.
     pub per_node: Duration,
 }
 
 impl ClientOptions {
-    /// Patience for people: five seconds in all, 1.5 for each node.
+    /// Returns options for interactive use: timeouts of 5 seconds per call and 1.5 seconds per node.
     pub fn new(endpoints: Vec<SocketAddr>, tls: ClientTls, domain: String) -> Self {
         let (patience, per_node) = (Duration::from_secs(5), Duration::from_millis(1_500));
         Self { endpoints, tls, domain, dial: DialMap::default(), patience, per_node }
     }
 }
 
-/// A client of one cluster. Clones share connections, and the knowledge of who leads.
+/// A client of one cluster. Clones share the connections and the last known leader.
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -71,7 +71,7 @@ struct Inner {
     nodes: Vec<Node>,
     /// The address that answered last.
     best: Mutex<Option<SocketAddr>>,
-    /// How new answers must be.
+    /// Consistency level of reads.
     consistency: Consistency,
 }
 
@@ -82,7 +82,7 @@ struct Node {
 }
 
 impl Client {
-    /// A client; connections are made when they are needed. Call it on a tokio runtime.
+    /// Creates a client that connects lazily. Call it on a tokio runtime.
     pub fn new(options: ClientOptions) -> Result<Self, ApiError> {
         let nodes = options.endpoints.iter().map(|address| {
             let channel = channel(&options, *address).map_err(|error| {
@@ -101,8 +101,8 @@ impl Client {
         Self { inner: Arc::new(Inner { options, nodes, best: Mutex::default(), consistency }) }
     }
 
-    /// A client that reads the local state of one node. Without a quorum no newer state is available.
-    /// `None`: no such node was given.
+    /// Returns a client that reads the local state of one node, which is the newest available without a
+    /// quorum. `None` if the address is not among the endpoints.
     pub fn local(&self, address: SocketAddr) -> Option<Self> {
         let node = self.inner.nodes.iter().find(|node| node.address == address)?;
         Some(Self::of(self.inner.options.clone(), vec![node.clone()], Consistency::Local))
@@ -116,7 +116,7 @@ impl Client {
         *self.inner.best.lock().unwrap_or_else(PoisonError::into_inner) = address;
     }
 
-    /// All nodes, the one that answered last first.
+    /// Returns all nodes, starting with the one that answered last.
     fn in_order(&self) -> Vec<Node> {
         let best = self.best();
         let mut nodes = self.inner.nodes.clone();
@@ -124,7 +124,7 @@ impl Client {
         nodes
     }
 
-    /// Asks one node after the other, following hints to the leader, until one gives an answer that counts.
+    /// Tries the nodes in turn, following leader hints, until one returns a final result.
     async fn ask<T, F>(&self, call: impl Fn(Channel) -> F + Sync) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, Status>> + Send,
@@ -184,8 +184,8 @@ impl Client {
     }
 }
 
-/// Whether another node, or a repetition, may do better. A change whose outcome is unknown is repeated: it has its
-/// request id, by which the cluster knows what it has done already.
+/// Whether a retry, possibly at another node, may succeed. A change with an unknown outcome is retried,
+/// because the cluster deduplicates it by its request id.
 fn goes_on(error: &ApiError) -> bool {
     matches!(
         error.reason,
@@ -198,8 +198,7 @@ fn goes_on(error: &ApiError) -> bool {
     )
 }
 
-/// What is told in the end: that something may have happened before all, and that there is no quorum says more than
-/// that somebody did not answer.
+/// Picks the error to report. An unknown outcome ranks highest, then a missing quorum; an unavailable node ranks lowest.
 fn worse(known: Option<ApiError>, new: ApiError) -> ApiError {
     let rank = |error: &ApiError| match error.reason {
         Reason::OutcomeUnknown => 3,
@@ -227,7 +226,7 @@ fn channel(options: &ClientOptions, address: SocketAddr) -> Result<Channel, toni
     Ok(endpoint.connect_lazy())
 }
 
-/// The bound on messages, in one place for all services.
+/// Creates a service client with the message size limit that all services share.
 macro_rules! service {
     ($client:ident, $channel:expr) => {
         $client::new($channel)
@@ -242,7 +241,7 @@ mod tests {
     use super::*;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    /// A client of two addresses at which nobody listens: what they answer is up to the test.
+    /// Returns a client of two unused addresses. The test supplies the responses.
     fn client(patience: Duration) -> Client {
         let nothing = ClientTls { ca: Vec::new(), cert: Vec::new(), key: Vec::new() };
         let endpoints = vec![SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2))];

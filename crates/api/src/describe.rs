@@ -4,29 +4,29 @@ use crate::v1;
 use std::collections::BTreeMap;
 use twinsite_model::{Event, NodeId, State, event};
 
-/// Names of nodes, for lines that people read.
+/// Node names by id, for operator-facing text.
 #[derive(Debug, Clone, Default)]
 pub struct Names(BTreeMap<NodeId, String>);
 
 impl Names {
-    /// The names of a state.
+    /// Collects the names from a wire state.
     pub fn of(state: &v1::State) -> Self {
         Self(state.nodes.iter().map(|node| (NodeId(node.id), node.name.clone())).collect())
     }
 
-    /// The names that were agreed.
+    /// Collects the names from the replicated specification.
     pub fn agreed(state: &State) -> Self {
         let nodes = state.spec.iter().flat_map(|spec| &spec.nodes);
         Self(nodes.map(|node| (node.id, node.name.to_string())).collect())
     }
 
-    /// A node's name; its number if it has none any more.
+    /// Returns a node's name, or its id if the node was removed.
     pub fn name(&self, node: NodeId) -> String {
         self.0.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
     }
 }
 
-/// An event in words.
+/// Describes an event in one line.
 pub fn told(names: &Names, event: &Event) -> String {
     match event {
         Event::SpecApplied => "there is a new specification".to_owned(),

@@ -1,4 +1,4 @@
-//! Errors of the API: one table of reasons, each with its canonical code, and what a caller can do.
+//! API errors: one table of reasons, each with its canonical gRPC code and whether a retry may succeed.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -19,12 +19,12 @@ macro_rules! reasons {
             /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$name),+];
 
-            /// The reason as it is on the wire.
+            /// Returns the wire name of the reason.
             pub const fn as_str(self) -> &'static str {
                 match self { $(Self::$name => $text,)+ }
             }
 
-            /// Its canonical code.
+            /// Returns the canonical gRPC code.
             pub const fn code(self) -> Code {
                 match self { $(Self::$name => Code::$code,)+ }
             }
@@ -38,21 +38,21 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// Another node leads; the metadata names it where it is known.
+    /// Another node is the leader. The metadata names the leader, if known.
     NotLeader = "NOT_LEADER", Unavailable, true;
     /// No quorum can be reached.
     NoQuorum = "NO_QUORUM", Unavailable, true;
-    /// The node cannot answer just now.
+    /// The node is temporarily unavailable.
     Unavailable = "UNAVAILABLE", Unavailable, true;
-    /// Too much is waiting already.
+    /// Too many requests are queued.
     Busy = "BUSY", ResourceExhausted, true;
     /// A watcher did not read fast enough and was closed.
     SlowReader = "SLOW_READER", ResourceExhausted, true;
-    /// It is unknown whether the change was made: look, or repeat it with the same request id.
+    /// The change may or may not have been applied. Check the state, or retry with the same request id.
     OutcomeUnknown = "OUTCOME_UNKNOWN", DeadlineExceeded, true;
-    /// The state is at another revision than the caller expected.
+    /// The state's revision differs from the expected one.
     RevisionMismatch = "REVISION_MISMATCH", Aborted, false;
-    /// A watch cannot resume there any more: begin with the present state.
+    /// The watch can no longer resume from that revision. Restart from the current state.
     RevisionCompacted = "REVISION_COMPACTED", OutOfRange, false;
     /// There is no specification yet.
     NoSpec = "NO_SPEC", FailedPrecondition, true;
@@ -64,69 +64,69 @@ reasons! {
     UnknownSite = "UNKNOWN_SITE", NotFound, false;
     /// No such upstream.
     UnknownUpstream = "UNKNOWN_UPSTREAM", NotFound, false;
-    /// No such operation, or it is not remembered any more.
+    /// No such operation, or it is no longer retained.
     UnknownOperation = "UNKNOWN_OPERATION", NotFound, false;
     /// The address is being moved already.
     AlreadyMoving = "ALREADY_MOVING", FailedPrecondition, true;
-    /// Nothing is moving the address.
+    /// No move of the address is in progress.
     NotMoving = "NOT_MOVING", FailedPrecondition, false;
     /// The target owns the address already.
     AlreadyOwner = "ALREADY_OWNER", FailedPrecondition, false;
     /// No node can take the address.
     NoCandidate = "NO_CANDIDATE", FailedPrecondition, true;
-    /// Safety rules forbid it.
+    /// A safety rule forbids the request.
     RuleForbids = "RULE_FORBIDS", FailedPrecondition, true;
-    /// The owner is not heard, so that it cannot drain.
+    /// The owner does not report to the leader, so it cannot drain.
     OwnerNotHeard = "OWNER_NOT_HEARD", FailedPrecondition, true;
-    /// No such drill, or it is not remembered any more.
+    /// No such drill, or it is no longer retained.
     UnknownDrill = "UNKNOWN_DRILL", NotFound, false;
-    /// A drill runs already.
+    /// A drill is already running.
     DrillRunning = "DRILL_RUNNING", FailedPrecondition, true;
-    /// No drill may begin now: not allowed, in a blocked window, or something is going on.
+    /// A drill cannot start now: drills are not allowed, a blocked window applies, or other work is in progress.
     DrillBlocked = "DRILL_BLOCKED", FailedPrecondition, true;
-    /// No drill runs.
+    /// No drill is running.
     NoDrill = "NO_DRILL", FailedPrecondition, false;
-    /// The change was refused by the agreed state.
+    /// The replicated state machine rejected the change.
     Refused = "REFUSED", FailedPrecondition, false;
-    /// The request makes no sense.
+    /// The request is invalid.
     InvalidArgument = "INVALID_ARGUMENT", InvalidArgument, false;
-    /// The caller's certificate does not allow it.
+    /// The caller's certificate does not permit the call.
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, false;
 }
 
-/// Where the leader is.
+/// Identity and address of the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// Its id.
+    /// The leader's node id.
     pub node: NodeId,
-    /// Its name.
+    /// The leader's node name.
     pub name: String,
-    /// Where its API answers.
+    /// The leader's API address.
     pub api: SocketAddr,
 }
 
-/// Why a call failed, for programs and for people.
+/// Error of an API call, with a machine-readable reason and a message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// Why.
+    /// Machine-readable reason.
     pub reason: Reason,
-    /// One line for people.
+    /// One-line message for operators.
     pub message: String,
-    /// When the same call may be tried again.
+    /// Delay before the call may be retried.
     pub retry_after: Option<Duration>,
-    /// Who leads, where that helps.
+    /// The leader, if a retry should go there.
     pub leader: Option<LeaderHint>,
 }
 
 impl ApiError {
-    /// An error with its message.
+    /// Creates an error. A retryable reason gets a retry delay of 100 ms.
     pub fn new(reason: Reason, message: impl Into<String>) -> Self {
         let retry_after = reason.retryable().then_some(Duration::from_millis(100));
         Self { reason, message: message.into(), retry_after, leader: None }
     }
 
-    /// Another node leads.
+    /// Creates the error of a node that is not the leader.
     pub fn not_leader(leader: Option<LeaderHint>) -> Self {
         let message = match &leader {
             Some(leader) => format!("node {} ({}) leads; ask it", leader.name, leader.api),
@@ -158,14 +158,14 @@ impl From<ApiError> for Status {
 }
 
 impl From<Status> for ApiError {
-    /// What a server said; or, if it was not this API that answered, what that amounts to.
+    /// Converts a gRPC status. A status from outside this API is classified by its code.
     fn from(status: Status) -> Self {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == DOMAIN);
         let known =
             info.and_then(|info| Reason::ALL.iter().copied().find(|reason| reason.as_str() == info.reason));
         let reason = known.unwrap_or(match status.code() {
-            // A node of an older version does not know the call, and will not.
+            // An older node does not implement the call, so a retry cannot succeed.
             Code::InvalidArgument | Code::Unimplemented => Reason::InvalidArgument,
             Code::PermissionDenied | Code::Unauthenticated => Reason::PermissionDenied,
             Code::ResourceExhausted => Reason::Busy,

@@ -1,4 +1,4 @@
-//! Changes for watchers: a bounded memory of revisions, so that a watch resumes without a miss or a repetition.
+//! Distributes changes to watchers. A bounded history of revisions lets a watch resume without gaps or duplicates.
 
 use crate::error::{ApiError, Reason};
 use std::collections::VecDeque;
@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast;
 use twinsite_model::{Event, Revision, State, WallTime};
 
-/// Changes that a watcher may be behind the newest before it is closed.
+/// Number of changes that a watcher may lag before it is closed.
 const BEHIND_MAX: usize = 1_024;
 
 /// One revision.
@@ -16,11 +16,11 @@ pub struct WatchItem {
     pub revision: Revision,
     /// The leader's wall clock.
     pub at: WallTime,
-    /// What changed.
+    /// The events of this revision.
     pub events: Vec<Event>,
 }
 
-/// The changes of one node's state. Clones share it.
+/// Publishes the changes of one node's state. Clones share the history.
 #[derive(Clone)]
 pub struct WatchHub {
     inner: Arc<Mutex<Inner>>,
@@ -30,7 +30,7 @@ pub struct WatchHub {
 #[derive(Debug, Clone)]
 enum News {
     Item(Arc<WatchItem>),
-    /// The state jumped: revisions between are not known here.
+    /// The state skipped revisions, whose changes this node does not know.
     Jump,
 }
 
@@ -43,7 +43,7 @@ struct Inner {
 }
 
 impl WatchHub {
-    /// Begins with a state, and remembers so many changes.
+    /// Creates a hub that starts at `state` and retains `capacity` changes.
     pub fn new(state: Arc<State>, capacity: usize) -> Self {
         let complete_after = state.revision;
         let inner = Inner { state, complete_after, items: VecDeque::new(), capacity: capacity.max(1) };
@@ -54,7 +54,7 @@ impl WatchHub {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A revision was applied. Revisions must come in order; one that is known already is ignored.
+    /// Publishes an applied revision. Revisions must arrive in order; a known one is ignored.
     pub fn publish(&self, revision: Revision, at: WallTime, events: Vec<Event>, state: Arc<State>) {
         let mut inner = self.inner();
         if revision <= inner.state.revision {
@@ -68,10 +68,10 @@ impl WatchHub {
         {
             inner.complete_after = oldest.revision;
         }
-        drop(self.news.send(News::Item(item))); // nobody may be watching
+        drop(self.news.send(News::Item(item))); // fails if there are no watchers
     }
 
-    /// The state jumped to a later revision: what lies between is not known here.
+    /// Jumps to the state of a later revision. The changes in between are unknown to this node.
     pub fn reset(&self, state: Arc<State>) {
         let mut inner = self.inner();
         if state.revision <= inner.state.revision {
@@ -88,8 +88,8 @@ impl WatchHub {
         self.inner().state.revision
     }
 
-    /// Watches: from the present state on, which comes along, or every change after a revision. A revision that this
-    /// node has not reached yet is waited for.
+    /// Subscribes to the changes after `from`. Without `from`, also returns the current state and starts
+    /// there. If this node has not reached `from` yet, the subscription waits.
     pub fn subscribe(&self, from: Option<Revision>) -> Result<(Option<Arc<State>>, Subscription), ApiError> {
         let inner = self.inner();
         let news = self.news.subscribe();
@@ -113,7 +113,7 @@ fn compacted(after: Revision, oldest: Revision) -> ApiError {
     ApiError::new(Reason::RevisionCompacted, message)
 }
 
-/// Every change after a revision, in order.
+/// Ordered stream of all changes after a revision.
 pub struct Subscription {
     backlog: VecDeque<Arc<WatchItem>>,
     news: broadcast::Receiver<News>,
@@ -121,7 +121,7 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// The next change. After an error the subscription is over. `None`: the node has ended.
+    /// Returns the next change, or `None` if the node has shut down. An error ends the subscription.
     pub async fn next(&mut self) -> Option<Result<Arc<WatchItem>, ApiError>> {
         loop {
             let item = match self.backlog.pop_front() {
@@ -142,7 +142,7 @@ impl Subscription {
                     Err(broadcast::error::RecvError::Closed) => return None,
                 },
             };
-            // Published between the subscription and the look at the memory, or before the revision to begin after.
+            // Skips changes that the backlog already held, or that precede the starting revision.
             if item.revision > self.after {
                 self.after = item.revision;
                 return Some(Ok(item));
@@ -150,7 +150,7 @@ impl Subscription {
         }
     }
 
-    /// The last revision that was given out.
+    /// Returns the last revision delivered.
     pub fn after(&self) -> Revision {
         self.after
     }

@@ -16,7 +16,7 @@ pub mod v1 {
     include!("../generated/twinsite.v1.rs");
 }
 
-/// The description of the API, for reflection.
+/// Encoded file descriptors of the API, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.binpb");
 
 pub use backend::{Backend, DrillCall, DrillMessages, MoveAnswer, Mutation, RoomPlace};
@@ -25,5 +25,5 @@ pub use error::{ApiError, DOMAIN, LeaderHint, Reason};
 pub use hub::{Subscription, WatchHub, WatchItem};
 pub use services::{CallerCheck, services};
 
-/// The largest message, in bytes: a state with ten thousand upstreams takes about five million.
+/// Maximum message size in bytes. A state with 10,000 upstreams takes about 5 MB.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -1,4 +1,4 @@
-//! The services: what arrives is checked and turned into the model's words; the node behind does the rest.
+//! The gRPC services. They validate requests, convert them to model types, and delegate to the node.
 
 mod cluster;
 mod drills;
@@ -25,10 +25,10 @@ use tonic::service::Routes;
 use tonic::{Request, Status};
 use twinsite_model::{FloatingIpName, Holder, RequestId, Revision, Role, State};
 
-/// Says who calls, by the certificates of the connection.
+/// Identifies the caller from the certificates of the connection.
 pub type CallerCheck = Arc<dyn Fn(&[CertificateDer<'static>]) -> Result<Holder, ApiError> + Send + Sync>;
 
-/// What every service stands on.
+/// State shared by all services.
 #[derive(Clone)]
 struct Context {
     backend: Arc<dyn Backend>,
@@ -36,7 +36,7 @@ struct Context {
     caller: CallerCheck,
 }
 
-/// All services of `twinsite.v1` over a node.
+/// Returns all services of `twinsite.v1`, backed by a node.
 pub fn services(backend: Arc<dyn Backend>, hub: WatchHub, caller: CallerCheck) -> Routes {
     let context = Context { backend, hub, caller };
     let limit = MESSAGE_BYTES_MAX;
@@ -55,7 +55,8 @@ pub fn services(backend: Arc<dyn Backend>, hub: WatchHub, caller: CallerCheck) -
 }
 
 impl Context {
-    /// Who calls, and from where, as the journal has it. Every call needs a certificate, those that only look as well, and what it does a role.
+    /// Checks that the caller has the `needed` role. Returns its identity and address, as the journal records
+    /// them. Every call needs a certificate, even a read.
     fn caller<T>(&self, request: &Request<T>, needed: Role) -> Result<String, Status> {
         let certificates = request.peer_certs();
         let certificates = certificates.as_ref().map_or(&[][..], |certificates| certificates.as_slice());
@@ -70,18 +71,18 @@ impl Context {
     }
 }
 
-/// Question whether a caller may still do what it began to do.
+/// Checks that a caller is still authorised.
 type StillAllowed = Box<dyn Fn() -> Result<(), ApiError> + Send>;
 
 impl Context {
-    /// For calls that last: a certificate can be withdrawn meanwhile.
+    /// Returns a check for long-running calls, because a certificate can be withdrawn during the call.
     fn still_allowed<T>(&self, request: &Request<T>) -> StillAllowed {
         let (caller, certificates) = (Arc::clone(&self.caller), request.peer_certs().unwrap_or_default());
         Box::new(move || caller(&certificates).map(drop))
     }
 }
 
-/// The state that answers a question: as of now by a quorum, or as this node has it.
+/// Returns the state for a read: confirmed by a quorum, or local to this node.
 async fn state(backend: &dyn Backend, consistency: v1::Consistency) -> Result<Arc<State>, ApiError> {
     match consistency {
         v1::Consistency::Local => Ok(backend.local_state()),
@@ -111,7 +112,7 @@ fn mutation(given: Option<v1::Mutation>) -> Result<Mutation, Status> {
     Ok(Mutation { request, expected_revision: given.expected_revision.map(Revision) })
 }
 
-/// The floating IP that is meant; the only one if none is named.
+/// Resolves the name of a floating IP. An empty name selects the only one.
 fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, Status> {
     let Some(spec) = &state.spec else {
         return Err(ApiError::new(Reason::NoSpec, "the cluster has no specification yet").into());

@@ -1,4 +1,4 @@
-//! The API's names follow one rule each (buf's STANDARD set), so that nobody has to look twice.
+//! Checks that the API's names follow buf's STANDARD rule set, so that they are predictable.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use prost::Message;
@@ -92,7 +92,7 @@ fn services_and_their_calls() {
     assert!(used.len() >= 15, "{used:?}");
 }
 
-/// Every call that changes something can be repeated without being done twice.
+/// Every mutating call can be retried without being applied twice.
 #[test]
 fn changes_carry_a_request_id() {
     let reads = [

@@ -1,8 +1,8 @@
-//! A cluster's own certificate authority. Nodes, people and their programs know each other by certificates of it and nothing else:
-//! its key can make anybody, so it belongs on no host of the cluster.
+//! A cluster's own certificate authority (CA). Nodes, operators and their programs authenticate each other
+//! only by its certificates. The CA key can issue any identity, so it must not be stored on a cluster host.
 //!
-//! Every certificate names its holder in a URI (`twinsite_model::Holder`), and has the DNS name under which every node of the
-//! cluster is verified, whatever address it is reached at.
+//! Every certificate names its subject in a URI (`twinsite_model::Holder`). It also has the DNS name under
+//! which every node of the cluster is verified, regardless of its address.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
 use rcgen::{
@@ -14,18 +14,18 @@ use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
 use twinsite_model::{ClusterName, Holder, NodeId, PersonName, Role};
 
-/// How long an authority lasts: as long as anybody keeps such a cluster.
+/// Validity of the CA certificate, chosen to outlast the cluster.
 const AUTHORITY_DAYS: u32 = 3_650;
-/// How long the others do: two years and a quarter, so that renewing them every two years is never late.
+/// Validity of issued certificates: two and a quarter years, so that a renewal every two years is never late.
 const HOLDER_DAYS: u32 = 825;
 const DAY: Duration = Duration::from_hours(24);
 
-/// Why a certificate could not be made.
+/// Error in creating a certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot make a certificate: {0}")]
+#[error("cannot create a certificate: {0}")]
 pub struct CertificateError(#[from] rcgen::Error);
 
-/// The authority of one cluster.
+/// The certificate authority of one cluster.
 pub struct Authority {
     cluster: ClusterName,
     pem: String,
@@ -40,7 +40,7 @@ pub struct Identity {
     pub key: String,
 }
 
-/// A key that stays where it was made, and the request to certify it.
+/// A private key that stays on its host, and the signing request for it.
 pub struct KeyRequest {
     /// The private key, in PEM.
     pub key: String,
@@ -49,7 +49,7 @@ pub struct KeyRequest {
 }
 
 impl KeyRequest {
-    /// A new key.
+    /// Generates a key and its signing request.
     pub fn new() -> Result<Self, CertificateError> {
         let key = new_key()?;
         let request = CertificateParams::default().serialize_request(&key)?.pem()?;
@@ -58,7 +58,7 @@ impl KeyRequest {
 }
 
 impl Authority {
-    /// A new authority.
+    /// Creates a CA with a new key.
     pub fn new(cluster: &ClusterName) -> Result<Self, CertificateError> {
         Self::certified(cluster, new_key()?)
     }
@@ -73,34 +73,35 @@ impl Authority {
         Ok(Self { cluster: cluster.clone(), pem, issuer: Issuer::new(params, key) })
     }
 
-    /// The authority that was kept as these two.
+    /// Loads a CA from its certificate and key, in PEM.
     pub fn from_pem(cluster: &ClusterName, certificate: &str, key: &str) -> Result<Self, CertificateError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { cluster: cluster.clone(), pem: certificate.to_owned(), issuer })
     }
 
-    /// The same authority with a new certificate: for the same name and key, so that both accept whatever either signed.
+    /// Returns this CA with a new certificate. Name and key stay the same, so that each accepts the
+    /// certificates that the other signed.
     pub fn renewed(&self) -> Result<Self, CertificateError> {
         let key = KeyPair::from_pem(&self.key_pem())?;
         Self::certified(&self.cluster, key)
     }
 
-    /// The authority's certificate, in PEM.
+    /// Returns the CA certificate, in PEM.
     pub fn pem(&self) -> &str {
         &self.pem
     }
 
-    /// Its private key, in PEM.
+    /// Returns the CA's private key, in PEM.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }
 
-    /// The identity of a node that is reached at these addresses.
+    /// Issues a certificate and key for a node with these addresses.
     pub fn node(&self, node: NodeId, addresses: &[IpAddr]) -> Result<Identity, CertificateError> {
         self.identity(&Holder::Node(node), addresses)
     }
 
-    /// The identity of a person, or of a program of one.
+    /// Issues a certificate and key for a person or a person's program.
     pub fn person(&self, role: Role, name: &PersonName) -> Result<Identity, CertificateError> {
         self.identity(&Holder::Person(role, name.clone()), &[])
     }
@@ -110,7 +111,8 @@ impl Authority {
         Ok(Identity { certificate: self.certify(&key, holder, addresses)?, key: key.serialize_pem() })
     }
 
-    /// A certificate for a key that its holder keeps. Of the request only the key counts, which it proves to have.
+    /// Issues a certificate from a signing request. Uses only the request's public key; the request proves
+    /// possession of the private key.
     pub fn sign(
         &self,
         request: &str,
@@ -145,7 +147,7 @@ impl Authority {
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 
-    /// What clients of a host are shown, in drills.
+    /// Issues a server certificate and key for a host name, for drills.
     pub fn server(&self, host: &str) -> Result<Identity, CertificateError> {
         let key = new_key()?;
         let mut params = CertificateParams::new([host.to_owned()])?;
@@ -156,7 +158,7 @@ impl Authority {
     }
 }
 
-/// A random serial number of 16 bytes, as RFC 5280 asks for: positive, and of one length, so that it never begins with zero.
+/// Returns a random 16-byte serial number (RFC 5280). It is positive and never begins with a zero, so its length is fixed.
 fn new_serial() -> Result<SerialNumber, CertificateError> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;
@@ -164,7 +166,7 @@ fn new_serial() -> Result<SerialNumber, CertificateError> {
     Ok(SerialNumber::from_slice(&bytes))
 }
 
-/// From yesterday on, because the clocks of hosts differ.
+/// Returns parameters valid for `days` days. Validity starts yesterday to tolerate clock skew.
 fn lasting(days: u32) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
@@ -188,7 +190,7 @@ mod tests {
     use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
     use std::sync::Arc;
 
-    /// Whether a client of the cluster takes a certificate for that of one of its nodes.
+    /// Whether a client of the cluster accepts the certificate as a node's server certificate.
     fn is_verified(authority: &Authority, certificate: &str, name: &str) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();

@@ -1,6 +1,6 @@
-//! State of this process's own certificate: whether other nodes accept it now, and when it ends.
+//! Status of this process's own certificate: whether other nodes accept it now, and when it expires.
 //!
-//! Readiness, `check`, `status`, metrics and alarms use it, so that all of them give the same reason and the same remedy.
+//! Readiness, `check`, `status`, metrics and alarms share this module, so that they all give the same reason and remedy.
 
 use crate::config::Loaded;
 use crate::identity::{Credentials, IdentityError, uri_names};
@@ -20,65 +20,65 @@ use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 /// Contents of a certificate that decide whether it is accepted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CertificateStatus {
-    /// Its serial number.
+    /// Serial number.
     pub serial: CertificateSerial,
     /// URI names: a certificate of the cluster has one, `twinsite://CLUSTER/node/3`.
     pub names: Vec<String>,
-    /// First moment at which it is valid.
+    /// Start of the validity period.
     pub begins: WallTime,
-    /// Last moment at which it is valid.
+    /// End of the validity period, inclusive.
     pub ends: WallTime,
-    /// Last moment at which the authority's own certificate is valid.
+    /// End of the CA certificate's validity period, inclusive.
     pub authority_ends: WallTime,
-    /// Whether the authority in `tls.ca` signed it.
+    /// Whether the CA in `tls.ca` signed the certificate.
     pub signed: bool,
 }
 
 /// Reason why other nodes refuse a certificate: one line with the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateProblem {
-    /// It cannot be read.
-    #[error("the certificate cannot be read: bring this host's files again")]
+    /// The certificate cannot be parsed.
+    #[error("the certificate cannot be read: copy this host's files again")]
     Unreadable,
-    /// Its time is over.
+    /// The certificate has expired.
     #[error(
-        "the certificate ended on {}: `twinsite certificates renew`, where the cluster's folder is, makes a new one",
+        "the certificate ended on {}: run `twinsite certificates renew` on the host that has the cluster's folder",
         day(*.0)
     )]
     Ended(WallTime),
-    /// Its time has not begun.
+    /// The certificate is not valid yet.
     #[error(
         "the certificate is valid from {begins} on, and the clock of this host is at {now}: set the clock \
          (`timedatectl set-ntp true`)"
     )]
     NotYetValid {
-        /// First moment at which it is valid.
+        /// Start of the validity period.
         begins: WallTime,
         /// The clock of this host.
         now: WallTime,
     },
-    /// It was signed by another authority than the one in `tls.ca`.
+    /// The CA in `tls.ca` did not sign the certificate.
     #[error(
-        "the certificate was not signed by the authority in tls.ca: bring both files from the same folder"
+        "the certificate was not signed by the authority in tls.ca: copy both files from the same folder"
     )]
     OtherAuthority,
-    /// It belongs to another node.
+    /// The certificate belongs to another node.
     #[error("the certificate belongs to {found}, this node is {expected}: give it its own certificate")]
     OtherNode {
-        /// Its URI names.
+        /// The certificate's URI names.
         found: String,
-        /// The name that it should have.
+        /// The expected URI name.
         expected: String,
     },
 }
 
 impl CertificateStatus {
-    /// Reads the certificate of a process. Without the authority's certificate, or with a damaged one, it is unreadable.
+    /// Reads the certificate of a process. A missing or damaged CA certificate makes it unreadable.
     pub fn of(credentials: &Credentials) -> Result<Self, CertificateProblem> {
         Self::read(credentials.ca(), credentials.cert()).ok_or(CertificateProblem::Unreadable)
     }
 
-    /// Reads a certificate with the chain that follows it, and the authority's certificate, both in PEM.
+    /// Reads a certificate chain and the CA certificate, both in PEM.
     pub fn read(authority: &[u8], chain: &[u8]) -> Option<Self> {
         let chain: Vec<_> = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>().ok()?;
         let authorities: Vec<_> = CertificateDer::pem_slice_iter(authority).collect::<Result<_, _>>().ok()?;
@@ -99,12 +99,12 @@ impl CertificateStatus {
         })
     }
 
-    /// Reads a certificate whose authority does not matter.
+    /// Reads a certificate without regard to its CA.
     pub fn alone(certificate: &str) -> Option<Self> {
         Self::read(certificate.as_bytes(), certificate.as_bytes())
     }
 
-    /// Reason why other nodes of the cluster refuse it from this node at this time; `None` if they accept it.
+    /// Returns the reason why peers would reject the certificate from `node` at `now`; `None` if they accept it.
     pub fn problem(&self, cluster: &ClusterName, node: NodeId, now: WallTime) -> Option<CertificateProblem> {
         let expected = Holder::Node(node).uri(cluster);
         if !self.names.contains(&expected) {
@@ -114,7 +114,7 @@ impl CertificateStatus {
         self.unusable(now)
     }
 
-    /// The same for a certificate of any holder.
+    /// Checks only the signature and the validity period, so it applies to any subject.
     pub fn unusable(&self, now: WallTime) -> Option<CertificateProblem> {
         if !self.signed {
             Some(CertificateProblem::OtherAuthority)
@@ -127,13 +127,13 @@ impl CertificateStatus {
         }
     }
 
-    /// End of the certificate or of its authority, whichever comes first, once renewal is due ([`RENEWAL_DUE`]).
+    /// Returns the earlier expiry of the certificate and its CA, once renewal is due ([`RENEWAL_DUE`]).
     pub fn renewal_due(&self, now: WallTime) -> Option<WallTime> {
         Some(self.ends.min(self.authority_ends)).filter(|end| end.since(now) <= RENEWAL_DUE)
     }
 }
 
-/// Adds to the findings of `check`: a certificate that other nodes refuse, and one that ends soon.
+/// Adds the findings for `check`: a problem if peers would reject the certificate, a warning if it expires soon.
 pub fn examine(
     loaded: &Loaded,
     problems: &mut Vec<String>,
@@ -158,7 +158,7 @@ pub fn examine(
     Ok(())
 }
 
-/// Whether one of these authorities signed the certificate. The time does not count here: it is judged apart.
+/// Whether one of these CAs signed the certificate. The validity period is checked separately.
 fn is_signed(
     authorities: &[CertificateDer<'static>],
     own: &CertificateDer<'_>,

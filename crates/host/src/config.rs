@@ -1,4 +1,4 @@
-//! `node.toml`: what one host knows by itself. Everything else is agreed by the cluster.
+//! `node.toml`: the local configuration of one host. All other settings are replicated by the cluster.
 
 mod providers;
 
@@ -19,61 +19,63 @@ use twinsite_notify::NotifyConfig;
 /// The largest configuration file that is read, in bytes.
 const FILE_BYTES_MAX: u64 = 16 * 1024 * 1024;
 
-/// A node's own configuration. Paths are relative to the file's directory. Those of secrets are looked for among the
-/// credentials of the service first.
+/// A node's local configuration. Paths are relative to the file's directory. Secrets are looked up in the
+/// service's systemd credentials first.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
     /// This node's name in the cluster specification.
     pub node: NodeName,
-    /// The specification with which the cluster begins. The agreed one takes over everything that is decided together;
-    /// what a node needs before it hears the others (who it is, where it listens, whom to call, the timing of
-    /// elections, the session store) is read from here at every start.
+    /// The initial cluster specification. Once the cluster runs, the replicated specification replaces it for
+    /// all shared decisions. Settings that a node needs before it reaches its peers are read from this file
+    /// at every start. These are its identity, listen addresses, peers, election timing and session store.
     pub cluster_file: PathBuf,
-    /// Exactly one node of a new cluster brings it to life, with all voters of `cluster_file`.
+    /// Whether this node creates the cluster, with all voters of `cluster_file`. Set it on exactly one node
+    /// of a new cluster.
     #[serde(default)]
     pub bootstrap: bool,
-    /// The generation with which a new data directory begins: `twinsite restore` writes it, after everything was lost.
+    /// Initial generation of a new data directory. `twinsite restore` writes it when it recreates a lost cluster.
     #[serde(default = "first")]
     pub first_generation: Generation,
-    /// Where this node keeps its log and state, and the guardian's socket.
+    /// Directory for this node's log and state, and for the guardian's socket.
     pub data: PathBuf,
     /// Certificates.
     pub tls: TlsConfig,
-    /// How addresses of other sites are reached, where a network between them translates.
+    /// Address translations for reaching other sites across a network that rewrites addresses.
     #[serde(default)]
     pub dial: DialMap,
-    /// Where a floating IP is put, if this host calls the interface otherwise than the specification.
+    /// Interface of each floating IP, if its name on this host differs from the one in the specification.
     #[serde(default)]
     pub interfaces: BTreeMap<FloatingIpName, InterfaceName>,
-    /// As whom this host calls the providers of routed addresses. Not every node needs that, and witnesses may have it, too.
+    /// Credentials with which this host calls the providers of routed addresses. Not every node needs them,
+    /// and a witness may have them too.
     #[serde(default)]
     pub provider: ProvidersConfig,
-    /// Whom this node tells what happens, while it leads.
+    /// Recipients of the notifications that this node sends while it is the leader.
     #[serde(default)]
     pub notify: NotifyConfig,
     /// The meeting instances whose `announcedIp` this node delivers.
     #[serde(default, rename = "instance")]
     pub instances: Vec<InstanceConfig>,
-    /// Where they can also ask for it.
+    /// The endpoint at which meeting instances can also query their `announcedIp`.
     #[serde(default)]
     pub announce: Option<AnnounceConfig>,
     /// Credentials for the session store.
     #[serde(default)]
     pub sessions: SessionsConfig,
-    /// What the meeting servers of this host use as their Redis: `twinsite redis-endpoint` serves it.
+    /// The Redis endpoint for the meeting servers of this host. `twinsite redis-endpoint` serves it.
     #[serde(default)]
     pub redis: Option<RedisEndpointConfig>,
-    /// Where Prometheus finds this node.
+    /// The listener that Prometheus scrapes.
     #[serde(default)]
     pub metrics: Option<MetricsConfig>,
-    /// Where a line of JSON is written for each request; none without it. Rooms are not named in it.
+    /// Access log file, with one line of JSON per request and no room names. Default: no access log.
     #[serde(default)]
     pub access_log: Option<PathBuf>,
-    /// Threads of the proxy; default: one for each core.
+    /// Number of proxy threads. Default: one per core.
     #[serde(default)]
     pub cores: Option<usize>,
-    /// For clusters that live and die with a program: the demo, drills, tests.
+    /// Settings for temporary clusters that a program starts: the demo, drills and tests.
     #[serde(default)]
     pub lab: LabConfig,
 }
@@ -88,9 +90,9 @@ const fn first() -> Generation {
 pub struct TlsConfig {
     /// The certificate authority of the cluster.
     pub ca: PathBuf,
-    /// The certificate; its URI name says `twinsite://CLUSTER/node/ID`.
+    /// This node's certificate, with the URI name `twinsite://CLUSTER/node/ID`.
     pub cert: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
@@ -98,28 +100,28 @@ pub struct TlsConfig {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct InstanceConfig {
-    /// Its name in the cluster specification.
+    /// The instance's upstream name in the cluster specification.
     pub upstream: UpstreamName,
-    /// The file from which it reads the address that it announces.
+    /// The file from which the instance reads its announced address.
     pub announced_file: PathBuf,
-    /// The command that restarts it, for one that learns an address only at its start. One instance of a site after the other
-    /// is restarted, empty ones first.
+    /// Command that restarts an instance that reads the address only at startup. The instances of a site
+    /// restart one at a time, empty ones first.
     #[serde(default)]
     #[schemars(with = "Option<String>")]
     pub restart: Option<CommandLine>,
 }
 
-/// A program and its arguments, written as for a shell, which is not used.
+/// A program and its arguments in shell syntax. No shell runs it.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct CommandLine {
     /// The program.
     pub program: String,
-    /// Its arguments.
+    /// The program's arguments.
     pub arguments: Vec<String>,
 }
 
-/// Why a text is no command.
+/// Error for a text that is not a command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a command: write a program and its arguments, as in `systemctl restart meeting`")]
 pub struct NoCommand;
@@ -133,16 +135,16 @@ impl TryFrom<String> for CommandLine {
     }
 }
 
-/// Where meeting instances of this host ask what they should announce.
+/// The endpoint at which this host's meeting instances query the address to announce.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AnnounceConfig {
-    /// A loopback address: whoever reaches it is believed.
+    /// Listen address. It must be a loopback address, because clients are not authenticated.
     pub listen: SocketAddr,
 }
 
-/// Credentials for the session store. The environment (`TWINSITE_REDIS_USERNAME`, `TWINSITE_REDIS_PASSWORD`)
-/// counts where no file is named.
+/// Credentials for the session store. If no file is set, `TWINSITE_REDIS_USERNAME` and
+/// `TWINSITE_REDIS_PASSWORD` from the environment apply.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[allow(clippy::struct_field_names, reason = "the keys say that they name files")]
@@ -151,7 +153,7 @@ pub struct SessionsConfig {
     pub username_file: Option<PathBuf>,
     /// A file that holds the password. For the managed Redis the default is `credentials/redis.password`, if it exists.
     pub password_file: Option<PathBuf>,
-    /// Path of that default, if the file exists.
+    /// Path of the default password file, if it exists.
     #[serde(skip)]
     pub default_password_file: Option<PathBuf>,
     /// The certificate authority of a `rediss://` server, if it is not a public one.
@@ -162,9 +164,9 @@ pub struct SessionsConfig {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RedisEndpointConfig {
-    /// A loopback address: whoever reaches it is believed.
+    /// Listen address. It must be a loopback address, because clients are not authenticated.
     pub listen: SocketAddr,
-    /// A socket in the file system that does the same and costs each command less. Everybody may use it who may enter its folder.
+    /// An additional Unix socket, which costs less per command. Every user with access to its directory can connect.
     #[serde(default)]
     pub socket: Option<PathBuf>,
 }
@@ -173,15 +175,15 @@ pub struct RedisEndpointConfig {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsConfig {
-    /// Where it listens.
+    /// Listen address.
     pub listen: SocketAddr,
 }
 
-/// Switches of clusters that live and die with a program.
+/// Settings for temporary clusters that a program starts.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LabConfig {
-    /// End when standard input closes, so that nothing outlives a killed demo.
+    /// Exit when standard input closes, so that the node does not outlive a killed demo.
     #[serde(default)]
     pub exit_with_stdin: bool,
 }
@@ -194,23 +196,23 @@ pub enum ConfigError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// A file is not what it should be.
+    /// A file cannot be parsed.
     #[error("{}: {problem}", path.display())]
     Parse {
         /// The file.
         path: PathBuf,
-        /// What and where.
+        /// The error and its position.
         problem: String,
     },
-    /// The specification is unusable; one line, however much is wrong with it.
+    /// The specification is invalid. The message is one line, even for several errors.
     #[error("{}: {}", path.display(), source.to_string().replace('\n', "; "))]
     Spec {
         /// The file.
         path: PathBuf,
-        /// What and where.
+        /// The errors and their positions.
         source: SpecError,
     },
     /// The two files contradict each other.
@@ -220,18 +222,18 @@ pub enum ConfigError {
         path: PathBuf,
         /// The key.
         key: &'static str,
-        /// What, and what to do.
+        /// The problem and its remedy.
         problem: String,
     },
 }
 
 impl NodeConfig {
-    /// The interface on which this host has an address while it holds it, if it puts it on one then.
+    /// Returns the interface that has the address while this host owns it. `None` unless the provider is netlink.
     pub fn interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
         (ip.provider == ProviderKind::Netlink).then(|| self.named_interface(ip)).flatten()
     }
 
-    /// The interface on which this host puts a routed address for good, if it does.
+    /// Returns the interface on which this host permanently configures a routed address, if any.
     pub fn lasting_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
         ip.provider.is_routed().then(|| self.named_interface(ip)).flatten()
     }
@@ -246,9 +248,9 @@ impl NodeConfig {
 pub struct Loaded {
     /// The node's own configuration, with absolute paths.
     pub node: NodeConfig,
-    /// The specification with which the cluster begins.
+    /// The initial cluster specification.
     pub spec: ClusterSpec,
-    /// The node's entry in it.
+    /// This node's entry in the specification.
     pub me: spec::NodeSpec,
 }
 
@@ -350,8 +352,8 @@ fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
     node.provider.absolutize(base, credentials);
 }
 
-/// Where a secret is: among the credentials that the service manager has given to this process, if it is there, else where the
-/// file says. So the same `node.toml` is good for the service, whose user cannot read the files themselves, and for root.
+/// Resolves the path of a secret. Prefers the service manager's credentials to the configured path. The same
+/// `node.toml` thus works for root and for the service, whose user cannot read the original files.
 fn secret(path: &Path, base: &Path, credentials: Option<&Path>) -> PathBuf {
     let given = credentials.and_then(|folder| Some(folder.join(service_manager::credential_name(path)?)));
     given.filter(|given| given.exists()).unwrap_or_else(|| base.join(path))
@@ -366,7 +368,7 @@ fn read(path: &Path) -> Result<String, ConfigError> {
     fs::read_to_string(path).map_err(failed)
 }
 
-/// A TOML error in one line, with the place where a person finds it.
+/// Formats a TOML error as one line, with line and column.
 pub fn one_line(error: &toml::de::Error, text: &str) -> String {
     let place = error.span().map_or_else(String::new, |span| {
         let before = &text[..span.start.min(text.len())];
@@ -398,7 +400,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever `node.toml` holds: a configuration, or one line that says where it is none.
+        /// Any content of `node.toml` yields a configuration or a one-line error.
         #[test]
         fn fuzz_node_file(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example"), "toml"))) {
             let text = String::from_utf8_lossy(&bytes);

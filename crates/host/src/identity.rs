@@ -1,4 +1,4 @@
-//! Who this node is to others, by its certificate. Every channel between nodes, and of the API, is mutual TLS.
+//! This node's identity, as given by its certificate. All connections between nodes and to the API use mutual TLS.
 
 use crate::config::TlsConfig;
 use rustls::server::WebPkiClientVerifier;
@@ -15,7 +15,7 @@ use twinsite_model::{ClusterName, Holder, NodeId};
 /// HTTP/2, the only protocol of gRPC.
 const ALPN_HTTP2: &[u8] = b"h2";
 
-/// The certificates of one process.
+/// The CA certificate, certificate and key of one process.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
     ca: Vec<u8>,
@@ -31,7 +31,7 @@ pub enum IdentityError {
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file holds no usable certificate or key.
@@ -39,22 +39,22 @@ pub enum IdentityError {
     Unusable {
         /// The file.
         path: PathBuf,
-        /// What is wrong, and what to do.
+        /// The problem and its remedy.
         problem: String,
     },
-    /// The certificate is somebody else's.
+    /// The certificate belongs to another subject.
     #[error("{}: the certificate belongs to {found}, this node is {expected}; give it its own certificate", path.display())]
     Other {
         /// The file.
         path: PathBuf,
-        /// What the certificate says.
+        /// The names in the certificate.
         found: String,
-        /// What it should say.
+        /// The expected name.
         expected: String,
     },
 }
 
-/// The DNS name under which every node of a cluster can be verified, whatever address it was reached at.
+/// Returns the DNS name under which every node of a cluster is verified, regardless of its address.
 pub fn server_name(cluster: &ClusterName) -> String {
     format!("{cluster}.twinsite.internal")
 }
@@ -68,7 +68,7 @@ impl Credentials {
         Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
     }
 
-    /// The same out of PEM texts. Errors name them `authority`, `certificate` and `key`.
+    /// Builds credentials from PEM texts. Errors name them `authority`, `certificate` and `key`.
     pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, IdentityError> {
         let names = TlsConfig { ca: "authority".into(), cert: "certificate".into(), key: "key".into() };
         Self { ca, cert, key }.checked(&names)
@@ -97,22 +97,22 @@ impl Credentials {
         }
     }
 
-    /// The authority's certificate, PEM.
+    /// Returns the CA certificate, in PEM.
     pub fn ca(&self) -> &[u8] {
         &self.ca
     }
 
-    /// This process's certificate, PEM.
+    /// Returns this process's certificate, in PEM.
     pub fn cert(&self) -> &[u8] {
         &self.cert
     }
 
-    /// Its private key, PEM.
+    /// Returns the private key, in PEM.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// For servers: only clients with a certificate of the same authority get in.
+    /// Returns a server configuration that accepts only clients with a certificate from the same CA.
     pub fn server(&self) -> Result<Arc<ServerConfig>, TlsError> {
         let own = |error: &dyn std::fmt::Display| TlsError::Own(error.to_string());
         let authority = |error: &dyn std::fmt::Display| TlsError::Authority(error.to_string());
@@ -134,12 +134,12 @@ impl Credentials {
         Ok(Arc::new(config))
     }
 
-    /// For clients of the public API.
+    /// Returns the TLS settings for a client of the public API.
     pub fn client(&self) -> ClientTls {
         ClientTls { ca: self.ca.clone(), cert: self.cert.clone(), key: self.key.clone() }
     }
 
-    /// For connections to one node each, whose certificate must name it.
+    /// Returns the TLS settings for peer connections. The peer's certificate must name the expected node.
     pub fn peer_tls(&self) -> Result<PeerTls, TlsError> {
         PeerTls::from_pem(&self.ca, &self.cert, &self.key)
     }
@@ -165,7 +165,7 @@ pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
     uris.collect()
 }
 
-/// Whoever calls the public API: a node or a person of this cluster, by the certificate.
+/// Identifies the caller of the public API from its certificate: a node or a person of this cluster.
 pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
     let names = certificates.first().map(uri_names).unwrap_or_default();
     names.iter().find_map(|name| Holder::of_uri(cluster, name)).ok_or_else(|| {

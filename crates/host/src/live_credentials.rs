@@ -1,9 +1,9 @@
-//! Certificates of a running process. It reads them again when they change, so that a renewal needs no restart.
+//! Certificates of a running process. They are reloaded when they change, so that a renewal needs no restart.
 //!
-//! A node has them from two places: the files that `node.toml` names, and its data directory, where a renewal over the API
-//! and `twinsite certificates install` leave them. systemd hands a service its files once, at the start, and the service
-//! cannot read `/etc/twinsite/credentials` itself; so the second place is needed. The certificate that was issued last is
-//! used.
+//! A node has two sources: the files that `node.toml` names, and its data directory. A renewal over the API
+//! and `twinsite certificates install` write to the data directory. That second source is needed because
+//! systemd passes a service its files only at startup, and the service cannot read
+//! `/etc/twinsite/credentials`. The most recently issued certificate is used.
 
 use crate::certificate_status::{CertificateProblem, CertificateStatus, day};
 use crate::config::{Loaded, NodeConfig, TlsConfig};
@@ -24,13 +24,13 @@ use twinsite_model::{ClusterName, NodeId, WallTime};
 
 /// File in the data directory.
 const KEPT: &str = "certificate";
-/// Time between two looks at the files.
+/// Interval at which the files are polled.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Reason why new certificate files are not taken.
+/// Reason why new certificate files are rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum InstallError {
-    /// They cannot be used together.
+    /// A file cannot be read or used.
     #[error(transparent)]
     Unusable(#[from] IdentityError),
     /// Certificate and key do not belong together.
@@ -39,29 +39,29 @@ pub enum InstallError {
     /// Other nodes would refuse the certificate.
     #[error(transparent)]
     Refused(#[from] CertificateProblem),
-    /// They are of another authority.
+    /// The files come from another CA.
     #[error(
-        "the new files are of another authority than this node's: only a restart with new files changes that"
+        "the new files come from a different authority than this node's: restart the node with the new files to change the authority"
     )]
     OtherAuthority,
-    /// They cannot be kept.
+    /// The files cannot be stored.
     #[error("data directory {}: {source}", path.display())]
     Data {
         /// The directory.
         path: PathBuf,
-        /// Reason.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
 
-/// Places of a node's certificate files.
+/// Locations of a node's certificate files.
 #[derive(Debug, Clone)]
 pub struct CertificateFiles {
     configured: TlsConfig,
     data: PathBuf,
 }
 
-/// Files as the data directory has them, in PEM.
+/// The credentials stored in the data directory, in PEM.
 #[derive(Serialize, Deserialize)]
 struct Kept {
     authority: String,
@@ -70,12 +70,12 @@ struct Kept {
 }
 
 impl CertificateFiles {
-    /// Those of the node with this configuration.
+    /// Returns the locations for a node's configuration.
     pub fn of(node: &NodeConfig) -> Self {
         Self { configured: node.tls.clone(), data: node.data.clone() }
     }
 
-    /// The certificate that was issued last and can be used now; that of the configured files if there is no other.
+    /// Returns the most recently issued credentials that are valid now. Falls back to the configured files.
     pub fn newest(&self, now: WallTime) -> Result<Credentials, IdentityError> {
         let configured = Credentials::load(&self.configured)?;
         let kept = self.kept().filter(|kept| is_newer(kept, &configured, now));
@@ -86,7 +86,7 @@ impl CertificateFiles {
         let text = match sealed_file::read(&self.data, KEPT) {
             Ok(text) => text?,
             Err(error) => {
-                tracing::debug!(%error, "certificate of the data directory not read");
+                tracing::debug!(%error, "cannot read the certificate in the data directory");
                 return None;
             }
         };
@@ -95,7 +95,7 @@ impl CertificateFiles {
         kept.ok().filter(|kept| kept.server().is_ok())
     }
 
-    /// Keeps new files in the data directory, where the running processes of this host find them.
+    /// Stores new credentials in the data directory, where the running processes of this host find them.
     pub fn install(&self, new: &Credentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
         new.server()?;
         let status = CertificateStatus::of(new)?;
@@ -113,23 +113,23 @@ impl CertificateFiles {
     }
 }
 
-/// Credentials of a node's process at its start, checked to be its own.
+/// Loads a node's credentials at startup, and checks that they belong to the node.
 pub fn load(loaded: &Loaded) -> Result<Credentials, IdentityError> {
     let credentials = CertificateFiles::of(&loaded.node).newest(TokioRuntime::wall_now())?;
     credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
     Ok(credentials)
 }
 
-/// Whether files of the data directory take the place of the configured ones.
+/// Whether the credentials in the data directory supersede the configured ones.
 fn is_newer(kept: &Credentials, configured: &Credentials, now: WallTime) -> bool {
     let status = |credentials| CertificateStatus::of(credentials).ok();
     let (Some(new), Some(old)) = (status(kept), status(configured)) else { return false };
-    // One that is accepted goes before one that is not.
+    // A valid certificate ranks above an invalid one.
     let rank = |status: &CertificateStatus| (status.unusable(now).is_none(), status.begins);
     new.names == old.names && trust_each_other(kept, configured) && rank(&new) >= rank(&old)
 }
 
-/// Whether the authority of each signed the certificate of the other: it may have a new certificate with the same key.
+/// Whether each side's CA signed the other side's certificate. A renewed CA has a new certificate but the same key.
 fn trust_each_other(one: &Credentials, other: &Credentials) -> bool {
     let signed = |authority: &[u8], certificate: &[u8]| {
         CertificateStatus::read(authority, certificate).is_some_and(|status| status.signed)
@@ -144,12 +144,12 @@ pub struct LiveCredentials {
     cluster: ClusterName,
     node: NodeId,
     now: watch::Sender<Arc<Credentials>>,
-    /// State of the certificate in use: reports need it all the time, and reading it takes long.
+    /// Cached status of the certificate in use, because every report needs it and parsing is slow.
     status: Arc<ArcSwapOption<CertificateStatus>>,
 }
 
 impl LiveCredentials {
-    /// Begins with those that were read at the start.
+    /// Starts with the credentials that were loaded at startup.
     pub fn new(loaded: &Loaded, first: Credentials) -> Self {
         let live = Self {
             files: CertificateFiles::of(&loaded.node),
@@ -162,12 +162,12 @@ impl LiveCredentials {
         live
     }
 
-    /// Those in use.
+    /// Returns the credentials in use.
     pub fn now(&self) -> Arc<Credentials> {
         Arc::clone(&self.now.borrow())
     }
 
-    /// Those in use, and every change.
+    /// Subscribes to the credentials in use.
     pub fn subscribe(&self) -> watch::Receiver<Arc<Credentials>> {
         self.now.subscribe()
     }
@@ -191,7 +191,7 @@ impl LiveCredentials {
         }
     }
 
-    /// Takes new files that arrived over the API.
+    /// Installs new credentials that arrived over the API.
     pub fn install(&self, new: &Credentials) -> Result<CertificateStatus, InstallError> {
         let now = TokioRuntime::wall_now();
         let status = CertificateStatus::of(new)?;
@@ -201,12 +201,12 @@ impl LiveCredentials {
         Ok(status)
     }
 
-    /// Looks at the files again and again, and logs once a day while the certificate cannot be used.
+    /// Polls the files, and logs once a day while the certificate is unusable.
     pub async fn follow_files(self, stop: CancellationToken) {
         let (mut complaint, mut problem) = (None, None);
         loop {
             let this = self.clone();
-            // A disk that hangs must not hold up what else runs here, the renewal of leases before all.
+            // A hanging disk must not block other tasks, above all lease renewal.
             if let Ok(found) = tokio::task::spawn_blocking(move || this.found()).await {
                 self.take(found, &mut complaint);
             }
@@ -218,7 +218,7 @@ impl LiveCredentials {
         }
     }
 
-    /// Uses the newest files, if they are others than those in use.
+    /// Switches to the newest credentials if they differ from those in use.
     fn take(&self, found: Result<Credentials, InstallError>, complaint: &mut Option<String>) {
         match found {
             Ok(found) => {
@@ -231,7 +231,7 @@ impl LiveCredentials {
                     }
                 }
             }
-            // Files that are just being written do not fit together for a moment.
+            // Certificate and key can briefly mismatch while the files are being written.
             Err(error) => {
                 let text = error.to_string();
                 if complaint.as_ref() != Some(&text) {
@@ -249,7 +249,7 @@ impl LiveCredentials {
         Ok(found)
     }
 
-    /// Logs a problem of the certificate in use when it begins, and each day from then on.
+    /// Logs a problem with the certificate in use when it appears, and then daily.
     fn complain(&self, known: &mut Option<(CertificateProblem, tokio::time::Instant)>) {
         const DAY: Duration = Duration::from_secs(24 * 3_600);
         let Some(problem) = self.problem() else { return *known = None };
@@ -277,8 +277,8 @@ fn same_kind(one: &CertificateProblem, other: &CertificateProblem) -> bool {
     std::mem::discriminant(one) == std::mem::discriminant(other)
 }
 
-/// Credentials of a command. Those of root's commands on a host are its node's, which may have been renewed since the files
-/// were brought.
+/// Loads the credentials of a CLI command. On a host, root's commands use the node's credentials, which may
+/// have been renewed since the files were installed.
 pub fn of_command(tls: &TlsConfig) -> Result<Credentials, IdentityError> {
     let folders = tls.cert.ancestors().skip(1).take(2);
     let node = folders.map(|folder| folder.join("node.toml")).find(|file| file.exists());
@@ -297,7 +297,7 @@ mod tests {
 
     const NODE: NodeId = NodeId(3);
 
-    /// A node's folders with files of this authority.
+    /// A node's directory, with credentials from one CA.
     struct Host {
         folder: tempfile::TempDir,
         files: CertificateFiles,
@@ -342,7 +342,7 @@ mod tests {
         let first = host.files.newest(now).unwrap();
         assert!(first == Credentials::load(&host.files.configured).unwrap());
 
-        // Of a renewed authority, whose certificate is another one.
+        // Issued by a renewed CA, which has a different certificate.
         let new = credentials(&authority.renewed().unwrap(), NODE);
         host.files.install(&new, now).unwrap();
         assert!(host.files.newest(now).unwrap() == new);

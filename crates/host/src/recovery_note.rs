@@ -1,7 +1,7 @@
-//! What a forced recovery leaves for the node's next start, as a file.
+//! The file that a forced recovery leaves for the node's next start.
 //!
-//! It is written before the disk is rewritten, so that no recovery is without it. One whose recovery did not come to
-//! pass speaks of a generation that the disk does not have, and says nothing.
+//! The note is written before the disk is rewritten, so that every recovery has one. If the recovery never
+//! happened, the note names a generation that the disk does not have, and is ignored.
 
 use crate::sealed_file::{self, SealedError};
 use std::io;
@@ -10,12 +10,12 @@ use twinsite_agents::RecoveryNote;
 
 const FILE: &str = "recovery.json";
 
-/// Writes it durably.
+/// Writes the note durably.
 pub fn write(note: &RecoveryNote, data: &Path) -> io::Result<()> {
     sealed_file::write(data, FILE, &serde_json::to_string(note)?)
 }
 
-/// Reads it, if there is one.
+/// Reads the note, if there is one.
 pub fn read(data: &Path) -> Result<Option<RecoveryNote>, SealedError> {
     let Some(json) = sealed_file::read(data, FILE)? else { return Ok(None) };
     let note = serde_json::from_str(&json);

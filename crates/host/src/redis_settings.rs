@@ -36,7 +36,7 @@ pub struct EndpointSettings {
     pub source: PrimarySource,
     /// Time that a command may wait for a primary.
     pub patience: Duration,
-    /// Greatest age of a cached value that is served without a primary.
+    /// Maximum age of a cached value that is served without a primary.
     pub serve_stale: Option<Duration>,
     /// Validity of a permit.
     pub permit: Duration,

@@ -1,4 +1,4 @@
-//! Small files that are written whole, durably, with a checksum: a flipped bit must not pass for another value.
+//! Small files that are replaced atomically and durably. A checksum detects corruption such as a flipped bit.
 
 use std::fs;
 use std::io::{self, Write};
@@ -8,10 +8,10 @@ use std::path::Path;
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub enum SealedError {
-    /// The system refused.
+    /// An I/O error.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// It does not hold what was written.
+    /// The file is corrupt.
     #[error("{0}")]
     Damaged(String),
 }
@@ -27,7 +27,7 @@ pub fn write(directory: &Path, name: &str, content: &str) -> io::Result<()> {
     fs::File::open(directory)?.sync_all()
 }
 
-/// What a person leaves as root in a service's directory must be readable to the service.
+/// Gives a file that root wrote to the directory's owner, so that the service can read it.
 fn give_to_owner_of(directory: &Path, file: &fs::File) -> io::Result<()> {
     let (wanted, has) = (fs::metadata(directory)?, file.metadata()?);
     if has.uid() == 0 && wanted.uid() != 0 {
@@ -36,7 +36,7 @@ fn give_to_owner_of(directory: &Path, file: &fs::File) -> io::Result<()> {
     Ok(())
 }
 
-/// What the file holds; none if there is none.
+/// Returns the file's content; `None` if the file does not exist.
 pub fn read(directory: &Path, name: &str) -> Result<Option<String>, SealedError> {
     let bytes = match fs::read(directory.join(name)) {
         Ok(bytes) => bytes,
@@ -61,7 +61,7 @@ fn checksum(content: &str) -> String {
 mod tests {
     use crate::sealed_file::*;
 
-    /// Says something for root only.
+    /// This test is meaningful only when run as root.
     #[test]
     fn a_file_belongs_to_whoever_its_directory_belongs_to() {
         let folder = tempfile::tempdir().unwrap();

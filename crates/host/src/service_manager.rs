@@ -1,30 +1,30 @@
-//! What systemd, or another service manager that speaks its protocol (`sd_notify`), is told about this process: that it is
-//! ready, that it lives, that it ends. Where nobody asked to be told, nothing is said.
+//! Notifications to systemd, or another service manager that implements `sd_notify`: readiness, watchdog
+//! pings and shutdown. They are no-ops without a service manager.
 
 use sd_notify::NotifyState;
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-/// Signs of life within the time that the service manager waits for one: two may be late.
+/// Number of pings per watchdog timeout, so that two may be late.
 const SIGNS_IN_PATIENCE: u32 = 4;
 
-/// This process does its work from now on. `doing` is what `systemctl status` shows.
+/// Reports readiness. `doing` is the status text for `systemctl status`.
 pub fn ready(doing: &str) {
     tell(&[NotifyState::Ready, NotifyState::Status(doing)]);
 }
 
-/// Changes what `systemctl status` shows.
+/// Sets the status text for `systemctl status`.
 pub fn status(text: &str) {
     tell(&[NotifyState::Status(text)]);
 }
 
-/// This process is ending, and takes its time.
+/// Reports that a shutdown has begun, which may take some time.
 pub fn ending() {
     tell(&[NotifyState::Stopping, NotifyState::Status("ending")]);
 }
 
-/// Shows life for as long as the runtime that this is a task of comes to its turn, which is what is worth knowing: a process
-/// whose runtime stands still answers nobody. To be run in a task; it ends at once if nobody waits for signs.
+/// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
+/// too. Returns immediately if the watchdog is disabled.
 pub async fn show_life() {
     let Some(patience) = sd_notify::watchdog_enabled().filter(|patience| !patience.is_zero()) else { return };
     let every = (patience / SIGNS_IN_PATIENCE).max(Duration::from_millis(1));
@@ -34,20 +34,20 @@ pub async fn show_life() {
     }
 }
 
-/// A service manager that cannot be told is no reason to end; it will say so itself.
+/// Sends a notification. A failure is only logged, because the service manager notices missing notifications itself.
 fn tell(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
-        tracing::warn!(%error, "the service manager cannot be told how this process is");
+        tracing::warn!(%error, "service manager notification failed");
     }
 }
 
-/// Where the service manager has put the credentials of this process (`LoadCredential=` in its unit).
+/// Returns the directory with this process's credentials (`LoadCredential=` in its unit).
 pub fn credentials() -> Option<PathBuf> {
     std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from)
 }
 
-/// The name under which `LoadCredential=DIR:/etc/twinsite/DIR` passes on the file `DIR/FILE`: `DIR_FILE`. None for a path
-/// that leads elsewhere.
+/// Returns `DIR_FILE`, the name that `LoadCredential=DIR:/etc/twinsite/DIR` gives to the file `DIR/FILE`.
+/// `None` for a path outside that directory tree.
 pub fn credential_name(path: &Path) -> Option<String> {
     let parts = path.components().map(|part| match part {
         Component::Normal(part) => part.to_str(),

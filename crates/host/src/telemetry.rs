@@ -1,7 +1,8 @@
-//! Structured logs. `RUST_LOG` chooses what is said; the default is everything of ours from `info` up.
+//! Structured logs. `RUST_LOG` sets the filter; the default is `info` for twinsite's own crates.
 //!
-//! Lines are written by a thread of their own. Standard error may be a pipe whose reader has stopped, such as a journal on a full
-//! disk: a node would lose its lease over that, and a guardian would not end a node that hangs.
+//! A dedicated thread writes the lines, because standard error may be a blocked pipe, such as a journal on a
+//! full disk. A blocked write would cost a node its lease, and would keep a guardian from killing a hung
+//! node.
 
 use clap::ValueEnum;
 use std::io::{self, IsTerminal, Write};
@@ -15,11 +16,11 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-/// Number of lines that may wait to be written; more are dropped, and counted.
+/// Capacity of the line queue. Further lines are dropped and counted.
 const LINES_MAX: usize = 4_096;
-/// Time that the end of the process waits for its last lines.
+/// Timeout for writing the last lines at exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before a full queue is tried again at the end of the process.
+/// Retry delay for a full queue at exit.
 const FLUSH_RETRY: Duration = Duration::from_millis(10);
 
 /// Queue of the lines of this process.
@@ -49,7 +50,7 @@ fn filter(directives: Option<&str>) -> Targets {
     })
 }
 
-/// Waits until everything that was logged is written, a second at most. To be called at the end of the process.
+/// Waits up to one second until all logged lines are written. Call it before the process exits.
 pub fn flush() {
     if let Some(queue) = QUEUE.get() {
         queue.flush();
@@ -59,11 +60,11 @@ pub fn flush() {
 /// A message for the writer thread.
 enum Entry {
     Line(Vec<u8>),
-    /// Answered when all lines before it are written.
+    /// Acknowledged when all earlier lines are written.
     Flush(SyncSender<()>),
 }
 
-/// Lines on their way to the thread that writes them.
+/// Queue of lines for the writer thread.
 struct LineQueue {
     entries: SyncSender<Entry>,
     /// Number of lines that were dropped and not reported yet.
@@ -104,7 +105,7 @@ impl LineQueue {
 fn write_lines(waiting: &Receiver<Entry>, mut output: impl Write) {
     for entry in waiting {
         match entry {
-            Entry::Line(line) => drop(output.write_all(&line)), // there is no other place to complain
+            Entry::Line(line) => drop(output.write_all(&line)), // a failed log write cannot be logged
             Entry::Flush(written) => drop(written.send(())),
         }
         let dropped = QUEUE.get().map_or(0, |queue| queue.dropped.swap(0, Ordering::Relaxed));
@@ -114,7 +115,7 @@ fn write_lines(waiting: &Receiver<Entry>, mut output: impl Write) {
     }
 }
 
-/// Takes a whole line with each call, as `tracing-subscriber` writes them.
+/// Expects one whole line per call, as `tracing-subscriber` writes them.
 impl Write for &LineQueue {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.push(line);
@@ -126,8 +127,8 @@ impl Write for &LineQueue {
     }
 }
 
-/// Does something in which a library may panic over damaged data. The panic is caught there and becomes an error of one
-/// line; its own message would only be noise. To be called before there are other threads that matter.
+/// Runs `work` with panic messages suppressed. Use it where a library may panic on damaged data and `work`
+/// turns the panic into a one-line error. The hook is global, so call it before other relevant threads start.
 pub fn without_panic_messages<T>(work: impl FnOnce() -> T) -> T {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
@@ -136,12 +137,12 @@ pub fn without_panic_messages<T>(work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// How log lines look.
+/// Format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// For machines
+    /// One JSON object per line
     Json,
 }
 

@@ -1,5 +1,5 @@
-//! How a command changes the state. Total and deterministic: the same commands in the same order give the same
-//! state on every node, and a command that makes no sense is refused without a trace.
+//! The state machine. Applying is total and deterministic: the same commands in the same order give the same
+//! state on every node. An invalid command is rejected without side effects.
 
 mod automation;
 mod drills;
@@ -23,37 +23,37 @@ use crate::state::{AHEAD_MAX, Drain, NodeLife, Pause, Pin, REQUESTS_MAX, State};
 pub use refusal::Refusal;
 use std::collections::BTreeSet;
 
-/// What came of a command.
+/// Result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
     /// The state's revision afterwards.
     pub revision: Revision,
-    /// What changed; empty when the command was refused, a repetition, or changed nothing that is watched.
+    /// The resulting events. Empty if the command was rejected, was a duplicate, or changed no watched data.
     pub events: Vec<Event>,
-    /// Whether it was carried out.
+    /// The command's effect, or the reason for its rejection.
     pub result: Result<Effect, Refusal>,
 }
 
-/// What a command that was carried out did.
+/// Effect of an accepted command.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
-    /// It changed the state.
+    /// The state changed.
     Done,
-    /// It changed nothing: things were already so.
+    /// The state already matched the command.
     Unchanged,
-    /// The same request was carried out before, at this revision.
+    /// The same request was already applied, at this revision.
     Repeated(Revision),
-    /// The room's place after a `PinRoom`, whoever chose it.
+    /// The room's placement after a `PinRoom`, which may come from an earlier writer.
     Placed(Pin),
     /// A move began.
     Began(OperationId),
 }
 
-/// The outcome of one handler: what happened, and the events.
+/// Result of a command handler: the effect and the events.
 type Handled = Result<(Effect, Vec<Event>), Refusal>;
 
 impl State {
-    /// Carries out one committed command. `index` is its place in the log; places only grow.
+    /// Applies one committed command. `index` is its log index, which must increase.
     pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Applied {
         assert!(index > self.revision.0, "log entries are applied in order: {index} after {}", self.revision);
         if proposal.moves_clock() {
@@ -83,13 +83,13 @@ impl State {
         Applied { revision: self.revision, events, result }
     }
 
-    /// What is decided before the command is looked at: repetitions, expectations, the version gate.
+    /// Runs the checks common to all commands: duplicate request, required format and expected revision.
     fn admit(&self, proposal: &Proposal) -> Option<Handled> {
         if let Some(revision) = proposal.request.as_ref().and_then(|id| self.request(id)) {
             return Some(Ok((Effect::Repeated(revision), Vec::new())));
         }
         let required = proposal.command.required_format();
-        // The format can only be raised once the members are known, so the first specification comes before.
+        // The first specification is exempt, because the format can only be raised once the members are known.
         let first = self.spec.is_none() && matches!(proposal.command, Command::ApplySpec { .. });
         if required > self.format && !first {
             return Some(Err(Refusal::FormatTooNew(required)));
@@ -178,7 +178,7 @@ impl State {
     }
 }
 
-/// The names for many look-ups, so that work grows with the number of upstreams and not with its square.
+/// Returns the upstream names as a set, so that one lookup per upstream does not take quadratic time.
 fn upstream_names(spec: &ClusterSpec) -> BTreeSet<&UpstreamName> {
     spec.upstreams.iter().map(|upstream| &upstream.name).collect()
 }

@@ -1,4 +1,4 @@
-//! Any proposal and any state, for property tests: what the types allow, not what makes sense.
+//! Arbitrary proposals and states for property tests. The values are well-typed but not necessarily consistent.
 
 mod certificates;
 mod redis;
@@ -555,7 +555,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
     })
 }
 
-/// Without what the state's format does not have.
+/// Removes the data that the state's format does not support.
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::ERRANDS {
         for ip in state.floating_ips.values_mut() {

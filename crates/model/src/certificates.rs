@@ -1,12 +1,12 @@
-//! Certificates that were withdrawn before their end.
+//! Certificates that were withdrawn before they expired.
 
 use crate::time::WallTime;
 use std::fmt;
 use std::str::FromStr;
 
-/// Number of withdrawn certificates that the state keeps: a snapshot carries them.
+/// Maximum number of withdrawn certificates. It is bounded because every snapshot includes them.
 pub const WITHDRAWN_MAX: usize = 1_024;
-/// Length of a reason that is kept, in characters.
+/// Maximum stored length of a reason, in characters.
 pub const REASON_LENGTH_MAX: usize = 200;
 /// Digits of the longest serial number: 20 bytes (RFC 5280, section 4.1.2.2).
 const DIGITS_MAX: usize = 40;
@@ -15,7 +15,7 @@ const DIGITS_MAX: usize = 40;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CertificateSerial(String);
 
-/// The text is no serial number.
+/// Error for a text that is not a serial number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "not a serial number: write up to 40 hexadecimal digits, as `twinsite certificates list` prints them"
@@ -29,7 +29,7 @@ impl CertificateSerial {
     }
 }
 
-/// Reads it as people copy it: in either case, with colons, with leading zeros.
+/// Accepts the usual spellings: upper or lower case, colons and leading zeros.
 impl FromStr for CertificateSerial {
     type Err = NotASerial;
     fn from_str(text: &str) -> Result<Self, NotASerial> {
@@ -55,9 +55,9 @@ impl fmt::Display for CertificateSerial {
 pub struct Withdrawal {
     /// Time of the withdrawal.
     pub since: WallTime,
-    /// Name of the person.
+    /// The operator who withdrew the certificate.
     pub by: String,
-    /// Reason, for those who read it later.
+    /// Reason for the withdrawal.
     pub reason: String,
 }
 

@@ -18,41 +18,41 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A command with what surrounds it: one entry of the log.
+/// One log entry: a command with its metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Proposal {
-    /// The leader's wall clock when it proposed.
+    /// The leader's wall clock at the time of the proposal.
     pub at: WallTime,
-    /// Who wants it: `controller`, `node NAME`, or a person's certificate name.
+    /// The proposer: `controller`, `node NAME`, or a person's certificate name.
     pub by: String,
-    /// The caller's id, for commands that came over the API.
+    /// The caller's request id, for commands from the API.
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
-    /// What to do.
+    /// The command.
     pub command: Command,
 }
 
-/// Who wants what the controller decides.
+/// Proposer name of the controller.
 const CONTROLLER: &str = "controller";
 
 impl Proposal {
-    /// A proposal of the controller's own.
+    /// Creates a proposal of the controller.
     pub fn by_controller(at: WallTime, command: Command) -> Self {
         Self { at, by: CONTROLLER.to_owned(), request: None, expected_revision: None, command }
     }
 
-    /// Whether the controller decided it, and not a person.
+    /// Whether the controller proposed the command.
     pub fn is_by_controller(&self) -> bool {
         self.by == CONTROLLER
     }
 
-    /// Whether a node of its own accord, and not a person, wants it.
+    /// Whether a node proposed the command on its own initiative.
     pub(crate) fn by_node(&self) -> bool {
         self.by.starts_with("node ")
     }
 
-    /// Whether it carries the leader's clock. What the session store proposes comes from any node: see
+    /// Whether the proposal carries the leader's clock. Session store proposals can come from any node: see
     /// [`State::wall`](crate::State::wall).
     pub(crate) fn moves_clock(&self) -> bool {
         let of_sessions = matches!(
@@ -63,7 +63,7 @@ impl Proposal {
     }
 }
 
-/// What can happen to the state.
+/// A change to the replicated state.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Command {
     /// Replaces the specification. It was validated before it was proposed.
@@ -76,7 +76,7 @@ pub enum Command {
         /// The node.
         node: NodeSpec,
     },
-    /// Takes a node out for good; its id never comes back.
+    /// Removes a node permanently. Its id is never reused.
     RetireNode {
         /// The node.
         node: NodeId,
@@ -86,51 +86,51 @@ pub enum Command {
         /// The encoding.
         format: Format,
     },
-    /// Notes a node's present life.
+    /// Records a node's current incarnation.
     RecordLife {
         /// The node.
         node: NodeId,
-        /// The life.
+        /// The incarnation.
         incarnation: Incarnation,
-        /// The newest format that it reads.
+        /// The newest format that the node reads.
         format_max: Format,
         /// The program's version.
         version: String,
     },
-    /// Notes new verdicts.
+    /// Records new verdicts.
     SetVerdicts {
         /// For each upstream the health (never `Draining`) and the evidence.
         verdicts: Vec<NewVerdict>,
     },
-    /// Begins or ends the draining of an upstream.
+    /// Starts or stops draining an upstream.
     SetDrain {
         /// The upstream.
         upstream: UpstreamName,
-        /// Whether it shall drain.
+        /// Whether to drain the upstream.
         draining: bool,
-        /// When it should be empty.
+        /// Time by which the upstream should be empty.
         deadline: Option<WallTime>,
     },
-    /// Begins a move: from here on the old owner is granted nothing.
+    /// Begins a move. From its fence step on, the old owner gets no more grants.
     BeginOperation {
         /// The address.
         ip: FloatingIpName,
-        /// What kind of move.
+        /// The kind of move.
         kind: OperationKind,
-        /// Why.
+        /// The reason for the move.
         reason: Reason,
-        /// What was seen.
+        /// The observations behind the decision.
         evidence: Vec<String>,
-        /// The token that is revoked; refused if the owner has another one by now.
+        /// The token to revoke. The command is rejected if the owner's token differs.
         from: Option<Token>,
-        /// Who shall hold the address.
+        /// The node that will own the address.
         target: NodeId,
-        /// The life of it that shall hold the address.
+        /// The target's incarnation.
         target_incarnation: Incarnation,
         /// Safety rules overridden by name.
         overrides: Vec<SafetyRule>,
     },
-    /// Notes the start of a step.
+    /// Records the start of a step.
     StartStep {
         /// The address.
         ip: FloatingIpName,
@@ -139,7 +139,7 @@ pub enum Command {
         /// The step.
         step: Step,
     },
-    /// Notes the end of a step other than `Fence` and `Move`.
+    /// Records the end of a step other than `Fence` and `Move`.
     FinishStep {
         /// The address.
         ip: FloatingIpName,
@@ -147,20 +147,20 @@ pub enum Command {
         operation: OperationId,
         /// The step.
         step: Step,
-        /// How it ended.
+        /// The step's result.
         result: StepResult,
-        /// One line about it.
+        /// One line of detail.
         detail: String,
     },
-    /// The old owner can no longer act.
+    /// Records that the old owner can no longer act.
     CompleteFence {
         /// The address.
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// How it was fenced.
+        /// How the old owner was fenced.
         fence: Fence,
-        /// One line about it.
+        /// One line of detail.
         detail: String,
     },
     /// Gives the target the next token. Refused unless the fence is complete.
@@ -170,17 +170,17 @@ pub enum Command {
         /// The operation.
         operation: OperationId,
     },
-    /// Names another target before the token is given.
+    /// Changes the target before the token is issued.
     Retarget {
         /// The address.
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// Who shall hold the address instead.
+        /// The new target.
         target: NodeId,
-        /// The life of it.
+        /// The new target's incarnation.
         target_incarnation: Incarnation,
-        /// Why.
+        /// The reason for the change.
         detail: String,
     },
     /// Ends an operation whose target holds the address.
@@ -189,28 +189,28 @@ pub enum Command {
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// How it ended.
+        /// The operation's outcome.
         outcome: Outcome,
     },
-    /// Calls an operation off. Refused once the target has the token.
+    /// Aborts an operation. Rejected once the target has the token.
     AbortOperation {
         /// The address.
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// Why.
+        /// The reason for the abort.
         detail: String,
     },
     /// Stops automatic moves until a point in time.
     Pause {
-        /// When the pause ends by itself.
+        /// Time at which the pause expires.
         until: WallTime,
-        /// Why.
+        /// The reason for the pause.
         reason: String,
     },
     /// Ends a pause.
     Resume {
-        /// Whether it ended by itself.
+        /// Whether the pause expired.
         expired: bool,
     },
     /// Forgets the automatic failovers that opened the breaker.
@@ -219,23 +219,23 @@ pub enum Command {
     RaiseGeneration {
         /// The new generation.
         generation: Generation,
-        /// What the person named and attested.
+        /// The operator's statement: the lost machines, and any attestation.
         statement: String,
     },
-    /// Notes what upstreams were seen to announce.
+    /// Records the addresses that upstreams were observed to announce.
     RecordAnnounced {
-        /// The node that read it back.
+        /// The node that read the addresses back.
         by: NodeId,
-        /// Each upstream, its address, and the token under which that was derived.
+        /// Each upstream, its address, and the token under which the address was derived.
         announced: Vec<(UpstreamName, IpAddr, Token)>,
     },
-    /// Places a room in the embedded store, if it has no place or has exactly the place to be replaced.
+    /// Places a room in the embedded store, if the room is unplaced or is on the upstream `replace`.
     PinRoom {
         /// The room.
         room: RoomKey,
-        /// Where it shall be.
+        /// The upstream for the room.
         upstream: UpstreamName,
-        /// The place that may be overwritten (an upstream that died).
+        /// The placement that may be overwritten (a failed upstream).
         replace: Option<UpstreamName>,
         /// The writer's session token; refused if the store has seen a newer one.
         token: Token,
@@ -247,88 +247,88 @@ pub enum Command {
         /// The writer's session token.
         token: Token,
     },
-    /// Forgets rooms that nobody used for the agreed time.
+    /// Removes rooms that were unused for the configured time.
     ExpireRooms {
-        /// Everything touched before this.
+        /// Rooms last touched before this time expire.
         before: WallTime,
     },
-    /// Sends a node to the provider. Refused while another errand for the address is under way.
+    /// Orders a node to call the provider. Rejected while another provider call for the address is in progress.
     SendErrand {
         /// The address.
         ip: FloatingIpName,
-        /// Who calls.
+        /// The node that makes the call.
         by: NodeId,
-        /// The life of it.
+        /// That node's incarnation.
         incarnation: Incarnation,
-        /// The owner's token; refused if it has another one by now.
+        /// The owner's token. The command is rejected if the token has changed.
         token: Token,
-        /// Where the address shall be routed: to the owner.
+        /// The node to route the address to, which must be the owner.
         to: NodeId,
-        /// How long the call may take.
+        /// Timeout of the call.
         within: Duration,
     },
-    /// Whoever has not begun an errand must not begin it any more.
+    /// Recalls a provider call: if it has not started yet, it must not start.
     RecallErrand {
         /// The address.
         ip: FloatingIpName,
-        /// The errand.
+        /// The provider call.
         errand: ErrandId,
     },
-    /// Notes the end of an errand.
+    /// Records the end of a provider call.
     EndErrand {
         /// The address.
         ip: FloatingIpName,
-        /// The errand.
+        /// The provider call.
         errand: ErrandId,
-        /// How it ended.
+        /// The call's outcome.
         end: ErrandEnd,
     },
-    /// Begins a drill on this cluster. Refused while it would be in the way of something.
+    /// Begins a drill on this cluster. Rejected while a drill would interfere with other work.
     BeginDrill {
         /// The scenario's name.
         name: String,
-        /// Who wants it: the proposal comes from the runner.
+        /// The requester. It is a separate field because the runner is the proposer.
         by: String,
-        /// The node that runs it.
+        /// The node that runs the drill.
         runner: NodeId,
-        /// The life of it.
+        /// The runner's incarnation.
         incarnation: Incarnation,
-        /// When it ends at the latest.
+        /// The drill's deadline.
         until: WallTime,
     },
     /// Asks the runner to end the drill.
     StopDrill {
         /// The drill.
         drill: DrillId,
-        /// Why.
+        /// The reason for the stop.
         reason: String,
     },
-    /// Notes the end of the drill.
+    /// Records the end of the drill.
     EndDrill {
         /// The drill.
         drill: DrillId,
-        /// How it ended.
+        /// The drill's outcome.
         outcome: DrillOutcome,
         /// The report as JSON; empty if there is none.
         summary: String,
     },
-    /// Makes new TLS session tickets with keys of another secret. Without effect before it is due.
+    /// Rotates the secret from which TLS session ticket keys derive. Has no effect before the rotation is due.
     RotateTicketKey {
         /// The secret.
         secret: TicketSecret,
     },
-    /// Withdraws a certificate before its end.
+    /// Withdraws a certificate before it expires.
     WithdrawCertificate {
-        /// Its serial number.
+        /// The certificate's serial number.
         serial: CertificateSerial,
-        /// Reason, for those who read it later.
+        /// Reason for the withdrawal.
         reason: String,
     },
-    /// Decides about the managed Redis.
+    /// Changes the state of the managed Redis.
     Redis(RedisCommand),
 }
 
-/// A verdict to be noted.
+/// A verdict to record.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NewVerdict {
     /// The upstream.

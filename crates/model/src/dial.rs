@@ -1,6 +1,5 @@
-//! How a node reaches addresses of other sites when the network between them translates (a 1:1 NAT, a VPN over
-//! overlapping ranges, a relay). The cluster agrees on one address for everything; each node maps it at the
-//! moment of dialling.
+//! Address translation for reaching other sites across a 1:1 NAT, a relay, or a VPN with overlapping ranges.
+//! The cluster agrees on one address per target, and each node maps it when it dials.
 
 use crate::spec::Cidr;
 use schemars::JsonSchema;
@@ -11,13 +10,13 @@ use std::net::SocketAddr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DialRule {
-    /// The agreed addresses.
+    /// The addresses as the cluster specification has them.
     pub prefix: Cidr,
-    /// Where this node finds them.
+    /// The prefix at which this node reaches them.
     pub via: Cidr,
 }
 
-/// A node's translations, the first match counts.
+/// A node's address translations. The first match applies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct DialMap(pub Vec<DialRule>);

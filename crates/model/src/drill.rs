@@ -1,20 +1,20 @@
-//! Drills on the live cluster: which one runs, and which ones there were.
+//! Records of running and past drills on the live cluster.
 //!
-//! A drill is run by one node, its runner, which asks for moves as a person does. What is recorded here keeps a second
-//! one from beginning and tells everybody what is going on. It decides nothing: whoever fails over for real looks at
-//! none of it. A runner that dies leaves a drill that ends by itself.
+//! One node, the runner, runs a drill and requests moves as an operator does. The record prevents a second
+//! drill from starting, and makes the drill visible to all nodes. Real failovers ignore it. If the runner
+//! dies, the drill ends automatically.
 
 use crate::ids::{DrillId, Incarnation, NodeId};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// Finished drills that the state keeps, the newest last.
+/// Maximum number of finished drills that the state retains.
 pub const DRILLS_MAX: usize = 32;
-/// How long a drill may last.
+/// Maximum duration of a drill.
 pub const DRILL_LENGTH_MAX: Duration = Duration::from_hours(2);
-/// The longest summary of a drill, in bytes.
+/// Maximum size of a drill's summary, in bytes.
 pub const SUMMARY_BYTES_MAX: usize = 16 * 1024;
-/// The longest name of a drill, of whoever wants it, and the longest reason to end it, in bytes.
+/// Maximum length of a drill's name, its requester's name and a stop reason, in bytes.
 pub const DRILL_TEXT_BYTES_MAX: usize = 256;
 
 /// The drill that runs now.
@@ -24,26 +24,26 @@ pub struct RunningDrill {
     pub id: DrillId,
     /// The scenario's name.
     pub name: String,
-    /// Who wants it.
+    /// The requester.
     pub by: String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     pub runner: NodeId,
-    /// The life of it: another one knows nothing of the drill.
+    /// The runner's incarnation. A restarted runner does not know the drill.
     pub incarnation: Incarnation,
-    /// Since when.
+    /// Start time.
     pub since: WallTime,
-    /// When it ends at the latest; its runner ends it before, if it lives.
+    /// Deadline. A live runner ends the drill earlier.
     pub until: WallTime,
-    /// Who wants it to end now, and why.
+    /// The request to stop the drill, if any.
     pub stop: Option<DrillStop>,
 }
 
-/// A person wants a drill to end.
+/// An operator's request to stop a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrillStop {
-    /// Who.
+    /// The requester.
     pub by: String,
-    /// Why.
+    /// The reason for the stop.
     pub reason: String,
 }
 
@@ -52,11 +52,11 @@ pub struct DrillStop {
 pub enum DrillOutcome {
     /// Every limit and expectation held.
     Passed,
-    /// It went to its end, and something did not hold.
+    /// The drill completed, but a limit or expectation did not hold.
     Failed,
-    /// It was broken off: a limit was exceeded, the cluster was unwell, or a person wanted it.
+    /// The drill was stopped early: a limit was exceeded, the cluster was unhealthy, or an operator requested it.
     Aborted,
-    /// Nobody said how it ended: its runner is gone, or its time was over.
+    /// No outcome was reported: the runner is gone, or the deadline passed.
     Abandoned,
 }
 
@@ -64,7 +64,7 @@ impl DrillOutcome {
     /// All outcomes.
     pub const ALL: [Self; 4] = [Self::Passed, Self::Failed, Self::Aborted, Self::Abandoned];
 
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Passed => "passed",
@@ -75,22 +75,22 @@ impl DrillOutcome {
     }
 }
 
-/// A drill that is over.
+/// A finished drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrillRecord {
     /// Its id: the revision at which it began.
     pub id: DrillId,
     /// The scenario's name.
     pub name: String,
-    /// Who wanted it.
+    /// The requester.
     pub by: String,
-    /// The node that ran it.
+    /// The node that ran the drill.
     pub runner: NodeId,
-    /// When it began.
+    /// Start time.
     pub since: WallTime,
-    /// When it ended.
+    /// End time.
     pub ended: WallTime,
-    /// How it ended.
+    /// The drill's outcome.
     pub outcome: DrillOutcome,
     /// The report as JSON, at most [`SUMMARY_BYTES_MAX`]; empty if there is none.
     pub summary: String,

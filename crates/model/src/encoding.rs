@@ -1,12 +1,11 @@
-//! The bytes of log entries and snapshots.
+//! Encoding of log entries and snapshots.
 //!
-//! Every encoding begins with four bytes: two letters for what it is (`tp` a proposal, `ts` a state) and the format
-//! as a big-endian number. A protobuf message follows (`proto/twinsite/internal/v1/log.proto`), with the
-//! specification inside as JSON under a version of its own.
+//! Every encoding has a four-byte header: two letters for the kind (`tp` for a proposal, `ts` for a state),
+//! then the format as a big-endian number. A protobuf message follows
+//! (`proto/twinsite/internal/v1/log.proto`). It embeds the specification as JSON, with a separate version.
 //!
-//! Reading is strict: whatever this program does not know in full — a later format, command, field or choice — is
-//! [`DecodeError::Newer`]. A node that meets it must stop, for skipping or guessing would give it a state that the
-//! others do not have.
+//! Decoding is strict: an unknown format, command, field or enum value yields [`DecodeError::Newer`]. The
+//! node must then stop, because skipping or guessing would make its state diverge from the other nodes.
 
 mod certificate;
 mod command;
@@ -28,9 +27,9 @@ use crate::state::State;
 use crate::time::WallTime;
 use prost::Message;
 
-/// The longest proposal that is read, in bytes. Proposers keep well below.
+/// Maximum size of a decoded proposal, in bytes. Proposers stay well below it.
 pub const PROPOSAL_BYTES_MAX: usize = 16 << 20;
-/// The longest state that is read, in bytes.
+/// Maximum size of a decoded state, in bytes.
 pub const STATE_BYTES_MAX: usize = 256 << 20;
 
 /// The generated messages.
@@ -39,7 +38,7 @@ mod wire {
     include!("../generated/twinsite.internal.v1.rs");
 }
 
-/// What an encoding holds, by the first two bytes of its header.
+/// The kind of an encoded value, given by the first two bytes of its header.
 #[derive(Clone, Copy)]
 enum Kind {
     Proposal,
@@ -86,7 +85,7 @@ pub fn decode_proposal(bytes: &[u8]) -> Result<Proposal, DecodeError> {
     decode_proposal_as(bytes, Format::NEWEST)
 }
 
-/// Decodes an entry of the log as a program does whose newest format is this.
+/// Decodes a log entry as a program would that supports formats up to `newest`.
 pub fn decode_proposal_as(bytes: &[u8], newest: Format) -> Result<Proposal, DecodeError> {
     let (format, message): (_, wire::LogProposal) = without_header(Kind::Proposal, bytes, newest)?;
     let command = read_command(message.command)?;
@@ -112,7 +111,7 @@ pub fn decode_state(bytes: &[u8]) -> Result<State, DecodeError> {
     decode_state_as(bytes, Format::NEWEST)
 }
 
-/// Decodes a state as a program does whose newest format is this.
+/// Decodes a state as a program would that supports formats up to `newest`.
 pub fn decode_state_as(bytes: &[u8], newest: Format) -> Result<State, DecodeError> {
     let (format, message) = without_header(Kind::State, bytes, newest)?;
     let state = state::read(message, newest)?;
@@ -133,7 +132,7 @@ fn read_request(id: String) -> Result<RequestId, DecodeError> {
 
 fn with_header(kind: Kind, format: Format, message: &impl Message) -> Vec<u8> {
     let [first, second] = kind.letters();
-    // Formats are small numbers; a reader refuses the largest one as newer than anything.
+    // Formats are small numbers. On overflow, readers reject `u16::MAX` as a newer format.
     let [high, low] = u16::try_from(format.0).unwrap_or(u16::MAX).to_be_bytes();
     let mut bytes = Vec::with_capacity(4 + message.encoded_len());
     bytes.extend([first, second, high, low]);
@@ -163,7 +162,7 @@ fn without_header<M: Message + Default>(
         return Err(DecodeError::invalid("format", "there is no format 0"));
     }
     let message = M::decode(body)?;
-    // Protobuf passes over fields that it does not know. What was passed over is missing from the length.
+    // Protobuf skips unknown fields. A different re-encoded length reveals them.
     if message.encoded_len() == body.len() {
         Ok((format, message))
     } else {

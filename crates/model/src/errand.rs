@@ -1,53 +1,55 @@
-//! An errand at a provider: one call that changes where it routes a floating IP.
+//! A provider call: one API request that changes where a provider routes a floating IP.
 //!
-//! A provider has no compare-and-swap: whoever calls last wins, however old its reason. So a call is journaled like
-//! everything else. The leader sends one node on an errand; that node makes sure, through a quorum, that the errand
-//! still stands, calls, and says what came of it. At most one errand for an address is under way. One that gets no
-//! end is first recalled, which nobody who asks afterwards can miss, and then waited out: a node calls only for
-//! [`Errand::within`] of its own clock, counted from before it asked.
+//! Providers have no compare-and-swap, so the last call wins even if it is stale. Calls are therefore
+//! journaled. The leader orders one node to make the call. That node confirms through a quorum that the order
+//! is still valid, makes the call, and reports the outcome. Each address has at most one call in progress.
+//!
+//! A call without a reported outcome is first recalled, so that every later confirmation fails, and then
+//! waited out. A node calls only for [`Errand::within`] on its own clock, counted from before its
+//! confirmation.
 
 use crate::ids::{ErrandId, Incarnation, NodeId, Token};
 use crate::time::WallTime;
 use std::time::Duration;
 
-/// A call that one node is to make, or is making.
+/// A provider call that one node has been ordered to make, or is making.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Errand {
-    /// Counts the errands for this address; never used twice.
+    /// Sequence number of the call for this address; never reused.
     pub id: ErrandId,
-    /// Who calls.
+    /// The node that makes the call.
     pub by: NodeId,
-    /// The life of it that calls: another one knows nothing of it.
+    /// That node's incarnation. A restarted node does not know the call.
     pub incarnation: Incarnation,
-    /// Under which token.
+    /// The owner's token under which the call is made.
     pub token: Token,
-    /// Where the provider shall route the address.
+    /// The node to route the address to.
     pub to: NodeId,
-    /// How long the call may be under way, on the clock of whoever makes it.
+    /// Timeout of the call, on the calling node's clock.
     pub within: Duration,
-    /// Since when.
+    /// Time of the order.
     pub since: WallTime,
-    /// Nobody may begin it any more; that it is not under way is a matter of time.
+    /// Whether the call may no longer start. A call that has already started ends within its timeout.
     pub recalled: bool,
 }
 
-/// How an errand ended.
+/// Outcome of a provider call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ErrandEnd {
-    /// The provider took the call. What it then does takes its time, and is looked at.
+    /// The provider accepted the call. The route changes later, and is observed separately.
     Accepted,
-    /// The provider refused it.
+    /// The provider rejected the call.
     Refused,
-    /// There was no answer; whether the provider took it, nobody knows.
+    /// No response arrived, so it is unknown whether the provider accepted the call.
     Unanswered,
-    /// It was not made: its node saw that it does not stand any more.
+    /// The node skipped the call, because the order was no longer valid.
     NotMade,
-    /// Its node says nothing, and every call of it has had its time.
+    /// The node reported no outcome, and the call's timeout has passed.
     WaitedOut,
 }
 
 impl ErrandEnd {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Accepted => "accepted",

@@ -1,4 +1,4 @@
-//! What a command changed: the stuff of `Watch`, of logs and of the timeline of a drill.
+//! Events that commands produce. They feed `Watch`, logs and drill timelines.
 
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
@@ -15,42 +15,42 @@ use crate::state::Verdict;
 use crate::time::WallTime;
 use std::net::IpAddr;
 
-/// One change of the state. A command may bring several; they share its revision.
+/// One change of the state. A command may produce several events, which share its revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// There is a new specification.
     SpecApplied,
-    /// TLS session tickets are made with another key.
+    /// The TLS session ticket key was rotated.
     TicketKeyRotated,
     /// A certificate was withdrawn.
     CertificateWithdrawn {
-        /// Its serial number.
+        /// The certificate's serial number.
         serial: CertificateSerial,
-        /// Name of the person.
+        /// The operator who withdrew the certificate.
         by: String,
         /// Reason.
         reason: String,
     },
     /// A node was added or changed.
     NodePut(NodeId),
-    /// A node is gone for good.
+    /// A node was removed permanently.
     NodeRetired(NodeId),
     /// The cluster uses a newer encoding.
     FormatRaised(Format),
-    /// A node lives a new life.
+    /// A node started with a new incarnation.
     NodeStarted {
         /// The node.
         node: NodeId,
-        /// The life.
+        /// The incarnation.
         incarnation: Incarnation,
     },
-    /// The cluster's opinion of an upstream changed.
+    /// The verdict on an upstream changed.
     VerdictChanged {
         /// The upstream.
         upstream: UpstreamName,
-        /// The opinion before.
+        /// The previous verdict.
         from: Verdict,
-        /// The opinion now, draining included.
+        /// The new verdict, which may be draining.
         to: Verdict,
         /// One line for each observer.
         evidence: Vec<String>,
@@ -61,22 +61,22 @@ pub enum Event {
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// What kind of move.
+        /// The kind of move.
         kind: OperationKind,
-        /// Why.
+        /// The reason for the move.
         reason: Reason,
-        /// Who shall hold the address.
+        /// The node that will own the address.
         target: NodeId,
-        /// What was seen.
+        /// The observations behind the decision.
         evidence: Vec<String>,
     },
-    /// Another target was named.
+    /// The target of a move changed.
     Retargeted {
         /// The address.
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// Who shall hold the address now.
+        /// The new target.
         target: NodeId,
     },
     /// A step began.
@@ -96,9 +96,9 @@ pub enum Event {
         operation: OperationId,
         /// The step.
         step: Step,
-        /// How it ended.
+        /// The step's result.
         result: StepResult,
-        /// One line about it.
+        /// One line of detail.
         detail: String,
     },
     /// The old owner can no longer act.
@@ -107,9 +107,9 @@ pub enum Event {
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// The token that ended.
+        /// The fenced token.
         token: Option<Token>,
-        /// How.
+        /// How the old owner was fenced.
         fence: Fence,
     },
     /// An address has a new owner.
@@ -125,35 +125,35 @@ pub enum Event {
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
-        /// How.
+        /// The operation's outcome.
         outcome: Outcome,
     },
     /// Automatic moves stopped.
     Paused {
-        /// Until when.
+        /// Time at which the pause expires.
         until: WallTime,
-        /// Who wanted it.
+        /// The requester.
         by: String,
-        /// Why.
+        /// The reason for the pause.
         reason: String,
     },
     /// Automatic moves may happen again.
     Resumed {
-        /// Whether the pause ended by itself.
+        /// Whether the pause expired.
         expired: bool,
-        /// Who wanted it.
+        /// The requester.
         by: String,
     },
-    /// The breaker was closed by hand.
+    /// The breaker was closed manually.
     BreakerReset {
-        /// Who wanted it.
+        /// The requester.
         by: String,
     },
     /// A forced recovery took place.
     GenerationRaised {
         /// The new generation.
         generation: Generation,
-        /// What the person named and attested.
+        /// The operator's statement: the lost machines, and any attestation.
         statement: String,
     },
     /// An upstream announces another address.
@@ -174,32 +174,32 @@ pub enum Event {
         /// The session token of the write.
         token: Token,
     },
-    /// Rooms that nobody used were forgotten.
+    /// Unused rooms were removed.
     RoomsExpired {
-        /// How many.
+        /// Number of rooms.
         count: u32,
     },
-    /// A node is to call a provider.
+    /// A node was ordered to call a provider.
     ErrandSent {
         /// The address.
         ip: FloatingIpName,
-        /// What it is to do.
+        /// The provider call.
         errand: Errand,
     },
-    /// It must not begin any more.
+    /// A provider call was recalled, and may no longer start.
     ErrandRecalled {
         /// The address.
         ip: FloatingIpName,
-        /// The errand.
+        /// The provider call.
         errand: ErrandId,
     },
-    /// It is over.
+    /// A provider call ended.
     ErrandEnded {
         /// The address.
         ip: FloatingIpName,
-        /// The errand.
+        /// The provider call.
         errand: ErrandId,
-        /// How.
+        /// The call's outcome.
         end: ErrandEnd,
     },
     /// A drill begins on this cluster.
@@ -208,20 +208,20 @@ pub enum Event {
         drill: DrillId,
         /// The scenario's name.
         name: String,
-        /// Who wants it.
+        /// The requester.
         by: String,
-        /// The node that runs it.
+        /// The node that runs the drill.
         runner: NodeId,
-        /// When it ends at the latest.
+        /// The drill's deadline.
         until: WallTime,
     },
-    /// A person wants the drill to end.
+    /// An operator requested that the drill stop.
     DrillStopped {
         /// The drill.
         drill: DrillId,
-        /// Who.
+        /// The requester.
         by: String,
-        /// Why.
+        /// The reason for the stop.
         reason: String,
     },
     /// A drill is over.
@@ -230,40 +230,40 @@ pub enum Event {
         drill: DrillId,
         /// The scenario's name.
         name: String,
-        /// How.
+        /// The drill's outcome.
         outcome: DrillOutcome,
     },
-    /// Nobody may use the primary Redis any more.
+    /// A switch of the primary Redis began. Endpoints may no longer use the primary.
     RedisGivenUp {
-        /// Which server shall be primary; none: whichever has the most.
+        /// The node of the next primary; `None` selects the server with the most data.
         to: Option<NodeId>,
-        /// Why.
+        /// The reason for the switch.
         why: String,
     },
-    /// Nobody can.
+    /// Endpoints can no longer use the old primary Redis.
     RedisFenced {
-        /// The token that has ended.
+        /// The fenced token.
         token: Token,
     },
-    /// A Redis is primary.
+    /// A Redis server was appointed primary.
     RedisAppointed {
-        /// The node beside which it runs.
+        /// The node on whose host the server runs.
         node: NodeId,
-        /// By which it is used.
+        /// The token under which endpoints use the primary.
         token: Token,
         /// Whether writes wait for a replica.
         mode: RedisMode,
-        /// What may be lost.
+        /// The possible data loss.
         loss: Option<RedisLoss>,
     },
-    /// Writes wait for a replica, or not any more.
+    /// The write mode of the primary Redis changed.
     RedisModeSet {
-        /// Which.
+        /// The new mode.
         mode: RedisMode,
     },
 }
 
-/// An event about it, in words; none if the event is about something else. `name` names a node.
+/// Describes an event of the managed Redis; `None` for other events. `name` returns a node's name.
 pub fn describe_redis(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::RedisGivenUp { to: Some(to), why } => {

@@ -7,33 +7,33 @@ use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Time after which an owner that was never seen from outside counts as a success all the same.
+/// Time after which an owner counts as a success even if it was never verified from outside.
 pub(crate) const SUCCESS_AFTER: Duration = Duration::from_mins(10);
-/// Time within which several addresses that leave one living owner are one failover.
+/// Window in which moves of several addresses away from one live owner count as one failover.
 const SAME_LOSS: Duration = Duration::from_mins(1);
-/// Pause before an address that no node could hold is tried again, after the first round and at most.
+/// Initial and maximum delay before retrying an address that no node could hold.
 const HOLD_PAUSE: (Duration, Duration) = (Duration::from_secs(5), Duration::from_mins(1));
-/// Pause before an address that strangers reached at no node is moved again, after the first round and at most.
+/// Initial and maximum delay before moving an address again that external probes reached at no node.
 const REACH_PAUSE: (Duration, Duration) = (Duration::from_mins(10), Duration::from_hours(1));
 
-/// The lives of nodes that were given an address and did not serve it.
+/// The node incarnations that were given an address and did not serve it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FailedOwners {
-    /// Each node with the life that failed. A later life is a new candidate.
+    /// Each node with its failed incarnation. A later incarnation is a new candidate.
     pub lives: BTreeMap<NodeId, Incarnation>,
     /// Number of times that every candidate had failed.
     pub rounds: u32,
-    /// When the last of them failed.
+    /// Time of the latest failure.
     pub last: WallTime,
 }
 
 impl FailedOwners {
-    /// Whether this life of a node failed.
+    /// Whether this incarnation of a node failed.
     pub fn contains(&self, node: NodeId, life: Incarnation) -> bool {
         self.lives.get(&node).is_some_and(|failed| *failed >= life)
     }
 
-    /// Notes the failure of an owner. One that failed before begins a new round.
+    /// Records the failure of an owner. A repeated failure starts a new round.
     pub fn add(&mut self, owner: &Owner, now: WallTime) {
         if self.contains(owner.node, owner.incarnation) {
             self.rounds = self.rounds.saturating_add(1);
@@ -43,12 +43,12 @@ impl FailedOwners {
         self.last = now;
     }
 
-    /// When an address that no candidate could hold is given to one of them again.
+    /// Returns the time of the next attempt for an address that no candidate could hold.
     pub fn next_hold(&self) -> WallTime {
         self.last.plus(doubled(HOLD_PAUSE, self.rounds))
     }
 
-    /// When an address that strangers reached at no candidate moves again.
+    /// Returns the time of the next move for an address that external probes reached at no candidate.
     pub fn next_reach(&self) -> WallTime {
         self.last.plus(doubled(REACH_PAUSE, self.rounds))
     }
@@ -58,18 +58,18 @@ fn doubled((first, max): (Duration, Duration), rounds: u32) -> Duration {
     first.saturating_mul(1 << rounds.min(16)).min(max)
 }
 
-/// A life of a node that the breaker has counted.
+/// A node incarnation whose loss the breaker has counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LostLife {
-    /// The life.
+    /// The incarnation.
     pub incarnation: Incarnation,
-    /// When an address last left it.
+    /// Time at which an address last left the node.
     pub at: WallTime,
 }
 
 impl LostLife {
-    /// Whether another address that leaves the same owner belongs to the failover that was counted. A life is lost once;
-    /// a living owner may be left again later.
+    /// Whether another address that leaves the same owner belongs to the counted failover. A dead incarnation
+    /// counts only once; a live owner can count again later.
     pub fn covers(&self, owner: &Owner, lives_on: bool, now: WallTime) -> bool {
         self.incarnation == owner.incarnation && (!lives_on || now.since(self.at) < SAME_LOSS)
     }

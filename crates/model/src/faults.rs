@@ -1,22 +1,22 @@
-//! Deliberate mistakes, each the removal of one rule, so that tests and the simulation can show that they would
-//! notice. Without `--cfg seeded_faults` there are none, and asking costs nothing.
+//! Seeded bugs that each disable one safety rule, to show that the tests and the simulation detect the
+//! omission. Without `--cfg seeded_faults` no rule is disabled, and the checks have no cost.
 
 use std::cell::Cell;
 
-/// One rule that is left out.
+/// A safety rule that is deliberately disabled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Fault {
-    /// Grantor: a renewal is granted without any quorum round.
+    /// Lease manager: grants a renewal without a quorum round.
     GrantWithoutRound,
-    /// Grantor: a renewal joins a round that began before it arrived.
+    /// Lease manager: lets a renewal join a round that began before the renewal arrived.
     GrantFromOlderRound,
-    /// Grantor: a proposed, not yet committed, revoke does not stop grants.
+    /// Lease manager: keeps granting after a revocation is proposed but not yet committed.
     GrantAfterProposedRevoke,
-    /// Grantor: not even a committed revoke does.
+    /// Lease manager: keeps granting after a revocation is committed.
     GrantAfterRevoke,
-    /// Grantor: a later life may renew the token of an earlier one (and holders try).
+    /// Lease manager: lets a later incarnation renew the token of an earlier one (and lease clients try).
     OldIncarnationRenews,
-    /// Grantor: a released token is granted again.
+    /// Lease manager: grants a released token again.
     ReleasedGrantedAgain,
     /// Fence: complete as soon as it begins.
     SkipWait,
@@ -24,53 +24,53 @@ pub enum Fault {
     WaitWithoutDrift,
     /// Fence: a leader of a new term counts from zero, not from its election.
     NewTermDoesNotWait,
-    /// Holder: the lease counts from the arrival of the grant.
+    /// Lease client: counts the lease from the arrival of the grant.
     LeaseFromReceipt,
-    /// Holder: goes on after a stand-still as if nothing had happened, until the next tick.
+    /// Lease client: ignores a suspension until the next tick.
     IgnoreSuspend,
-    /// Holder: says `Released` before everything is gone.
+    /// Lease client: reports `Released` before the address is fully released.
     ReleasedBeforeStopped,
-    /// Holder: takes the end of an earlier stop for that of the newest.
+    /// Lease client: mistakes the completion of an earlier stop for that of the newest.
     AnyStopCounts,
     /// Session store: a writer's token is not compared with the newest.
     ForgetTokenCheck,
-    /// Hands: an address counts as let go before its worker has done so.
+    /// Floating IP driver: counts an address as released before its worker has released it.
     StopNotWaitedFor,
-    /// Hands: holds an address before the guardian has heard of it.
+    /// Floating IP driver: holds an address before the guardian knows of it.
     HoldBeforeGuardian,
-    /// Keeper: a change of the membership that an earlier leader left half done stays so.
+    /// Membership reconciler: does not finish a membership change that an earlier leader left half done.
     HalfDoneChangeStays,
-    /// Reporter: what one leader has heard is not told to the next.
+    /// Reporter: does not resend its health votes to a new leader.
     OpinionsToldOnce,
-    /// Controller: an errand that was recalled counts as over at once.
+    /// Controller: treats a recalled provider call as finished immediately.
     ErrandNotWaitedFor,
-    /// Errands: a call is made without asking whether the errand still stands.
+    /// Provider calls: a node makes a call without confirming that the order is still valid.
     ErrandWithoutRecheck,
-    /// Errands: a call goes on however long it takes.
+    /// Provider calls: a call has no timeout.
     ErrandWithoutEnd,
     /// Apply: the encoding is raised before every member reads the newer one.
     FormatRaisedTooEarly,
-    /// Announcing: by the agreed owner, before anybody was seen to hold the address.
+    /// Announcing: follows the agreed owner before any node was observed to hold the address.
     AnnounceFromIntention,
-    /// Announcing: an answer under an older token than the agreed one counts.
+    /// Announcing: accepts a response under a token older than the agreed one.
     OldAnswerCounts,
     /// Announcing: an announcement under an older token replaces a newer one.
     OlderAnnouncementReplaces,
-    /// Sessions: a store that has forgotten is not filled again.
+    /// Sessions: a store that has lost its data is not refilled.
     StoreNotRefilled,
     /// Sessions: new rooms are placed though no quorum is known.
     RoomsWithoutQuorum,
     /// Managed Redis: another primary is named while endpoints may still use the last one.
     RedisNotWaitedFor,
-    /// Managed Redis: a server that was started anew goes on as the primary, with what its disk had.
+    /// Managed Redis: a restarted server continues as the primary, with the data from its disk.
     RedisLifeIgnored,
-    /// Permits for the primary Redis: one lasts from when the quorum answered, not from when it was asked.
+    /// Redis permits: a permit counts from the quorum's response instead of from the request.
     PermitFromReceipt,
-    /// Permits: an endpoint is said to have stopped when it was told to.
+    /// Permits: an endpoint is reported as stopped as soon as the stop is requested.
     EndpointNotWaitedFor,
     /// Controller: too many failovers keep an address at an owner that is gone.
     LostOwnerWaitsForBreaker,
-    /// Controller: an owner that strangers do not reach keeps the address.
+    /// Controller: an owner that external probes cannot reach keeps the address.
     SilenceMovesNothing,
     /// Controller: an owner that did not serve the address is not remembered.
     FailedOwnersForgotten,
@@ -83,7 +83,7 @@ pub enum Fault {
 }
 
 impl Fault {
-    /// All of them.
+    /// All rules that can be disabled.
     pub const ALL: [Self; 37] = [
         Self::GrantWithoutRound,
         Self::GrantFromOlderRound,
@@ -132,25 +132,25 @@ thread_local! {
     static HERE: Cell<Option<Fault>> = const { Cell::new(None) };
 }
 
-/// The mistake to make, if any.
+/// The disabled rule, if any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Faults(Option<Fault>);
 
 impl Faults {
-    /// Whether this build can make mistakes: true in a checkout, false in releases and after `cargo install --git`.
+    /// Whether this build can disable rules: true in a checkout, false in releases and after `cargo install --git`.
     pub const AVAILABLE: bool = cfg!(seeded_faults);
 
-    /// Sets the mistake of this thread. Only tests and the simulation call this.
+    /// Sets the disabled rule of this thread. Only tests and the simulation call this.
     pub fn set_here(fault: Option<Fault>) {
         HERE.set(fault);
     }
 
-    /// Returns the mistake of this thread.
+    /// Returns the disabled rule of this thread.
     pub fn here() -> Self {
         Self(HERE.get())
     }
 
-    /// Whether this mistake is set.
+    /// Whether this rule is disabled.
     pub fn has(&self, fault: Fault) -> bool {
         Self::AVAILABLE && self.0 == Some(fault)
     }

@@ -1,25 +1,26 @@
-//! Who a certificate of the cluster belongs to. Its URI name says so: `twinsite://CLUSTER/node/3`, `twinsite://CLUSTER/operator/ada`.
+//! The subject of a cluster certificate, given by its URI name: `twinsite://CLUSTER/node/3` or
+//! `twinsite://CLUSTER/operator/ada`.
 
 use crate::ids::{ClusterName, NodeId, PersonName};
 use std::fmt;
 use std::str::FromStr;
 
-/// What a person, or a program of one, may do over the public API. Each may do what the one before may, and more.
+/// Permissions of a person or program on the public API. Each role includes the one before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Role {
-    /// Look at everything.
+    /// Read everything.
     Viewer,
-    /// Move addresses, drain, pause, rehearse: what a night needs.
+    /// Perform on-call tasks: move addresses, drain, pause and run drills.
     Operator,
-    /// Change what the cluster is: its specification and its members.
+    /// Change the cluster's specification and membership.
     Admin,
 }
 
 impl Role {
-    /// All of them, the least first.
+    /// All roles, the least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Operator, Self::Admin];
 
-    /// The word in certificates and for people.
+    /// Returns the name used in certificates and output.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -47,17 +48,17 @@ impl FromStr for Role {
     }
 }
 
-/// Who a certificate belongs to.
+/// The subject of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Holder {
     /// A node of the cluster.
     Node(NodeId),
-    /// A person, or a program of one.
+    /// A person, or a person's program.
     Person(Role, PersonName),
 }
 
 impl Holder {
-    /// What the certificate says.
+    /// Returns the certificate's URI name.
     pub fn uri(&self, cluster: &ClusterName) -> String {
         match self {
             Self::Node(id) => format!("twinsite://{cluster}/node/{id}"),
@@ -65,18 +66,18 @@ impl Holder {
         }
     }
 
-    /// Who is meant by a certificate's URI name; none if it is nobody of this cluster.
+    /// Parses a certificate's URI name; `None` if it is not a subject of this cluster.
     pub fn of_uri(cluster: &ClusterName, uri: &str) -> Option<Self> {
         let (kind, name) = uri.strip_prefix(&format!("twinsite://{cluster}/"))?.split_once('/')?;
         let holder = match kind {
             "node" => Self::Node(NodeId(name.parse().ok()?)),
             role => Self::Person(role.parse().ok()?, PersonName::new(name).ok()?),
         };
-        // One spelling only: `+7` and `007` are not node 7.
+        // Accepts only the canonical spelling: `+7` and `007` are not node 7.
         (holder.uri(cluster) == uri).then_some(holder)
     }
 
-    /// What it may do over the public API. Nodes rehearse moves there.
+    /// Returns the role on the public API. Nodes are operators, because they request moves in drills.
     pub const fn role(&self) -> Role {
         match self {
             Self::Node(_) => Role::Operator,
@@ -85,7 +86,7 @@ impl Holder {
     }
 }
 
-/// As it stands in the journal: `operator ada`, `node 3`.
+/// Formats the subject as the journal records it: `operator ada`, `node 3`.
 impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,4 +1,4 @@
-//! The names and numbers of the cluster, each with a type of its own, so that none is taken for another.
+//! Names and ids. Each has its own type, so that they cannot be confused.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -6,7 +6,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// The longest name that a person may give to anything in the cluster, in bytes.
+/// Maximum length of any name in the cluster, in bytes.
 pub const NAME_LENGTH_MAX: usize = 48;
 
 /// Why a string is not a name.
@@ -15,7 +15,7 @@ pub const NAME_LENGTH_MAX: usize = 48;
     "`{given}` is not a name: use 1 to {NAME_LENGTH_MAX} of a-z, 0-9 and `-`, beginning with a letter or digit"
 )]
 pub struct NameError {
-    /// What was given, cut to a printable length.
+    /// The input, truncated to a printable length.
     pub given: String,
 }
 
@@ -96,7 +96,7 @@ name_type! {
     SiteName
 }
 name_type! {
-    /// A node's name for people, such as `gra-1`. Machines use [`NodeId`].
+    /// A node's human-readable name, such as `gra-1`. Programs use [`NodeId`].
     NodeName
 }
 name_type! {
@@ -117,7 +117,7 @@ name_type! {
 }
 
 name_type! {
-    /// The name of a person, or of a program of one, that uses the API.
+    /// The name of a person or program that uses the API.
     PersonName
 }
 
@@ -131,11 +131,11 @@ pub const INTERFACE_NAME_LENGTH_MAX: usize = 15;
      `/`, `:` and spaces (`ip link` lists them)"
 )]
 pub struct InterfaceNameError {
-    /// What was given, cut to a printable length.
+    /// The input, truncated to a printable length.
     pub given: String,
 }
 
-/// The hardware address of a host on an Ethernet.
+/// An Ethernet MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HardwareAddress(pub [u8; 6]);
 
@@ -217,7 +217,7 @@ macro_rules! number_type {
 }
 
 number_type! {
-    /// A node's number in the consensus. Never used twice: a new disk is a new id (design section 5).
+    /// A node's Raft id. It is never reused: a new disk needs a new id. See `docs/how-it-works.md`.
     NodeId
 }
 number_type! {
@@ -237,7 +237,7 @@ number_type! {
     OperationId
 }
 number_type! {
-    /// A call at a provider: counted for each floating IP. Zero: there was none yet.
+    /// Sequence number of a provider call, per floating IP. Zero: no call yet.
     ErrandId
 }
 number_type! {
@@ -245,8 +245,8 @@ number_type! {
     DrillId
 }
 
-/// One life of a process. The upper half counts the lives of one disk, so that later lives are larger; the lower half
-/// is drawn at random, so that a restored copy of a disk is not taken for the original.
+/// Identifies one start of a process. The upper half counts the starts on one disk, so later incarnations are
+/// larger. The lower half is random, so that a restored copy of a disk differs from the original.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
@@ -292,7 +292,8 @@ impl FromStr for Token {
     }
 }
 
-/// A room, hashed: room names may be secrets and never leave the process in clear (design section 9).
+/// The hash of a room name. Room names may be secret, so they never leave the process in clear text. See
+/// `docs/how-it-works.md`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoomKey(pub [u8; 16]);
 
@@ -342,7 +343,7 @@ impl FromStr for RoomKey {
     }
 }
 
-/// The caller's name for a mutation, so that a repetition of it is recognised (design section 12).
+/// The caller's idempotency key for a mutation, so that a retry is recognised. See `docs/how-it-works.md`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(Arc<str>);
 

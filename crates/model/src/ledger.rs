@@ -1,8 +1,8 @@
-//! The ledger of past moves: how long each phase of them took. What is foretold rests on it where it has enough to say,
-//! and on the timings where it has not.
+//! Failover statistics: the duration of each phase of past moves. Predictions use them if there are enough
+//! samples, and the configured timings otherwise.
 //!
-//! Times are those of the journal, by the leaders' wall clocks: good to a few milliseconds while one node leads, and off
-//! by the difference of two clocks where the leader changed in the middle of a move.
+//! Times come from the journal, and so from the leaders' wall clocks. They are accurate to a few milliseconds
+//! under one leader. A leader change during a move adds the offset between the two clocks.
 
 use crate::operation::{Fence, Operation, OperationKind, Step};
 use crate::state::State;
@@ -10,27 +10,27 @@ use crate::time::WallTime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// So many moves of one way must be remembered before anything is foretold from them.
+/// Minimum number of moves with one trigger before they are used for predictions.
 pub const MOVES_MIN: usize = 3;
 
-/// In which way an address left its owner. Moves of one way take similar times.
+/// The trigger of a move: how the address left its owner. Moves with the same trigger take similar times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Way {
-    /// Planned, and the owner let go.
+    /// Planned, and the owner released the address.
     Planned,
-    /// Unplanned, and the owner or its guardian let go: a process ended.
+    /// Unplanned: a process ended, and the owner or its guardian released the address.
     Released,
-    /// The owner's lease was waited out: its host was silent.
+    /// The owner's host was silent, and its lease expired.
     Silent,
     /// A person attested that the owner's machine is off.
     Attested,
 }
 
 impl Way {
-    /// All ways, in the order in which they are shown.
+    /// All triggers, in display order.
     pub const ALL: [Self; 4] = [Self::Planned, Self::Released, Self::Silent, Self::Attested];
 
-    /// The word for people.
+    /// Returns the name used in output.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Planned => "planned",
@@ -40,7 +40,7 @@ impl Way {
         }
     }
 
-    /// The way of a move; none if nobody was there to leave, or it was called off.
+    /// Returns the trigger of a move; `None` if there was no previous owner, or the move was aborted.
     fn of(operation: &Operation) -> Option<Self> {
         operation.token?;
         match (operation.fence?, operation.kind) {
@@ -53,23 +53,23 @@ impl Way {
     }
 }
 
-/// How durations are spread: by nearest rank, so that each of these is one that was measured.
+/// Percentiles of a set of durations. They use the nearest rank, so each is a measured value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spread {
-    /// How many there are; at least 1.
+    /// Number of samples; at least 1.
     pub count: usize,
-    /// Half of them are no longer.
+    /// The median.
     pub median: Duration,
-    /// Nine of ten are no longer.
+    /// The 90th percentile.
     pub p90: Duration,
-    /// 99 of 100 are no longer.
+    /// The 99th percentile.
     pub p99: Duration,
-    /// The longest.
+    /// The maximum.
     pub max: Duration,
 }
 
 impl Spread {
-    /// None of nothing.
+    /// Computes the percentiles; `None` for an empty list.
     pub fn of(mut durations: Vec<Duration>) -> Option<Self> {
         durations.sort_unstable();
         let at = |percent: usize| {
@@ -80,28 +80,28 @@ impl Spread {
     }
 }
 
-/// What is known of the moves of one way.
+/// Statistics of the moves with one trigger.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Each step that any of them had, in the order of steps.
+    /// The duration of each step that occurred in any of the moves, in step order.
     pub steps: Vec<(Step, Spread)>,
-    /// From the beginning of the fence until the target was seen to hold the address: about how long new connections found
-    /// nobody, once it was decided.
+    /// Time from the start of the fence until the target was observed to hold the address. It approximates
+    /// the outage for new connections after the decision.
     pub handover: Option<Spread>,
-    /// From the move of the token until the target was seen to hold the address.
+    /// Time from the assignment of the token until the target was observed to hold the address.
     pub arrival: Option<Spread>,
-    /// From the decision to the end.
+    /// Time from the decision to the end of the move.
     pub whole: Spread,
 }
 
-/// The ledger.
+/// Failover statistics by move trigger.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Ledger {
     rows: BTreeMap<Way, Row>,
 }
 
 impl Ledger {
-    /// Of all the moves that the state remembers.
+    /// Computes the statistics of all moves that the state retains.
     pub fn of(state: &State) -> Self {
         let mut by_way: BTreeMap<Way, Vec<&Operation>> = BTreeMap::new();
         for operation in &state.history {
@@ -113,19 +113,19 @@ impl Ledger {
         Self { rows: rows.collect() }
     }
 
-    /// The ways of which there was any move.
+    /// Returns a row for each trigger with at least one move.
     pub fn rows(&self) -> impl Iterator<Item = (Way, &Row)> {
         self.rows.iter().map(|(way, row)| (*way, row))
     }
 
-    /// How long the address was away in most moves of this way, if there were enough.
+    /// Returns the handover times of moves with this trigger, if there are enough samples.
     pub fn handover(&self, way: Way) -> Option<Spread> {
         self.rows.get(&way)?.handover.filter(|spread| spread.count >= MOVES_MIN)
     }
 
-    /// How long the target took to hold the address, over all ways, if there were enough moves.
+    /// Returns the time that targets took to hold the address, for any trigger, if there are enough samples.
     pub fn arrival(&self) -> Option<Spread> {
-        // The ways differ in how an address leaves, not in how it arrives: that of the most moves tells most.
+        // Triggers differ in how an address leaves, not in how it arrives, so the largest sample is the best estimate.
         let arrivals = self.rows.values().filter_map(|row| row.arrival);
         arrivals.max_by_key(|spread| spread.count).filter(|spread| spread.count >= MOVES_MIN)
     }
@@ -148,7 +148,7 @@ impl Row {
     }
 }
 
-/// From the beginning of one step to the end of another one.
+/// Returns the time from the start of one step to the end of another.
 fn between(operation: &Operation, from: Step, to: Step) -> Option<Duration> {
     let (finished, _) = operation.step(to)?.finished?;
     Some(finished.since(operation.step(from)?.started))

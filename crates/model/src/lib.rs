@@ -1,8 +1,8 @@
-//! What the cluster agrees on.
+//! The replicated data model of the cluster.
 //!
-//! This crate is the ground on which all others stand: the words of the design as types, the specification that
-//! operators write, the replicated [`State`] and the [`Command`]s that change it. It has no I/O, no clock and no
-//! async; time is always given. See `OVERVIEW.md`.
+//! All other crates build on this one. It defines the domain types, the specification that operators write,
+//! the replicated [`State`] and the [`Command`]s that change it. It has no I/O, no clock and no async code;
+//! callers pass in the time. See `OVERVIEW.md`.
 
 pub mod apply;
 pub mod certificates;

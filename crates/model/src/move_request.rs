@@ -3,34 +3,34 @@
 use crate::ids::{FloatingIpName, NodeId, SiteName};
 use crate::operation::SafetyRule;
 
-/// A move wanted by a person.
+/// An operator's request to move an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveRequest {
     /// The address.
     pub ip: FloatingIpName,
-    /// In which way.
+    /// The kind of move.
     pub kind: MoveKind,
-    /// Where to.
+    /// The destination.
     pub to: MoveTarget,
     /// Safety rules to override, by name.
     pub overrides: Vec<SafetyRule>,
 }
 
-/// In which way an address is moved by hand.
+/// The kind of a manual move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum MoveKind {
-    /// Planned: the owner drains, then lets go.
+    /// Planned: the owner drains, then releases the address.
     Switchover,
-    /// The owner loses the right to renew at once.
+    /// The owner immediately loses the right to renew.
     Failover,
     /// After a forced recovery: the owner of the lost generation is replaced.
     Forced {
-        /// The person attested that the lost machines are off, so `W` is not waited for.
+        /// The operator attested that the lost machines are off, so the wait `W` is skipped.
         attested: bool,
     },
 }
 
-/// Where an address shall go.
+/// The destination of a manual move.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum MoveTarget {
     /// To the best candidate that is not the owner.

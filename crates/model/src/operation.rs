@@ -1,19 +1,19 @@
-//! The journal of a move of a floating IP (design section 7). Each step's start and result is in the replicated
-//! state, so that a new leader resumes where the old one stopped.
+//! The journal of a floating IP's move (see `docs/how-it-works.md`). The replicated state records each step's
+//! start and result, so that a new leader resumes where the old one stopped.
 
 use crate::ids::{FloatingIpName, Incarnation, NodeId, OperationId, Token};
 use crate::owner::Owner;
 use crate::time::WallTime;
 use std::fmt;
 
-/// Why an address moves.
+/// The kind of a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum OperationKind {
-    /// The first owner ever, or a new one after a time without any.
+    /// The address has no owner: it is new, or has been unowned for a time.
     Placement,
-    /// Unplanned, with a quorum, by the controller or by hand.
+    /// Unplanned, with a quorum; automatic or manual.
     Failover,
-    /// Planned, both sides up.
+    /// Planned, with both nodes running.
     Switchover,
     /// Back to the preferred site, by policy.
     Failback,
@@ -22,7 +22,7 @@ pub enum OperationKind {
 }
 
 impl OperationKind {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Placement => "placement",
@@ -33,13 +33,13 @@ impl OperationKind {
         }
     }
 
-    /// Whether the old owner is emptied before it lets go.
+    /// Whether the old owner drains before it releases the address.
     pub const fn drains(self) -> bool {
         matches!(self, Self::Switchover | Self::Failback)
     }
 }
 
-/// What made the controller, or a person, decide.
+/// The reason why the controller or an operator started a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
     /// There was no owner.
@@ -48,19 +48,19 @@ pub enum Reason {
     OwnerReleased,
     /// The owner has not renewed for the length of a lease.
     OwnerSilent,
-    /// The owner's node lives again under a new incarnation.
+    /// The owner's node restarted with a new incarnation.
     OwnerRestarted,
     /// No upstream of the owner's site is healthy, and the other site is better.
     SiteUnhealthy,
     /// The owner's node or site is no longer in the specification, or may no longer own.
     OwnerIneligible,
-    /// A person asked.
+    /// An operator requested the move.
     Operator,
-    /// The preferred site has been well for the agreed time.
+    /// The preferred site has been healthy for the configured time.
     Preference,
     /// The first placement after a forced recovery.
     Recovery,
-    /// The owner was stopped in good order, and let go itself.
+    /// The owner shut down gracefully and released the address.
     OwnerStopped,
     /// The specification changes the address, or does not name it any more.
     Reconfigured,
@@ -69,7 +69,7 @@ pub enum Reason {
 }
 
 impl Reason {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NoOwner => "no-owner",
@@ -87,13 +87,13 @@ impl Reason {
         }
     }
 
-    /// Whether the owner lives, holds the address and is reached. Such a move is a matter of prudence: the breaker holds it
-    /// back when there were too many.
+    /// Whether the owner is alive, holds the address and is reachable. Such a move is precautionary, so an
+    /// open breaker blocks it.
     pub const fn leaves_living_owner(self) -> bool {
         matches!(self, Self::SiteUnhealthy | Self::Preference)
     }
 
-    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) brought it.
+    /// Whether [`Format::AVAILABILITY`](crate::format::Format::AVAILABILITY) introduced this reason.
     pub(crate) const fn is_of_format_9(self) -> bool {
         matches!(self, Self::Reconfigured | Self::Unreachable)
     }
@@ -102,11 +102,11 @@ impl Reason {
 /// The steps of a move, in their order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Step {
-    /// Evidence weighed, target chosen, rules asked.
+    /// The controller evaluates the evidence, chooses the target and checks the rules.
     Decide,
-    /// Planned moves only: the old owner finishes what runs.
+    /// Planned moves only: the old owner finishes its work in progress.
     Drain,
-    /// The old owner can no longer act: it released, or every lease of it has ended.
+    /// The old owner can no longer act: it released the address, or all its leases have expired.
     Fence,
     /// The target has the new token.
     Move,
@@ -114,7 +114,7 @@ pub enum Step {
     Observe,
     /// The meeting instances announce the right address.
     Announce,
-    /// Seen from outside: the address answers with the new token.
+    /// An external probe confirms that the address answers with the new token.
     Verify,
 }
 
@@ -123,7 +123,7 @@ impl Step {
     pub const ALL: [Self; 7] =
         [Self::Decide, Self::Drain, Self::Fence, Self::Move, Self::Observe, Self::Announce, Self::Verify];
 
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Decide => "decide",
@@ -146,16 +146,16 @@ impl fmt::Display for Step {
 /// How a step ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StepResult {
-    /// As wanted.
+    /// The step succeeded.
     Done,
-    /// Nothing to do.
+    /// The step was not needed.
     Skipped,
-    /// Its time ran out; the operation goes on where that is safe, and says so.
+    /// The step timed out. The operation records that, and continues where that is safe.
     TimedOut,
 }
 
 impl StepResult {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Done => "done",
@@ -170,7 +170,8 @@ impl StepResult {
 pub enum Fence {
     /// There was no owner to fence.
     NoOwner,
-    /// Its holder (or its guardian, after the process had ended) said so; terminal for its token.
+    /// The owner reported the release, or its guardian did after the process ended. A released token is never
+    /// granted again.
     Released,
     /// `W` has passed since the last grant, or since the leader's election.
     LeaseEnded,
@@ -179,7 +180,7 @@ pub enum Fence {
 }
 
 impl Fence {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::NoOwner => "no-owner",
@@ -197,13 +198,13 @@ pub enum SafetyRule {
     TargetHealthy,
     /// The target reaches the session store.
     TargetReachesStore,
-    /// The target is heard, is ready and may own.
+    /// The target reports to the leader, is ready, and may own the address.
     TargetReady,
     /// Automatic moves are not paused.
     NotPaused,
     /// The breaker is closed.
     BreakerClosed,
-    /// If a provider routes the address: some node's credentials move it there.
+    /// For a provider-routed address: some node has credentials that can route it to the target.
     ProviderReady,
 }
 
@@ -218,7 +219,7 @@ impl SafetyRule {
         Self::ProviderReady,
     ];
 
-    /// The word for people, logs and `--override`.
+    /// Returns the name used in output, logs and `--override`.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::TargetHealthy => "target-healthy",
@@ -239,16 +240,16 @@ impl SafetyRule {
 /// How an operation ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Outcome {
-    /// The address is at the target, seen from outside.
+    /// The address is at the target, as verified from outside.
     Verified,
-    /// The address is at the target; the proof from outside is missing.
+    /// The address is at the target, but was not verified from outside.
     Unverified,
-    /// Called off before the target had the token.
+    /// Aborted before the target had the token.
     Aborted,
 }
 
 impl Outcome {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Verified => "verified",
@@ -263,34 +264,34 @@ impl Outcome {
 pub struct StepRecord {
     /// The step.
     pub step: Step,
-    /// When it began (leader's wall clock).
+    /// Start time, on the leader's wall clock.
     pub started: WallTime,
-    /// When and how it ended.
+    /// End time and result.
     pub finished: Option<(WallTime, StepResult)>,
-    /// One line about it.
+    /// One line of detail.
     pub detail: String,
 }
 
-/// A move of a floating IP, from decision to proof.
+/// A move of a floating IP, from decision to verification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Operation {
     /// Its id: the revision at which it began.
     pub id: OperationId,
     /// The address.
     pub ip: FloatingIpName,
-    /// What kind of move.
+    /// The kind of move.
     pub kind: OperationKind,
-    /// Why.
+    /// The reason for the move.
     pub reason: Reason,
-    /// What was seen, a line each.
+    /// The observations behind the decision, one line each.
     pub evidence: Vec<String>,
-    /// Who held the address.
+    /// The previous owner.
     pub from: Option<Owner>,
-    /// Who shall hold it.
+    /// The node that will own the address.
     pub target: NodeId,
-    /// The life of the target that shall hold it.
+    /// The target's incarnation.
     pub target_incarnation: Incarnation,
-    /// Who asked: `controller`, or a person's certificate name.
+    /// The requester: `controller`, or a person's certificate name.
     pub by: String,
     /// Safety rules that were overridden by name.
     pub overrides: Vec<SafetyRule>,
@@ -300,7 +301,7 @@ pub struct Operation {
     pub token: Option<Token>,
     /// The steps so far, in order.
     pub steps: Vec<StepRecord>,
-    /// When and how it ended.
+    /// End time and outcome.
     pub ended: Option<(WallTime, Outcome)>,
 }
 

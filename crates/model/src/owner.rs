@@ -8,12 +8,12 @@ use crate::time::WallTime;
 pub struct Owner {
     /// The node.
     pub node: NodeId,
-    /// The life of that node. A later life never renews this token.
+    /// The node's incarnation. A later incarnation never renews this token.
     pub incarnation: Incarnation,
     /// The token.
     pub token: Token,
-    /// Since when.
+    /// Time of the assignment.
     pub since: WallTime,
-    /// Set when an operation took the right to renew away: no grant is given any more.
+    /// Whether an operation revoked the right to renew. No further lease is granted then.
     pub revoked: bool,
 }

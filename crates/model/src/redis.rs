@@ -1,8 +1,9 @@
-//! The Redis that meeting servers share, where the cluster decides which of its servers is primary.
+//! The managed Redis that meeting servers share. The cluster selects its primary.
 //!
-//! Every node runs an endpoint, and endpoints use a primary only by a permit: the state, as a quorum knows it, named the primary
-//! a moment ago. So when the state names none any more, all permits have ended after a known time, and the next primary can be
-//! named. Nobody has to be asked, and nobody who is cut off can be in the way.
+//! Every node runs an endpoint, which uses a primary only under a permit. A permit proves that a quorum named
+//! that primary a moment ago. Once the state names no primary, all permits expire within a known time, and
+//! the next primary can be appointed. The switch needs no acknowledgements, so a partitioned node cannot
+//! block it.
 
 use crate::ids::{Epoch, NodeId, Token};
 use crate::time::WallTime;
@@ -10,24 +11,24 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-/// Changes of the primary that the state remembers.
+/// Maximum number of primary changes that the state retains.
 pub const REDIS_MOVES_MAX: usize = 20;
 
-/// One life of a server's process: it begins with what its disk had.
+/// Identifies one start of a Redis process, which begins with the data on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RedisLife(pub u64);
 
 /// Whether a write waits for a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum RedisMode {
-    /// The primary takes writes only while a replica follows it closely.
+    /// The primary accepts writes only while a replica is closely in sync.
     Paired,
-    /// It takes them alone, because the cluster agreed that there is no other.
+    /// The primary accepts writes alone, because the cluster agreed that no replica is available.
     Solo,
 }
 
 impl RedisMode {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Paired => "paired",
@@ -36,14 +37,14 @@ impl RedisMode {
     }
 }
 
-/// What is agreed about the servers.
+/// The replicated state of the managed Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisState {
-    /// The highest epoch given out.
+    /// The highest epoch issued.
     pub epoch: Epoch,
-    /// The server that is, or was last, used.
+    /// The current or most recent primary.
     pub primary: Option<RedisPrimary>,
-    /// While another is being chosen, nobody uses any.
+    /// The switch in progress. No primary may be used during a switch.
     pub switch: Option<RedisSwitch>,
     /// Earlier changes, the newest last.
     pub moves: VecDeque<RedisMove>,
@@ -61,35 +62,35 @@ impl RedisState {
     }
 }
 
-/// A server in its part as primary.
+/// A Redis server that was appointed primary.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisPrimary {
-    /// The node beside which it runs.
+    /// The node on whose host the server runs.
     pub node: NodeId,
-    /// Its life. Another one has other data, and is not this primary.
+    /// The server's incarnation. After a restart the server has different data, and is no longer this primary.
     pub life: RedisLife,
-    /// By which it is used.
+    /// The token under which endpoints use the primary.
     pub token: Token,
-    /// Since when.
+    /// Time of the appointment.
     pub since: WallTime,
     /// Whether writes wait for a replica.
     pub mode: RedisMode,
-    /// How long a permit for it lasts, from before the quorum was asked. Kept with it, for it is what has to be waited out.
+    /// Validity of a permit, counted from before the quorum request. It is stored here because a switch must wait it out.
     pub permit: Duration,
 }
 
-/// Another primary is being chosen.
+/// A switch of the primary that is in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisSwitch {
-    /// Which server shall be primary. None: whichever has the most, for the last one is lost.
+    /// The node of the next primary. `None` selects the server with the most data, because the last primary is lost.
     pub to: Option<NodeId>,
-    /// Why.
+    /// The reason for the switch.
     pub why: String,
-    /// Who wanted it.
+    /// The requester.
     pub by: String,
-    /// Since when.
+    /// Start time.
     pub since: WallTime,
-    /// Whether nobody can use the last one any more.
+    /// Whether endpoints can no longer use the last primary.
     pub fenced: bool,
 }
 
@@ -98,28 +99,28 @@ pub struct RedisSwitch {
 pub struct RedisMove {
     /// The new token.
     pub token: Token,
-    /// The primary before.
+    /// The previous primary.
     pub from: Option<NodeId>,
-    /// The primary after.
+    /// The new primary.
     pub to: NodeId,
-    /// Why.
+    /// The reason for the change.
     pub why: String,
-    /// Who wanted it.
+    /// The requester.
     pub by: String,
-    /// When the last one was given up.
+    /// Time at which the switch began.
     pub began: WallTime,
-    /// When there was a new one.
+    /// Time at which the new primary was appointed.
     pub ended: WallTime,
-    /// What may be lost; none if nothing can be.
+    /// The possible data loss; `None` if no loss is possible.
     pub loss: Option<RedisLoss>,
 }
 
-/// What a new primary may not have. Redis answers before a replica has a write.
+/// The writes that a new primary may lack, because Redis acknowledges a write before a replica has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisLoss {
-    /// What the one before was told in its last moments, which were so long. None: nobody can tell, it may lack anything.
+    /// Length of the old primary's final interval, whose writes may be lost. `None` if unknown: any data may be missing.
     pub last: Option<Duration>,
-    /// And so many bytes of its history before them.
+    /// Number of additional bytes of replication history that may be missing before that interval.
     pub bytes: u64,
 }
 
@@ -133,39 +134,39 @@ impl fmt::Display for RedisLoss {
     }
 }
 
-/// What the cluster decides about its servers.
+/// A change to the state of the managed Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RedisCommand {
-    /// Nobody may use the primary any more.
+    /// Begins a switch. Endpoints may no longer use the primary.
     Begin {
-        /// Its token; refused if it has another one by now.
+        /// The primary's token. The command is rejected if the token has changed.
         from: Option<Token>,
-        /// Which server shall be primary; none: whichever has the most.
+        /// The node of the next primary; `None` selects the server with the most data.
         to: Option<NodeId>,
-        /// Why.
+        /// The reason for the switch.
         why: String,
     },
-    /// Nobody can.
+    /// Records that endpoints can no longer use the old primary.
     Fence {
-        /// The token that has ended.
+        /// The fenced token.
         token: Token,
     },
-    /// Names the primary.
+    /// Appoints the primary.
     Appoint {
-        /// The token of the one before; refused if there was another one since.
+        /// The previous primary's token. The command is rejected if the token has changed.
         after: Option<Token>,
-        /// The node beside which the server runs.
+        /// The node on whose host the server runs.
         node: NodeId,
-        /// The server's life.
+        /// The server's incarnation.
         life: RedisLife,
         /// Whether writes wait for a replica.
         mode: RedisMode,
-        /// How long a permit for it lasts.
+        /// Validity of a permit for this primary.
         permit: Duration,
-        /// What may be lost.
+        /// The possible data loss.
         loss: Option<RedisLoss>,
     },
-    /// Writes wait for a replica, or not any more.
+    /// Sets whether writes wait for a replica.
     SetMode {
         /// The primary's token.
         token: Token,

@@ -1,10 +1,10 @@
-//! Rendezvous hashing (highest random weight, Thaler and Ravishankar 1998): losing one upstream moves only its
-//! own keys, and every node computes the same place from the same list, without a shared table.
+//! Rendezvous hashing (highest random weight, Thaler and Ravishankar 1998). Losing an upstream moves only its
+//! own keys. Every node computes the same choice from the same list, without a shared table.
 
 use xxhash_rust::xxh64::Xxh64;
 
-/// The score of one upstream for one key: XXH64 with seed 0 of the upstream's address followed by the key. This
-/// is the function of Caddy's `ip_hash`, so that a move from Caddy keeps every client where it was.
+/// Returns an upstream's score for a key: XXH64 with seed 0 of the address followed by the key. Caddy's
+/// `ip_hash` uses the same function, so clients keep their upstream after a migration from Caddy.
 pub fn score(address: &str, key: &[u8]) -> u64 {
     let mut hasher = Xxh64::new(0);
     hasher.update(address.as_bytes());
@@ -12,8 +12,8 @@ pub fn score(address: &str, key: &[u8]) -> u64 {
     hasher.digest()
 }
 
-/// The place of the key among addresses of unequal weights (weighted rendezvous hashing: the greatest of weight over the
-/// negative logarithm of the score as a fraction). With equal weights the same as [`choose`].
+/// Chooses among weighted candidates by weighted rendezvous hashing. The winner has the greatest `weight /
+/// -ln(score)`, with the score as a fraction. With equal weights the result equals that of [`choose`].
 pub fn choose_weighted<'a, T>(
     candidates: impl IntoIterator<Item = T>,
     address_and_weight: impl Fn(&T) -> (&'a str, u32),
@@ -31,8 +31,7 @@ pub fn fraction(score: u64) -> f64 {
     ((score >> 12) as f64 + 0.5) / (1_u64 << 52) as f64
 }
 
-/// The place of the key among the addresses: the highest score, the earlier one on a tie. `None` if there are
-/// none.
+/// Chooses the candidate with the highest score for the key, the earlier one on a tie. `None` if there are no candidates.
 pub fn choose<'a, T>(
     candidates: impl IntoIterator<Item = T>,
     address: impl Fn(&T) -> &'a str,

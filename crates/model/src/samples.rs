@@ -1,6 +1,6 @@
-//! Values for tests: a usual specification, one command of every kind, a state with something in every field.
+//! Test values: a typical specification, one command of every kind, and a state with every field set.
 //!
-//! The golden files are made of these: what is here is never changed, only added to.
+//! The golden files are generated from these values, so add new ones and never change existing ones.
 
 mod states;
 
@@ -134,18 +134,18 @@ name = "all"
 path = "/*"
 "#;
 
-/// As it stands, without judging it: the second floating IP is of a time when any `on_quorum_unknown` was allowed.
+/// Parses the sample without validation. Its second floating IP dates from when any `on_quorum_unknown` was allowed.
 pub(crate) fn spec() -> ClusterSpec {
     toml::from_str(SPEC).unwrap()
 }
 
-/// The same with times in which no drill may run.
+/// The sample specification with blocked windows for drills.
 pub(crate) fn spec_with_windows() -> ClusterSpec {
     let windows = "[drills]\nblocked = [{ days = [\"mon\", \"tue\"], from = \"08:00\", to = \"18:00\" }]\n";
     toml::from_str(&format!("{SPEC}\n{windows}")).unwrap()
 }
 
-/// The same with a proxy in front that is trusted, and routes that do more than to choose an upstream.
+/// The sample specification with a trusted proxy, and routes that redirect, respond and edit headers.
 pub(crate) fn spec_with_routes() -> ClusterSpec {
     let more = r#"
 [[route]]
@@ -170,7 +170,7 @@ trusted_proxies = ["10.9.0.0/24", "2001:db8::/32"]
     toml::from_str(&format!("{SPEC}\n{more}")).unwrap()
 }
 
-/// The same with TLS towards clients and upstreams.
+/// The sample specification with TLS to clients and upstreams.
 pub(crate) fn spec_with_edge() -> ClusterSpec {
     let more = r#"
 [[certificate]]
@@ -205,7 +205,7 @@ protocol = "h2c"
     spec
 }
 
-/// The same with an address that a provider routes, in a block.
+/// The sample specification with a provider-routed address in a block.
 pub(crate) fn spec_with_routed() -> ClusterSpec {
     let mut spec = spec();
     for (number, node) in spec.nodes.iter_mut().enumerate().take(4) {
@@ -222,7 +222,7 @@ pub(crate) fn spec_with_routed() -> ClusterSpec {
     spec
 }
 
-/// The same with ports for media, and a name of an address that is announced.
+/// The sample specification with media ports and an announced name.
 pub(crate) fn spec_with_media() -> ClusterSpec {
     let media = "[media]\nports = \"42000-45999\"\nports_each = 800\nforward = true\n";
     let mut spec: ClusterSpec = toml::from_str(&format!("{SPEC}\n{media}")).unwrap();
@@ -259,7 +259,7 @@ fn spec_with_meetings() -> ClusterSpec {
     spec
 }
 
-/// The same without what is not allowed any more.
+/// The sample specification without the setting that is no longer allowed.
 pub(crate) fn sound_spec() -> ClusterSpec {
     from_toml(&sound_text()).unwrap()
 }

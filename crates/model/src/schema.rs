@@ -1,5 +1,5 @@
-//! What the JSON Schemas of the configuration files say about values that are written as text. Everything else follows from the
-//! types themselves and their comments.
+//! JSON Schemas of the configuration values that are written as strings. All other schemas derive from the
+//! types and their comments.
 
 use crate::ids::{
     CertificateName, ClusterName, FloatingIpName, InterfaceName, NodeName, PersonName, RouteName, SiteName,
@@ -9,7 +9,7 @@ use crate::spec::{Cidr, DayTime, HeaderName, HumanDuration, Pattern, PortRange, 
 use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use std::borrow::Cow;
 
-/// The same for everything that has a name.
+/// Pattern and example shared by all name types.
 const NAME: (&str, &str) = ("^[a-z0-9][a-z0-9-]{0,47}$", "gra-1");
 
 macro_rules! text {

@@ -1,4 +1,4 @@
-//! What the cluster agrees on. Every node holds the same value at the same revision.
+//! The replicated state. Every node holds the same value at the same revision.
 
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
@@ -21,19 +21,19 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Finished operations that the state keeps, the newest last.
+/// Maximum number of finished operations that the state retains.
 pub const HISTORY_MAX: usize = 64;
-/// Request ids that the state remembers, to recognise repetitions.
+/// Number of request ids that the state retains to recognise retries.
 pub const REQUESTS_MAX: usize = 1_024;
-/// Pins that the embedded session store holds at most.
+/// Maximum number of pins in the embedded session store.
 pub const EMBEDDED_PINS_MAX: usize = 10_000;
 /// How far ahead a pause or the deadline of a drain may lie.
 pub const AHEAD_MAX: Duration = Duration::from_hours(30 * 24);
-/// Earlier specifications that the state keeps, and how many bytes of JSON they may have together: a snapshot carries them.
+/// Maximum number and total JSON size of earlier specifications. They are bounded because every snapshot includes them.
 pub const EARLIER_SPECS_MAX: usize = 20;
 /// See [`EARLIER_SPECS_MAX`].
 pub const EARLIER_SPECS_BYTES_MAX: usize = 1_000_000;
-/// Pieces of evidence kept with a verdict or a decision.
+/// Maximum number of evidence lines per verdict or decision.
 pub const EVIDENCE_MAX: usize = 16;
 
 /// The replicated state.
@@ -45,36 +45,37 @@ pub struct State {
     pub format: Format,
     /// How many forced recoveries there have been, plus one.
     pub generation: Generation,
-    /// The leader's wall clock as of the last command; never goes back.
+    /// The leader's wall clock as of the last command. It never goes back.
     ///
-    /// Only what the leader itself proposes moves it. Session commands come from any node and carry that node's
-    /// clock; they are recorded at the time that the leaders have reached, so that one wrong clock does not take
-    /// everybody's along. A leader whose clock is ahead does: dates then stay ahead until true time has caught up. They
-    /// do not stand still, for leaders count on from the state's clock by their boot clock where their own wall clock
-    /// is behind it, and propose with that; so pauses, windows and the lives of rooms last as long as they should.
+    /// Only the leader's own proposals advance it. Session commands carry the clock of any node, so they are
+    /// recorded at the state's time. One wrong clock therefore cannot affect the whole cluster.
+    ///
+    /// A leader whose clock is ahead does move it ahead, until real time catches up. It keeps advancing
+    /// meanwhile, because a leader whose wall clock is behind it adds elapsed boot time instead. Pauses,
+    /// windows and room lifetimes thus keep their duration.
     pub wall: WallTime,
     /// The specification; none until the first one is applied.
     pub spec: Option<Arc<ClusterSpec>>,
     /// The revision at which the specification was applied.
     pub spec_revision: Revision,
-    /// The specification that was applied last, while it is not in force as a whole: a floating IP that it changes may still be
-    /// held. `spec` has that one as it was.
+    /// The most recently applied specification, while a floating IP that it changes may still be held. `spec`
+    /// keeps the old settings of that address.
     pub pending_spec: Option<Arc<ClusterSpec>>,
     /// The revision at which a fence last let more of a pending specification come into force.
     pub spec_settled: Revision,
-    /// The longest lease that any specification so far allowed. Kept for ever: a leader that is elected, started anew
-    /// or fed a snapshot after the lease was shortened must still outwait what was granted before, and there is no
-    /// clock by which the cluster could agree that it is over. Read through [`State::lease_bound`].
+    /// The longest lease that any specification has allowed. A leader that is elected, restarted or loaded
+    /// from a snapshot after the lease was shortened must still wait out older grants. The value is
+    /// permanent, because no shared clock can establish their end. Read it through [`State::lease_bound`].
     pub longest: LeaseBound,
-    /// What is known of each node's present life.
+    /// Each node's current incarnation.
     pub nodes: BTreeMap<NodeId, NodeLife>,
-    /// Node ids that were removed and must never come back.
+    /// Ids of removed nodes, which must never be reused.
     pub retired_nodes: BTreeSet<NodeId>,
     /// The agreed health of each upstream.
     pub verdicts: BTreeMap<UpstreamName, VerdictRecord>,
-    /// Upstreams that a person is draining.
+    /// Upstreams that an operator is draining.
     pub drains: BTreeMap<UpstreamName, Drain>,
-    /// Each floating IP: who owns it, and the operation that is moving it.
+    /// The owner and the running operation of each floating IP.
     pub floating_ips: BTreeMap<FloatingIpName, FloatingIpState>,
     /// Changes of owner so far, over all floating IPs: the epoch of [`State::session_token`].
     pub moves: Epoch,
@@ -82,11 +83,11 @@ pub struct State {
     pub pause: Option<Pause>,
     /// When the automatic failovers of the breaker's window began.
     pub automatic_failovers: VecDeque<WallTime>,
-    /// The lives of nodes that the breaker has counted, the newest of each node.
+    /// The newest incarnation of each node whose loss the breaker has counted.
     pub lost_lives: BTreeMap<NodeId, LostLife>,
     /// Finished operations.
     pub history: VecDeque<Operation>,
-    /// What each upstream was last seen to announce.
+    /// The address that each upstream was last observed to announce.
     pub announced: BTreeMap<UpstreamName, AnnouncedRecord>,
     /// Session placement of the `embedded` store.
     pub sessions: EmbeddedSessions,
@@ -94,15 +95,15 @@ pub struct State {
     pub requests: VecDeque<(RequestId, Revision)>,
     /// The drill that runs on this cluster.
     pub drill: Option<RunningDrill>,
-    /// Drills that are over.
+    /// Finished drills.
     pub drills: VecDeque<DrillRecord>,
     /// The secrets behind TLS session tickets, the newest last.
     pub ticket_keys: VecDeque<TicketKey>,
-    /// What the specification was before, the newest last.
+    /// Earlier specifications, the newest last.
     pub earlier_specs: VecDeque<EarlierSpec>,
-    /// Which server of the managed Redis is primary.
+    /// The state of the managed Redis.
     pub redis: RedisState,
-    /// Certificates that were withdrawn before their end.
+    /// Certificates that were withdrawn before they expired.
     pub withdrawn_certificates: BTreeMap<CertificateSerial, Withdrawal>,
 }
 
@@ -111,43 +112,43 @@ pub struct State {
 pub struct EarlierSpec {
     /// The revision at which it was applied.
     pub revision: Revision,
-    /// When another took its place.
+    /// Time at which it was replaced.
     pub until: WallTime,
-    /// Who applied that other.
+    /// The caller that applied the replacement.
     pub replaced_by: String,
-    /// What it said.
+    /// The specification.
     pub spec: Arc<ClusterSpec>,
 }
 
-/// One node's present life.
+/// One node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeLife {
-    /// The life.
+    /// The incarnation.
     pub incarnation: Incarnation,
-    /// The newest format that it reads.
+    /// The newest format that the node reads.
     pub format_max: Format,
-    /// The program's version, for people.
+    /// The program's version, for display.
     pub version: String,
-    /// When it was recorded.
+    /// Time at which the incarnation was recorded.
     pub since: WallTime,
 }
 
 /// The cluster's agreed health of an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Verdict {
-    /// Not enough observers have said anything yet. Not used for new rooms while others are healthy.
+    /// Too few observers have reported. The upstream gets no new rooms while others are healthy.
     #[default]
     Unknown,
-    /// A quorum of the observers that can be heard finds it good.
+    /// A quorum of the reachable observers finds the upstream healthy.
     Healthy,
-    /// A quorum of the observers that can be heard finds it bad.
+    /// A quorum of the reachable observers finds the upstream unhealthy.
     Unhealthy,
-    /// Healthy, and a person wants it empty: live rooms stay, new ones go elsewhere.
+    /// Healthy, but an operator is draining it: live rooms stay, and new ones go elsewhere.
     Draining,
 }
 
 impl Verdict {
-    /// The word for people and logs.
+    /// Returns the name used in output and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
@@ -161,50 +162,50 @@ impl Verdict {
 /// A verdict with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VerdictRecord {
-    /// What probes say (never `Draining`, which comes from [`State::drains`]).
+    /// The result of the probes (never `Draining`, which comes from [`State::drains`]).
     pub health: Verdict,
-    /// Since when.
+    /// Time of the last change.
     pub since: WallTime,
     /// One line for each observer.
     pub evidence: Vec<String>,
 }
 
-/// An upstream being emptied.
+/// The drain of an upstream.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Drain {
-    /// Since when.
+    /// Start time.
     pub since: WallTime,
-    /// Who wanted it.
+    /// The requester.
     pub by: String,
-    /// When it should be empty, if the person said so.
+    /// Time by which the upstream should be empty, if the operator set one.
     pub deadline: Option<WallTime>,
 }
 
 /// Automatic moves are off until a point in time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pause {
-    /// When it ends by itself. A pause always ends.
+    /// Time at which the pause expires. Every pause has one.
     pub until: WallTime,
-    /// Since when.
+    /// Start time.
     pub since: WallTime,
-    /// Who wanted it.
+    /// The requester.
     pub by: String,
-    /// Why.
+    /// The reason for the pause.
     pub reason: String,
 }
 
 /// One floating IP in the state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FloatingIpState {
-    /// The highest epoch given out.
+    /// The highest epoch issued.
     pub epoch: Epoch,
-    /// Who holds the newest token.
+    /// The holder of the newest token.
     pub owner: Option<Owner>,
     /// The move under way.
     pub operation: Option<Operation>,
-    /// How many errands at its provider there were.
+    /// Number of provider calls so far.
     pub errands: ErrandId,
-    /// The one under way.
+    /// The provider call in progress.
     pub errand: Option<Errand>,
     /// The owners that failed since the address was last served.
     pub failed_owners: FailedOwners,
@@ -218,14 +219,14 @@ impl FloatingIpState {
     }
 }
 
-/// What an upstream was last seen to announce to its clients.
+/// The address that an upstream was last observed to announce to its clients.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncedRecord {
     /// The address.
     pub address: IpAddr,
     /// The token under which it was derived: the [`State::session_token`] of that time.
     pub token: Token,
-    /// Since when.
+    /// Time since which the upstream has announced the address.
     pub since: WallTime,
     /// The node that read it back.
     pub by: NodeId,
@@ -240,7 +241,7 @@ pub struct Pin {
     pub token: Token,
     /// When it was written or last confirmed.
     pub touched: WallTime,
-    /// The revision that placed the room there; none if the format had no such thing then.
+    /// The revision that placed the room; `None` if the format of that time did not record it.
     pub placed: Option<Revision>,
 }
 
@@ -294,7 +295,7 @@ impl State {
         self.spec.as_ref().map(|spec| &spec.cluster)
     }
 
-    /// The specification that people applied last, be it in force as a whole or not.
+    /// Returns the most recently applied specification, even if part of it is pending.
     pub fn wanted_spec(&self) -> Option<&Arc<ClusterSpec>> {
         self.pending_spec.as_ref().or(self.spec.as_ref())
     }
@@ -318,8 +319,8 @@ impl State {
         }
     }
 
-    /// The token that guards session writes: it grows with every change of any owner and with every forced
-    /// recovery, so that a node that has missed a change is refused by the store.
+    /// Returns the token that guards session writes. It grows with every change of any owner and every forced
+    /// recovery, so that the store rejects a node that missed a change.
     pub fn session_token(&self) -> Token {
         Token { generation: self.generation, epoch: self.moves }
     }
@@ -329,8 +330,9 @@ impl State {
         self.floating_ips.get(ip).and_then(|ip| ip.owner.as_ref())
     }
 
-    /// The address that the upstreams of a site should announce, by the agreed owners. The nodes themselves derive it from what
-    /// they observe; this is what they should arrive at. `None`: there is no telling.
+    /// Returns the address that the upstreams of a site should announce, given the agreed owners. Nodes
+    /// derive the address from their own observations, and should converge on this one. `None` if it cannot
+    /// be determined.
     pub fn expected_announcement(&self, site: &SiteName) -> Option<IpAddr> {
         let spec = self.spec.as_ref()?;
         let site = spec.site(site)?;
@@ -346,9 +348,9 @@ impl State {
         self.spec.as_ref()?.node(owner.node).map(|node| &node.site)
     }
 
-    /// The sites in the order in which every node prefers their upstreams for requests that belong to this
-    /// floating IP: the owner's first, then as the specification lists them. Agreed, so that a hash gives the
-    /// same upstream on every node.
+    /// Returns the sites in order of preference for requests to this floating IP: the owner's site, then the
+    /// specification's order. The order comes from the replicated state, so that a hash selects the same
+    /// upstream on every node.
     pub fn site_preference(&self, ip: Option<&FloatingIpSpec>) -> Vec<SiteName> {
         let Some(spec) = &self.spec else { return Vec::new() };
         let owner_site = ip.and_then(|ip| self.owner_site(&ip.name));
@@ -386,18 +388,18 @@ impl State {
         self.history.iter().rev().find(|made| made.token == Some(owner.token) && made.ip == *ip)
     }
 
-    /// Whether the owner of an address was seen to serve it, or has had it for long.
+    /// Whether the owner was verified to serve the address, or has held it long enough to count as a success.
     pub fn has_served(&self, ip: &FloatingIpName, owner: &Owner, now: WallTime) -> bool {
         let outcome = self.move_to(ip, owner).and_then(|made| made.ended).map(|(_, outcome)| outcome);
         outcome == Some(Outcome::Verified) || now.since(owner.since) >= SUCCESS_AFTER
     }
 
-    /// How many automatic failovers began within this time before `now`: what the breaker counts.
+    /// Returns the number of automatic failovers that began within `window` before `now`. The breaker uses this count.
     pub fn automatic_failovers_within(&self, window: Duration, now: WallTime) -> usize {
         self.automatic_failovers.iter().filter(|at| now.since(**at) < window).count()
     }
 
-    /// The revision at which a request with this id was carried out, if it is remembered.
+    /// Returns the revision at which a request with this id was applied, if it is still retained.
     pub fn request(&self, id: &RequestId) -> Option<Revision> {
         self.requests.iter().find(|(known, _)| known == id).map(|(_, revision)| *revision)
     }

@@ -1,29 +1,29 @@
-//! The secrets from which all nodes make the keys of TLS session tickets, so that a client resumes its session with whichever
-//! node has the address now (RFC 8446 section 2.2).
+//! The secrets from which all nodes derive the keys of TLS session tickets. A client can thus resume its
+//! session with any owner of the address (RFC 8446 section 2.2).
 
 use crate::time::WallTime;
 use std::collections::VecDeque;
 use std::fmt;
 use std::time::Duration;
 
-/// How long new tickets are made with one key.
+/// Interval between key rotations.
 pub const ROTATE_EVERY: Duration = Duration::from_hours(12);
-/// Keys that are kept: the one in use, and those whose tickets are still good.
+/// Number of keys retained: the current one, and those whose tickets are still valid.
 pub const KEYS_MAX: usize = 3;
-/// How long a ticket is good: as long as its key is kept, at least.
+/// Validity of a ticket. Its key is retained at least this long.
 pub const TICKET_LIFETIME: Duration = Duration::from_hours(24);
 
-/// A secret that all nodes share. It is never shown.
+/// A secret that all nodes share. It is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct TicketSecret([u8; 32]);
 
 impl TicketSecret {
-    /// A secret of these bytes, which must come from a source of randomness.
+    /// Wraps a secret. The bytes must be random.
     pub const fn new(secret: [u8; 32]) -> Self {
         Self(secret)
     }
 
-    /// The bytes, to derive keys from and for nothing else.
+    /// Returns the bytes. Use them only for key derivation.
     pub const fn expose(&self) -> &[u8; 32] {
         &self.0
     }
@@ -40,7 +40,7 @@ impl fmt::Debug for TicketSecret {
 pub struct TicketKey {
     /// The secret.
     pub secret: TicketSecret,
-    /// Since when.
+    /// Time of the rotation.
     pub since: WallTime,
 }
 
@@ -55,7 +55,7 @@ mod tests {
 
     #[test]
     fn a_ticket_is_good_no_longer_than_its_key_is_kept() {
-        // A key is the newest for one period, and kept for as many more as there is room for others.
+        // A key is current for one period, and is retained for one more period per additional slot.
         let kept_after_use = ROTATE_EVERY * (KEYS_MAX as u32 - 1);
         assert!(TICKET_LIFETIME <= kept_after_use);
     }

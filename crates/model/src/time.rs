@@ -1,12 +1,12 @@
-//! Time as the pure code sees it: always given, never read.
+//! Time types for the pure code, which receives the time as input and never reads a clock.
 
 use std::fmt;
 use std::ops::{Add, Sub};
 use std::time::Duration;
 
-/// Milliseconds since the Unix epoch on the leader's wall clock. For people, expiries and windows; never for
-/// safety (design section 5). Commands carry it, and the state clamps it so that it never goes back: see
-/// [`crate::State::wall`].
+/// Milliseconds since the Unix epoch on the leader's wall clock. It serves for display, expiries and windows,
+/// but safety never depends on it (see `docs/how-it-works.md`). Commands carry it, and the state clamps it so
+/// that it never goes back: see [`crate::State::wall`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WallTime(pub u64);
 
@@ -25,7 +25,7 @@ impl WallTime {
 
 impl fmt::Display for WallTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Dates have four digits for the year; what lies beyond them (`u64::MAX` stands for "never") has none.
+        // RFC 3339 years have four digits, so later times have no date (`u64::MAX` means "never").
         if self.0 >= YEAR_10000_MS {
             return f.pad("after the year 9999");
         }
@@ -37,8 +37,8 @@ impl fmt::Display for WallTime {
 /// The first instant of the year 10000, which RFC 3339 cannot write.
 const YEAR_10000_MS: u64 = 253_402_300_800_000;
 
-/// A point on the clock of one machine that counts through suspend (`CLOCK_BOOTTIME`). Points of different
-/// machines have nothing to do with each other.
+/// An instant on one machine's `CLOCK_BOOTTIME`, which keeps counting during suspend. Instants of different
+/// machines are not comparable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct BootTime(pub Duration);
 

@@ -1,26 +1,27 @@
-//! The timing of the lease and of elections, and the inequalities between them (design section 5).
+//! The timing of the lease and of elections, and the inequalities between them. See `docs/how-it-works.md`.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// All the durations on which safety and quick recovery rest. Chosen by profile, adjustable one by one.
+/// The durations on which safety and fast recovery depend. A profile sets them, and each can be overridden.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Timing {
-    /// How often the Raft leader shows that it lives.
+    /// Interval between the Raft leader's heartbeats.
     pub heartbeat: Duration,
     /// The lower end of the random part of an election timeout.
     pub election_min: Duration,
-    /// The upper end of it, and the voters' lease: a voter that heard a leader refuses others for so long.
+    /// The upper end of that random part, and the voters' lease: after contact with a leader, a voter rejects
+    /// other candidates for this long.
     pub election_max: Duration,
     /// How often the owner of a floating IP renews its lease.
     pub renew: Duration,
     /// `L`: how long a grant lasts, from the moment at which the owner sent its renewal.
     pub lease: Duration,
-    /// `K`: what kernel ticks, the guardian's waking up and a kill may cost.
+    /// `K`: allowance for kernel ticks, the guardian's wake-up and a kill.
     pub slack: Duration,
-    /// How long one call at a provider may be under way.
+    /// Timeout of one provider call.
     pub provider_call: Duration,
     /// `r`: the bound on the rate error of any clock in the cluster, in parts per million.
     pub drift_ppm: u32,
@@ -30,9 +31,9 @@ pub struct Timing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Profile {
-    /// Sites a millisecond apart, and fast recovery wanted.
+    /// For sites about a millisecond apart; gives fast recovery.
     Lan,
-    /// Sites on a wide-area network; patient enough for a live migration of 2 to 3 s.
+    /// For sites on a wide-area network; tolerates a live migration of 2 to 3 s.
     #[default]
     Wan,
 }
@@ -65,8 +66,8 @@ impl Timing {
                 provider_call: ms(2_000),
                 drift_ppm: DRIFT_PPM_DEFAULT,
             },
-            // Heartbeat and voters' lease are as long as a round trip of 0.35 s between the sites asks for, and as short as
-            // a lost leader's successor needs to be in time: `lease + 1.5 s` when the owner went with it.
+            // Heartbeat and voters' lease are long enough for a round trip of 0.35 s between the sites. They
+            // are short enough to recover within `lease + 1.5 s` if leader and owner are lost together.
             Profile::Wan => Self {
                 heartbeat: ms(350),
                 election_min: ms(500),
@@ -107,7 +108,7 @@ impl Timing {
         self.verify_timeout().saturating_add(self.wait())
     }
 
-    /// How long to wait so that a time of this length is over on every clock within the bound. Rounded up.
+    /// Returns the wait after which `time` has elapsed on every clock within the drift bound. Rounded up.
     pub fn outlast(&self, time: Duration) -> Duration {
         const MILLION: u128 = 1_000_000;
         let drift = u128::from(self.drift_ppm).min(MILLION - 1);
@@ -116,19 +117,21 @@ impl Timing {
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX)).saturating_add(self.slack)
     }
 
-    /// How long a node may use the primary Redis once a quorum has confirmed that it is still the primary, from before the question.
-    /// Long enough for the election of a leader in good order, and shorter than a lease: it is waited out when a site is lost.
+    /// Validity of a permit to use the primary Redis, counted from before the quorum request. It is long
+    /// enough for an orderly leader election. It does not exceed a lease, because it is waited out when a
+    /// site is lost.
     pub fn permit(&self) -> Duration {
         self.election_max.saturating_mul(2).min(self.lease)
     }
 
-    /// What a message between two nodes and its answer may take: openraft gives both together one heartbeat interval
-    /// (`HeartbeatWorker::do_run`, `RPCOption::hard_ttl`). Beyond, nobody can lead.
+    /// Maximum round trip between two nodes. openraft allows one heartbeat interval for a request and its
+    /// response (`HeartbeatWorker::do_run`, `RPCOption::hard_ttl`). With a longer round trip, no node can
+    /// lead.
     pub fn round_trip_max(&self) -> Duration {
         self.heartbeat
     }
 
-    /// When the guardian kills a node that shows no life: `L - K` after the last grant's send time.
+    /// Time after which the guardian kills an unresponsive node: `L - K` after the last grant's send time.
     pub fn guardian_limit(&self) -> Duration {
         self.lease.saturating_sub(self.slack)
     }
@@ -204,8 +207,8 @@ impl Timing {
     }
 }
 
-/// The longest lease that any leader may ever have granted, and the wait that outlasts it. A leader does not know
-/// what its predecessors granted, nor by which specification.
+/// The longest lease that any leader may have granted, and the wait that outlasts it. A leader knows neither
+/// its predecessors' grants nor the specification that they used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct LeaseBound {
     /// The longest `L`.
@@ -215,13 +218,13 @@ pub struct LeaseBound {
 }
 
 impl LeaseBound {
-    /// What may be granted by one set of timings. Bounded by what the encoding holds, 584 years.
+    /// Returns the bound for one set of timings, capped at the encoding's limit of 584 years.
     pub fn of(timing: &Timing) -> Self {
         let max = Duration::from_nanos(u64::MAX);
         Self { lease: timing.lease.min(max), wait: timing.wait().min(max) }
     }
 
-    /// What may be granted by either: each duration the longer of the two.
+    /// Combines two bounds, taking the longer of each duration.
     #[must_use]
     pub fn or(self, other: Self) -> Self {
         Self { lease: self.lease.max(other.lease), wait: self.wait.max(other.wait) }
@@ -239,7 +242,7 @@ pub struct Inequality {
     pub high: Duration,
     /// Whether it holds.
     pub holds: bool,
-    /// What goes wrong when it does not.
+    /// The reason for the rule.
     pub why: &'static str,
 }
 

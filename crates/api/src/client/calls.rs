@@ -1,4 +1,4 @@
-//! The calls, one for each of the API.
+//! One client method for each API call.
 
 use super::{Client, MESSAGE_BYTES_MAX, service};
 use crate::error::{ApiError, Reason};
@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use twinsite_model::{DrillId, MoveKind, NodeId, OperationId, Revision, UpstreamName};
 
-/// Asks until a node gives an answer that counts; the request is cloned for each.
+/// Retries a call until a node returns a final result. Clones the request for each attempt.
 macro_rules! call {
     ($client:ident, $service:ident, $method:ident, $request:ident) => {
         $client.ask(|channel| {
@@ -27,25 +27,25 @@ macro_rules! call {
     };
 }
 
-/// What came of a move.
+/// Result of a move request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Begun {
     /// The state's revision.
     pub revision: Revision,
-    /// The operation to follow; none when only planned.
+    /// The operation to follow; `None` for a plan-only request.
     pub operation: Option<OperationId>,
-    /// Set when only planned.
+    /// The plan; set only for a plan-only request.
     pub plan: Option<v1::Plan>,
 }
 
 impl Client {
-    /// The state, as new as a quorum can tell.
+    /// Returns the state, with the consistency level of this client.
     pub async fn state(&self) -> Result<v1::GetStateResponse, ApiError> {
         let request = v1::GetStateRequest { consistency: self.inner.consistency.into() };
         call!(self, ClusterServiceClient, get_state, request).await
     }
 
-    /// What every node knows by itself, however old, from those that answer.
+    /// Returns each node's local state, however stale, or the error of the call to that node.
     pub async fn local_states(&self) -> Vec<(SocketAddr, Result<v1::GetStateResponse, ApiError>)> {
         let request = v1::GetStateRequest { consistency: v1::Consistency::Local.into() };
         let deadline = Instant::now() + self.inner.options.patience;
@@ -61,7 +61,7 @@ impl Client {
         join_all(asked).await
     }
 
-    /// Why things are as they are.
+    /// Explains the placement of a floating IP.
     pub async fn explain(&self, ip: Option<&str>) -> Result<v1::Explanation, ApiError> {
         let consistency = self.inner.consistency.into();
         let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
@@ -92,7 +92,7 @@ impl Client {
         Ok(Begun { revision: Revision(revision), operation, plan })
     }
 
-    /// Calls a move off.
+    /// Aborts a move.
     pub async fn abort(&self, ip: Option<&str>, reason: &str) -> Result<Revision, ApiError> {
         let request = v1::AbortRequest {
             mutation: Some(new_mutation()),
@@ -103,7 +103,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// A move, running or finished.
+    /// Returns a running or finished move.
     pub async fn operation(&self, id: OperationId) -> Result<v1::Operation, ApiError> {
         let request = v1::GetOperationRequest { operation: id.0, consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_operation, request);
@@ -111,21 +111,21 @@ impl Client {
         operation.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no operation"))
     }
 
-    /// All moves that are remembered, the newest last.
+    /// Returns all retained moves, the newest last.
     pub async fn operations(&self) -> Result<Vec<v1::Operation>, ApiError> {
         let request = v1::ListOperationsRequest { consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, list_operations, request);
         Ok(answer.await?.operations)
     }
 
-    /// How long each phase of the remembered moves took, a row for each way in which an address can leave.
+    /// Returns failover statistics: the duration of each phase of the retained moves, with one row per move trigger.
     pub async fn ledger(&self) -> Result<Vec<v1::LedgerRow>, ApiError> {
         let request = v1::GetLedgerRequest { consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_ledger, request);
         Ok(answer.await?.rows)
     }
 
-    /// Stops automatic moves for a while.
+    /// Pauses automatic moves for a limited time.
     pub async fn pause(&self, duration: Option<Duration>, reason: &str) -> Result<Revision, ApiError> {
         let request = v1::PauseRequest {
             mutation: Some(new_mutation()),
@@ -143,7 +143,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Begins or ends the draining of an upstream.
+    /// Starts or stops draining an upstream.
     pub async fn set_drain(
         &self,
         upstream: &UpstreamName,
@@ -167,7 +167,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Makes the Redis beside another node primary.
+    /// Promotes the Redis server of another node to primary.
     pub async fn switch_redis(&self, to: NodeId, reason: &str) -> Result<Revision, ApiError> {
         let (mutation, reason) = (Some(new_mutation()), reason.to_owned());
         let request = v1::SwitchRedisRequest { mutation, to: to.0, reason };
@@ -179,7 +179,8 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Reason::RevisionMismatch`](crate::Reason::RevisionMismatch) if one is `expected` and the state is at another.
+    /// [`Reason::RevisionMismatch`](crate::Reason::RevisionMismatch) if `expected` is set and differs from
+    /// the state's revision.
     pub async fn apply_spec(
         &self,
         spec_json: String,
@@ -192,7 +193,8 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Why the cluster would refuse a specification now; `None` if it would accept it, or is too old to check.
+    /// Returns the reason why the cluster would reject a specification now. `None` if the cluster would
+    /// accept it, or is too old to check.
     pub async fn check_spec(&self, spec_json: &str) -> Result<Option<String>, ApiError> {
         let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
         let answer = self.ask(|channel| {
@@ -207,7 +209,7 @@ impl Client {
         Ok(Some(answer.await?).filter(|refusal| !refusal.is_empty()))
     }
 
-    /// The specification, and what it was before.
+    /// Returns the current specification and the earlier ones.
     pub async fn specs(&self) -> Result<v1::ListSpecsResponse, ApiError> {
         let request = v1::ListSpecsRequest { consistency: self.inner.consistency.into() };
         call!(self, MaintenanceServiceClient, list_specs, request).await
@@ -220,34 +222,34 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Takes a node out for good.
+    /// Removes a node permanently.
     pub async fn retire_node(&self, node: NodeId) -> Result<v1::RetireNodeResponse, ApiError> {
         let request = v1::RetireNodeRequest { mutation: Some(new_mutation()), node: node.0 };
         call!(self, MembershipServiceClient, retire_node, request).await
     }
 
-    /// Hands leadership over.
+    /// Transfers leadership to another node.
     pub async fn transfer_leadership(&self, node: NodeId) -> Result<(), ApiError> {
         let request = v1::TransferLeadershipRequest { node: node.0 };
         let answer = call!(self, MembershipServiceClient, transfer_leadership, request);
         answer.await.map(drop)
     }
 
-    /// Asks for the end of the drill that runs.
+    /// Requests that the running drill stop.
     pub async fn abort_drill(&self, reason: &str) -> Result<Revision, ApiError> {
         let request = v1::AbortDrillRequest { mutation: Some(new_mutation()), reason: reason.to_owned() };
         let answer = call!(self, DrillServiceClient, abort_drill, request);
         Ok(Revision(answer.await?.revision))
     }
 
-    /// The drill that runs, and those that are remembered, the newest last.
+    /// Returns the retained drills and the running one, the newest last.
     pub async fn drills(&self) -> Result<Vec<v1::Drill>, ApiError> {
         let request = v1::ListDrillsRequest {};
         let answer = call!(self, DrillServiceClient, list_drills, request);
         Ok(answer.await?.drills)
     }
 
-    /// A drill with its report; the newest if none is named.
+    /// Returns a drill with its report; the newest drill if `id` is `None`.
     pub async fn drill(&self, id: Option<DrillId>) -> Result<v1::Drill, ApiError> {
         let request = v1::GetDrillRequest { drill: id.map_or(0, |id| id.0) };
         let answer = call!(self, DrillServiceClient, get_drill, request);
@@ -255,7 +257,7 @@ impl Client {
         drill.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no drill"))
     }
 
-    /// All rooms that a node knows, page after page.
+    /// Returns all rooms that a node knows, reading every page.
     pub async fn pins(&self) -> Result<Vec<v1::RoomPin>, ApiError> {
         let mut pins = Vec::new();
         let mut after = Vec::new();
@@ -271,7 +273,7 @@ impl Client {
         }
     }
 
-    /// Gives a room another place, and says where it is then.
+    /// Moves a room to another upstream. Returns the room's upstream after the call.
     pub async fn move_room(&self, room: &[u8], from: &str, to: &str) -> Result<String, ApiError> {
         let request = v1::MoveRoomRequest { room: room.to_vec(), from: from.to_owned(), to: to.to_owned() };
         let answer = call!(self, SessionServiceClient, move_room, request);
@@ -286,7 +288,7 @@ impl Client {
     }
 }
 
-/// A change of its own: repetitions within one call are recognised.
+/// Returns a mutation with a fresh request id, which all retries of one call share.
 pub(super) fn new_mutation() -> v1::Mutation {
     v1::Mutation { request_id: format!("{:032x}", fastrand::u128(..)), expected_revision: None }
 }

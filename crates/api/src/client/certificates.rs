@@ -1,4 +1,4 @@
-//! Calls about members' ids and certificates.
+//! Calls for node ids and certificates.
 
 use super::calls::new_mutation;
 use super::{Client, MESSAGE_BYTES_MAX, service};
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use twinsite_model::{CertificateSerial, NodeId, Revision};
 
 impl Client {
-    /// The lowest node id above all that were ever used.
+    /// Returns the lowest node id above all ids ever used.
     pub async fn next_node_id(&self) -> Result<NodeId, ApiError> {
         let ask = |channel| async move {
             let answer =
@@ -23,7 +23,7 @@ impl Client {
         Ok(NodeId(next))
     }
 
-    /// Certificates that nodes use now, and those that were withdrawn.
+    /// Lists the certificates that nodes use now, and the withdrawn ones.
     pub async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
         self.ask(|channel| async move {
             let request = v1::ListCertificatesRequest {};
@@ -33,7 +33,7 @@ impl Client {
         .await
     }
 
-    /// Withdraws a certificate before its end.
+    /// Withdraws a certificate before it expires.
     pub async fn withdraw_certificate(
         &self,
         serial: &CertificateSerial,
@@ -54,7 +54,7 @@ impl Client {
         Ok(Revision(answer.await?.revision))
     }
 
-    /// Gives the node at this API address a new certificate of its own.
+    /// Installs a new certificate on the node at this API address.
     pub async fn install_certificate(
         &self,
         at: SocketAddr,

@@ -1,4 +1,4 @@
-//! Running a drill, and following it.
+//! Starts a drill and streams its progress.
 
 use super::calls::new_mutation;
 use super::{Client, MESSAGE_BYTES_MAX, goes_on, service};
@@ -8,24 +8,24 @@ use std::net::SocketAddr;
 use tokio::time::{Instant, timeout_at};
 use tonic::Streaming;
 
-/// A drill, as a person asks for it.
+/// An operator's request to run a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedDrill {
     /// The scenario, as text.
     pub scenario: String,
-    /// What messages call it.
+    /// Name of the scenario file, for messages.
     pub file: String,
-    /// The floating IP; none for the only one.
+    /// The floating IP; `None` selects the only one.
     pub ip: Option<String>,
-    /// Say what would be done, and do nothing.
+    /// Preview the drill without running it.
     pub dry_run: bool,
-    /// The API address of the node that runs it; any, if none is named.
+    /// API address of the node that runs the drill; `None` for any node.
     pub on: Option<SocketAddr>,
 }
 
 impl Client {
-    /// Runs a drill on the first node that answers, whoever leads, and follows it. Whoever stops listening does not stop
-    /// the drill.
+    /// Runs a drill on the first node that responds, leader or not, and streams its progress. Dropping the
+    /// stream does not stop the drill.
     pub async fn run_drill(&self, wanted: &WantedDrill) -> Result<Streaming<v1::RunDrillResponse>, ApiError> {
         let request = v1::RunDrillRequest {
             mutation: Some(new_mutation()),
@@ -47,7 +47,7 @@ impl Client {
                         "{} did not answer in time; `twinsite drill history --live` says whether the drill began",
                         node.address
                     );
-                    // It may have begun there: nobody else is asked for a second one.
+                    // The drill may have started there, so a retry at another node could start a second one.
                     return Err(ApiError::new(Reason::OutcomeUnknown, message));
                 }
             };

@@ -1,5 +1,5 @@
-//! Watching through the loss of nodes: resumed elsewhere after the last revision seen, so that nothing is missed and
-//! nothing repeated.
+//! A watch that survives the loss of nodes. It resumes at another node after the last revision received,
+//! without gaps or duplicates.
 
 use super::{Client, MESSAGE_BYTES_MAX, Node, ROUND_PAUSE, service};
 use crate::convert;
@@ -11,15 +11,15 @@ use tokio::time::{sleep, timeout};
 use tonic::Streaming;
 use twinsite_model::{Event, Revision, WallTime};
 
-/// A watch that says nothing for so long is dead: a living one sends a bookmark every second.
+/// Idle timeout of a watch. A healthy watch sends a bookmark every second.
 const SILENT_AFTER: Duration = Duration::from_secs(3);
-/// Messages that wait for the reader.
+/// Capacity of the reader's message queue.
 const QUEUE: usize = 256;
 
-/// What a watch tells.
+/// A message of a watch.
 #[derive(Debug, Clone, PartialEq)]
 pub enum WatchMessage {
-    /// The state: at the beginning, and when too much was missed to go on from there.
+    /// The full state. Sent at the start, and when the missed changes are no longer available.
     Snapshot(Box<v1::State>),
     /// One revision.
     Change {
@@ -27,16 +27,16 @@ pub enum WatchMessage {
         revision: Revision,
         /// The leader's wall clock.
         at: WallTime,
-        /// What changed.
+        /// The events of this revision.
         events: Vec<Event>,
     },
-    /// Nothing happened up to here.
+    /// No further changes occurred up to this revision.
     Bookmark(Revision),
 }
 
 impl Client {
-    /// Watches: from the present state on, or every change after a revision. Waits until some node answers, as long as
-    /// any call may take; then the stream goes on until the reader drops it, through the loss of any node.
+    /// Watches from the current state, or from the first change after a revision. Waits for a responding node
+    /// until the call timeout. The stream then survives the loss of any node, until the reader drops it.
     pub async fn watch(&self, from: Option<Revision>) -> Result<mpsc::Receiver<WatchMessage>, ApiError> {
         let first = self.begin(from).await?;
         let (sender, receiver) = mpsc::channel(QUEUE);
@@ -53,7 +53,7 @@ impl Client {
         .await
     }
 
-    /// Puts a node that went silent to the end of the line.
+    /// Prefers the next node over the one that stopped responding.
     fn avoid_best(&self) {
         let order: Vec<Node> = self.in_order();
         self.set_best(order.get(1).map(|node| node.address));
@@ -81,7 +81,7 @@ async fn follow(
             match begun {
                 Ok(stream) => break stream,
                 Err(error) if error.reason == Reason::RevisionCompacted => {
-                    // Another node may remember; if none does, the state is taken anew.
+                    // Another node may still have the revision. Otherwise the watch restarts from a snapshot.
                     client.avoid_best();
                     match client.begin(after).await {
                         Ok(stream) => break stream,
@@ -113,7 +113,7 @@ async fn read(
         };
         let message = match next {
             Ok(Ok(Some(v1::WatchResponse { message: Some(message) }))) => message,
-            Ok(Ok(Some(_))) => continue, // newer than this program
+            Ok(Ok(Some(_))) => continue, // a message type newer than this program
             Ok(Err(status)) if ApiError::from(status.clone()).reason == Reason::RevisionCompacted => {
                 return Ended::Compacted;
             }
@@ -130,7 +130,7 @@ async fn read(
                 WatchMessage::Change {
                     revision: Revision(change.revision),
                     at: WallTime(change.at_ms),
-                    // What a newer cluster says beyond this program's words is left out.
+                    // Skips events of a newer cluster that this program does not know.
                     events: change
                         .events
                         .into_iter()
@@ -138,7 +138,7 @@ async fn read(
                         .collect(),
                 }
             }
-            // A node that is behind bookmarks an older revision than was seen already.
+            // A lagging node may bookmark a revision older than the last one received.
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),
         };
         if sender.send(told).await.is_err() {

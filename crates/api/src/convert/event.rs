@@ -1,4 +1,4 @@
-//! Events, both ways: a client follows a watch in the model's own words.
+//! Converts events in both directions, so that a client can watch in the model's types.
 
 use super::Unknown;
 use super::names::{
@@ -15,7 +15,7 @@ use twinsite_model::{
     RedisMode, RoomKey, Token, WallTime,
 };
 
-/// An event.
+/// Converts an event to its wire form.
 pub fn event_to_pb(event: &Event) -> v1::Event {
     let wire = match event {
         Event::SpecApplied => Wire::SpecApplied(v1::SpecApplied {}),
@@ -161,7 +161,7 @@ pub(super) fn redis_loss_to_pb(loss: RedisLoss) -> v1::RedisLoss {
     v1::RedisLoss { bytes: loss.bytes, last_ns: loss.last.map(nanos) }
 }
 
-/// What a new primary may not have.
+/// Converts the possible data loss of a new Redis primary from its wire form.
 pub fn redis_loss(loss: &v1::RedisLoss) -> RedisLoss {
     RedisLoss { last: loss.last_ns.map(Duration::from_nanos), bytes: loss.bytes }
 }
@@ -181,7 +181,7 @@ fn redis_mode(mode: v1::RedisMode) -> Result<RedisMode, Unknown> {
     }
 }
 
-/// An event. An error: this program is older than the cluster.
+/// Converts an event from its wire form. Fails if this program is older than the cluster.
 pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
     Ok(match wire.event.ok_or(Unknown("event"))? {
         Wire::SpecApplied(_) => Event::SpecApplied,

@@ -1,4 +1,4 @@
-//! The ledger on the wire.
+//! Converts failover statistics to their wire form.
 
 use super::names::{step_to_pb, way_to_pb};
 use crate::v1;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use twinsite_model::Ledger;
 use twinsite_model::ledger::Spread;
 
-/// The ledger's rows on the wire.
+/// Returns the wire rows of the failover statistics.
 pub fn ledger_to_pb(ledger: &Ledger) -> Vec<v1::LedgerRow> {
     let rows = ledger.rows().map(|(way, row)| v1::LedgerRow {
         way: way_to_pb(way).into(),

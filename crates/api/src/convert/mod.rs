@@ -1,4 +1,4 @@
-//! Between the model and the wire.
+//! Conversions between model types and wire types.
 
 mod event;
 mod ledger;
@@ -17,7 +17,7 @@ pub use state::{
     token_to_pb,
 };
 
-/// A message that this client does not understand: it is newer, or broken.
+/// Error for a message that this client cannot interpret, because it is newer or malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the answer holds something that this program does not know ({0}): it may be older than the cluster")]
+#[error("the response has a value that this program does not know ({0}): the program may be older than the cluster")]
 pub struct Unknown(pub &'static str);

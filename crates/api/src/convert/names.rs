@@ -1,4 +1,4 @@
-//! Words: every enumeration of the model has its counterpart.
+//! Maps each enum of the model to its wire counterpart, and back.
 
 use super::Unknown;
 use crate::v1;
@@ -25,17 +25,17 @@ macro_rules! mirror {
 }
 
 mirror! {
-    /// A verdict.
+    /// Converts a verdict.
     verdict_to_pb, verdict, Verdict, Verdict,
     { Unknown = Unknown, Healthy = Healthy, Unhealthy = Unhealthy, Draining = Draining }
 }
 mirror! {
-    /// A kind of move.
+    /// Converts the kind of a move.
     kind_to_pb, kind, OperationKind, OperationKind,
     { Placement = Placement, Failover = Failover, Switchover = Switchover, Failback = Failback, Forced = Forced }
 }
 mirror! {
-    /// Why an address moves.
+    /// Converts the reason for a move.
     reason_to_pb, reason, Reason, MoveReason,
     {
         NoOwner = NoOwner, OwnerReleased = OwnerReleased, OwnerSilent = OwnerSilent,
@@ -45,7 +45,7 @@ mirror! {
     }
 }
 mirror! {
-    /// A step.
+    /// Converts a step.
     step_to_pb, step, Step, Step,
     {
         Decide = Decide, Drain = Drain, Fence = Fence, Move = Move, Observe = Observe, Announce = Announce,
@@ -53,16 +53,16 @@ mirror! {
     }
 }
 mirror! {
-    /// In which way an address left its owner.
+    /// Converts the trigger of a move.
     way_to_pb, way, Way, MoveWay,
     { Planned = Planned, Released = Released, Silent = Silent, Attested = Attested }
 }
 mirror! {
-    /// How a step ended.
+    /// Converts the result of a step.
     result_to_pb, result, StepResult, StepResult, { Done = Done, Skipped = Skipped, TimedOut = TimedOut }
 }
 mirror! {
-    /// How an errand ended.
+    /// Converts the outcome of a provider call.
     errand_end_to_pb, errand_end, ErrandEnd, ErrandEnd,
     {
         Accepted = Accepted, Refused = Refused, Unanswered = Unanswered, NotMade = NotMade,
@@ -70,17 +70,17 @@ mirror! {
     }
 }
 mirror! {
-    /// How a drill ended.
+    /// Converts the outcome of a drill.
     drill_outcome_to_pb, drill_outcome, DrillOutcome, DrillOutcome,
     { Passed = Passed, Failed = Failed, Aborted = Aborted, Abandoned = Abandoned }
 }
 mirror! {
-    /// How an owner was fenced.
+    /// Converts the way in which an owner was fenced.
     fence_to_pb, fence, Fence, Fence,
     { NoOwner = NoOwner, Released = Released, LeaseEnded = Waited, Attested = Attested }
 }
 mirror! {
-    /// How a move ended.
+    /// Converts the outcome of a move.
     outcome_to_pb, outcome, Outcome, Outcome,
     { Verified = Verified, Unverified = Unverified, Aborted = Aborted }
 }

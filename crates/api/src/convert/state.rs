@@ -1,4 +1,4 @@
-//! The state, for those who ask.
+//! Converts the replicated state to its wire form.
 
 use super::event::redis_loss_to_pb;
 use super::names::{
@@ -11,17 +11,17 @@ use twinsite_model::{
     ClusterSpec, DrillRecord, NodeId, Operation, Owner, RedisMode, RunningDrill, State, StepRecord, Token,
 };
 
-/// A token.
+/// Converts a token to its wire form.
 pub fn token_to_pb(token: Token) -> v1::Token {
     v1::Token { generation: token.generation.0, epoch: token.epoch.0 }
 }
 
-/// A token.
+/// Converts a token from its wire form.
 pub fn token(token: v1::Token) -> Token {
     Token::new(token.generation, token.epoch)
 }
 
-/// The whole state, with the specification and what is known beside it brought together.
+/// Converts the whole state, joining each entry of the specification with its runtime records.
 pub fn state_to_pb(state: &State) -> v1::State {
     let spec = state.spec.as_deref();
     let pause = state.pause.as_ref().map(|pause| v1::Pause {
@@ -77,7 +77,7 @@ fn spec_json(spec: &ClusterSpec) -> String {
     String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
 }
 
-/// The specification, and what it was before.
+/// Converts the current specification and the earlier ones.
 pub fn specs_to_pb(state: &State) -> v1::ListSpecsResponse {
     let earlier = state.earlier_specs.iter().map(|earlier| v1::EarlierSpec {
         revision: earlier.revision.0,
@@ -98,7 +98,7 @@ fn name_of(state: &State, node: NodeId) -> String {
     known.map_or_else(|| format!("node {node}"), |node| node.name.to_string())
 }
 
-/// A drill that runs.
+/// Converts a running drill.
 pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     let stop = drill.stop.clone();
     let (stopped_by, stop_reason) = stop.map_or_else(Default::default, |stop| (stop.by, stop.reason));
@@ -116,7 +116,7 @@ pub fn running_drill_to_pb(state: &State, drill: &RunningDrill) -> v1::Drill {
     }
 }
 
-/// A drill that is over, with its report or without.
+/// Converts a finished drill, optionally with its report.
 pub fn drill_record_to_pb(state: &State, drill: &DrillRecord, with_report: bool) -> v1::Drill {
     v1::Drill {
         id: drill.id.0,
@@ -198,7 +198,7 @@ fn floating_ips(state: &State, spec: &ClusterSpec) -> Vec<v1::FloatingIpState> {
     spec.floating_ips.iter().map(floating_ip).collect()
 }
 
-/// An owner; its name and site come from the state's specification, where that is at hand.
+/// Converts an owner. Takes its name and site from the specification, if `state` is given.
 pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
     let node = state.and_then(|state| state.spec.as_ref()).and_then(|spec| spec.node(owner.node));
     v1::Owner {
@@ -212,7 +212,7 @@ pub fn owner_to_pb(state: Option<&State>, owner: &Owner) -> v1::Owner {
     }
 }
 
-/// A move with its journal.
+/// Converts a move with its journal.
 pub fn operation_to_pb(state: &State, operation: &Operation) -> v1::Operation {
     v1::Operation {
         id: operation.id.0,
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use std::sync::Arc;
 
-    /// A removed node is in the history, and no longer in the specification.
+    /// A removed node remains in the history, but not in the specification.
     #[test]
     fn a_removed_node_has_its_number_for_a_name() {
         let text = include_str!("../../../../deploy/example/cluster.toml");

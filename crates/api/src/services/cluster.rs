@@ -1,4 +1,4 @@
-//! Questions about the cluster.
+//! Read-only calls about the cluster.
 
 use super::{Context, StillAllowed, floating_ip, state};
 use crate::convert::{event_to_pb, state_to_pb};
@@ -11,11 +11,11 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 use twinsite_model::{Revision, Role};
 
-/// How often a quiet watch says that it lives.
+/// Interval between bookmarks on an idle watch.
 const BOOKMARK_EVERY: Duration = Duration::from_secs(1);
-/// Messages that wait for one watcher; above it the hub counts how far it is behind.
+/// Capacity of one watcher's queue. Beyond it, the hub tracks the watcher's lag.
 const QUEUE: usize = 16;
-/// How long a watcher may take no message at all.
+/// Send timeout after which a blocked watcher is closed.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 pub(super) struct Service(pub(super) Context);
@@ -73,7 +73,7 @@ impl ClusterService for Service {
 
 type Sender = mpsc::Sender<Result<v1::WatchResponse, Status>>;
 
-/// Feeds one watcher until it goes away, or until something must be said that ends it.
+/// Streams changes to one watcher until it disconnects or an error ends the watch.
 async fn feed(
     first: Option<Message>,
     mut changes: Subscription,

@@ -11,9 +11,9 @@ use tokio_stream::{Stream, StreamExt};
 use tonic::{Request, Response, Status};
 use twinsite_model::{DrillId, Role, State};
 
-/// The longest scenario, in bytes.
+/// Maximum size of a scenario, in bytes.
 const SCENARIO_BYTES_MAX: usize = 256 * 1024;
-/// The longest name of a scenario's file that is repeated in messages, in bytes.
+/// Maximum length of a scenario's file name, in bytes. Messages repeat the name.
 const FILE_BYTES_MAX: usize = 256;
 
 pub(super) struct Service(pub(super) Context);
@@ -97,10 +97,10 @@ impl DrillService for Service {
     }
 }
 
-/// Stands for the newest drill.
+/// Selects the newest drill.
 const NEWEST: DrillId = DrillId(0);
 
-/// The drill with this id, running or over.
+/// Finds a running or finished drill by id.
 fn found(state: &State, id: DrillId) -> Option<v1::Drill> {
     let is_meant = |other: DrillId| id == NEWEST || other == id;
     let running = state.drill.as_ref().filter(|drill| is_meant(drill.id));

@@ -86,7 +86,7 @@ impl MaintenanceService for Service {
             .map_err(|error| invalid(format!("spec_json: {error}")))?;
         let state = self.0.backend.linearizable().await?;
         let revision = state.revision.0;
-        // The state itself decides, on a copy: a rule of its own here would differ from it some day.
+        // Applies the command to a copy of the state, because a separate check here could diverge from the state machine.
         let command = Command::ApplySpec { spec: Arc::new(wanted) };
         let applied = State::clone(&state).apply(revision + 1, &Proposal::by_controller(state.wall, command));
         let refusal = applied.result.err().map(|refusal| refusal.to_string()).unwrap_or_default();

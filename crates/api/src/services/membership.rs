@@ -1,4 +1,4 @@
-//! Who belongs to the cluster.
+//! Cluster membership and certificates.
 
 use super::{Context, invalid, mutation, parsed};
 use crate::v1::{self, membership_service_server::MembershipService};

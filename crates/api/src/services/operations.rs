@@ -1,4 +1,4 @@
-//! Moves by hand.
+//! Manual moves.
 
 use super::{Context, floating_ip, invalid, mutation, parsed, state};
 use crate::backend::MoveAnswer;
@@ -46,7 +46,7 @@ impl Service {
     }
 }
 
-/// A plan changes nothing.
+/// Returns the role that a move needs. A plan-only request is read-only.
 fn role(wanted: Option<&v1::Move>) -> Role {
     if wanted.is_some_and(|wanted| wanted.plan_only) { Role::Viewer } else { Role::Operator }
 }

@@ -1,4 +1,4 @@
-//! Where rooms are, and who is connected, as this node knows it.
+//! Room placements and open connections, as this node knows them.
 
 use super::{Context, invalid, parsed};
 use crate::convert::token_to_pb;
@@ -6,7 +6,7 @@ use crate::v1::{self, session_service_server::SessionService};
 use tonic::{Request, Response, Status};
 use twinsite_model::{Role, RoomKey};
 
-/// Rooms in one page, if the caller does not say, and at most.
+/// Default and maximum number of rooms per page.
 const PAGE: u32 = 1_000;
 const PAGE_MAX: u32 = 10_000;
 

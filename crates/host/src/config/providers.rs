@@ -1,5 +1,5 @@
-//! `[provider.*]` in `node.toml`: as whom this host calls the providers of routed addresses. Secrets are in files of their
-//! own, or among the credentials of the service.
+//! `[provider.*]` in `node.toml`: the accounts with which this host calls the providers of routed addresses.
+//! Secrets are in separate files, or in the service's credentials.
 
 use crate::config::secret;
 use schemars::JsonSchema;
@@ -15,9 +15,9 @@ use twinsite_model::spec::HumanDuration;
 pub struct ProvidersConfig {
     /// OVH.
     ovh: Option<OvhSection>,
-    /// Hetzner's Robot.
+    /// Hetzner Robot.
     hetzner_robot: Option<HetznerSection>,
-    /// A program of the operators'.
+    /// A program supplied by the operator.
     exec: Option<ExecSection>,
 }
 
@@ -62,7 +62,7 @@ struct ExecSection {
     timeout: HumanDuration,
 }
 
-#[allow(clippy::expect_used)] // see the message; a test reads each
+#[allow(clippy::expect_used)] // the constants are valid; a test parses each
 fn constant(endpoint: &str) -> Endpoint {
     endpoint.parse().expect("it is written as an endpoint is")
 }
@@ -84,7 +84,7 @@ const fn exec_timeout() -> HumanDuration {
 }
 
 impl ProvidersConfig {
-    /// Makes paths absolute, by the folder of the file that names them.
+    /// Resolves relative paths against the directory of the configuration file.
     pub(super) fn absolutize(&mut self, base: &Path, credentials: Option<&Path>) {
         let secret = |path: &mut PathBuf| *path = secret(path, base, credentials);
         if let Some(ovh) = &mut self.ovh {
@@ -102,11 +102,11 @@ impl ProvidersConfig {
         }
     }
 
-    /// As whom OVH is called.
+    /// Returns the OVH client configuration, if present.
     ///
     /// # Errors
     ///
-    /// What is missing or too much, and what to do.
+    /// A message with the remedy, if keys are missing or both login methods are mixed.
     pub fn ovh(&self) -> Result<Option<OvhConfig>, String> {
         let Some(section) = self.ovh.clone() else { return Ok(None) };
         let application =
@@ -131,7 +131,7 @@ impl ProvidersConfig {
         Ok(Some(OvhConfig { endpoint: section.endpoint, authorities: section.ca_file, login }))
     }
 
-    /// As whom Hetzner's Robot is called.
+    /// Returns the Hetzner Robot client configuration, if present.
     pub fn hetzner_robot(&self) -> Option<HetznerConfig> {
         let section = self.hetzner_robot.clone()?;
         Some(HetznerConfig {
@@ -142,7 +142,7 @@ impl ProvidersConfig {
         })
     }
 
-    /// Which program is called.
+    /// Returns the configuration of the external program, if present.
     pub fn exec(&self) -> Option<ExecConfig> {
         let section = self.exec.clone()?;
         Some(ExecConfig {

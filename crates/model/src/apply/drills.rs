@@ -1,4 +1,4 @@
-//! Drills on the live cluster: one at a time, never in the way of something, never for ever.
+//! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks other work.
 
 use super::refusal::Refusal;
 use super::{Effect, Handled};
@@ -13,22 +13,22 @@ use crate::spec::{BlockedWindow, HumanDuration};
 use crate::state::State;
 use crate::time::WallTime;
 
-/// Why no drill may begin.
+/// Reason why a drill cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DrillBlock {
-    /// The operators do not want any.
+    /// The specification forbids drills.
     #[error("the specification does not allow drills (drills.allowed)")]
     NotAllowed,
-    /// Now, or before it had to end, drills are not wanted.
+    /// The drill would overlap a blocked window.
     #[error("drills are blocked {0} (drills.blocked), and it may last until {1}")]
     Window(BlockedWindow, WallTime),
-    /// Something moves.
+    /// A move is in progress.
     #[error("operation {0} is moving an address")]
     Moving(OperationId),
     /// Automatic moves are paused.
-    #[error("automatic moves are paused by {0}, who may not want it")]
+    #[error("automatic moves were paused by {0}; a drill might disturb that work")]
     Paused(String),
-    /// It would last too long, or be over before it began.
+    /// The drill's duration is too long, or zero.
     #[error("it would last {0}, and at most {limit} are allowed", limit = HumanDuration(DRILL_LENGTH_MAX))]
     Length(HumanDuration),
 }
@@ -70,7 +70,7 @@ impl State {
         Ok((Effect::Done, vec![event]))
     }
 
-    /// Why no drill from now until then may begin, whoever wants it.
+    /// Returns the reason why no caller may start a drill that lasts from `now` to `until`.
     pub fn drill_block(&self, now: WallTime, until: WallTime) -> Option<DrillBlock> {
         let drills = &self.spec.as_ref()?.drills;
         let length = until.since(now);

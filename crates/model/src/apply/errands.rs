@@ -1,5 +1,5 @@
-//! The journal of calls at a provider. At most one errand for an address is under way, and none under an older token
-//! than the owner's.
+//! The journal of provider calls. Each address has at most one call in progress, and no call starts under a
+//! token older than the owner's.
 
 use super::refusal::Refusal;
 use super::{Effect, Handled};
@@ -10,7 +10,7 @@ use crate::ids::{ErrandId, FloatingIpName};
 use crate::state::{FloatingIpState, State};
 
 impl State {
-    /// Commands about errands.
+    /// Applies a command about a provider call.
     pub(super) fn drive_errand(&mut self, command: &Command) -> Handled {
         match command {
             Command::SendErrand { ip, .. } => self.send_errand(ip, command),

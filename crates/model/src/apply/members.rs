@@ -12,27 +12,27 @@ use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::{NodeLife, State};
 use crate::time::WallTime;
 
-/// Reason why a single node that is put into the specification cannot have its id: another member has it.
+/// Returns a refusal if another member already has the id of a node being added.
 pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     let member = known.node(node.id).filter(|member| member.name != node.name)?;
     Some(Refusal::NodeIdInUse { id: node.id, name: member.name.clone() })
 }
 
-/// The same for a node of a whole specification, where a member may get another name: one with another address, too, is
-/// another machine.
+/// Like `id_in_use`, but for a whole specification, which may rename a member. A node counts as another
+/// machine only if its address differs too.
 fn stands_for_another(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     let has_moved = known.node(node.id).is_some_and(|member| member.peer != node.peer);
     id_in_use(known, node).filter(|_| has_moved)
 }
 
 impl State {
-    /// Refuses a node with the id of another member. Older formats replaced the member.
+    /// Rejects a node with the id of another member. Older formats replaced the member.
     pub(super) fn id_is_free(&self, known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
         let knows = self.format >= Format::AVAILABILITY;
         id_in_use(known, node).filter(|_| knows).map_or(Ok(()), Err)
     }
 
-    /// Refuses a specification in which the id of a member stands for another machine.
+    /// Rejects a specification that gives a member's id to another machine.
     pub(super) fn ids_keep_their_machines(
         &self,
         known: &ClusterSpec,
@@ -95,7 +95,7 @@ impl State {
             return Err(Refusal::FormatTooOld { node, reads, used });
         }
         let incarnation = life.incarnation;
-        // Lives of one disk are counted upwards, so a report that was late cannot bring an earlier one back.
+        // Incarnations of one disk increase, so a late report cannot restore an earlier one.
         if self.nodes.get(&node).is_some_and(|known| known.incarnation >= incarnation) {
             return Ok((Effect::Unchanged, Vec::new()));
         }

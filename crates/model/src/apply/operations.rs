@@ -1,5 +1,5 @@
-//! The journal's transitions. Every one checks that it comes in order, so that no leader, however confused, can
-//! give out a token before the old owner is fenced.
+//! Transitions of the move journal. Each checks the order of steps, so that even a faulty leader cannot issue
+//! a token before the old owner is fenced.
 
 use super::refusal::Refusal;
 use super::{Effect, Handled};
@@ -13,11 +13,11 @@ use crate::owner::Owner;
 use crate::state::{EVIDENCE_MAX, FloatingIpState, HISTORY_MAX, State};
 use crate::time::WallTime;
 
-/// Beginnings of automatic failovers that are remembered at most, whatever the window.
+/// Maximum number of automatic failover start times retained, regardless of the window.
 const AUTOMATIC_FAILOVERS_MAX: usize = 64;
 
 impl State {
-    /// Commands that move the journal of one floating IP.
+    /// Applies a command that advances the journal of one floating IP.
     pub(super) fn drive_operation(&mut self, revision: Revision, proposal: &Proposal) -> Handled {
         let now = self.wall;
         match &proposal.command {
@@ -102,7 +102,7 @@ impl State {
             unreachable!("called for BeginOperation only");
         };
         let (now, id) = (self.wall, OperationId(revision.0));
-        // What is no longer named can only be taken from its owner: such a move is fenced, and called off.
+        // An address removed from the specification can only be taken from its owner: the move is fenced, then aborted.
         if !self.names(ip) && self.owner(ip).is_none() {
             return Err(Refusal::UnknownFloatingIp(ip.clone()));
         }
@@ -116,7 +116,7 @@ impl State {
             return Err(Refusal::OwnerChanged { given: *from, current });
         }
         let left = entry.owner.clone();
-        // An owner that was stopped in good order did not fail: a rolling upgrade must not open the breaker.
+        // A graceful stop is not a failure, because a rolling upgrade must not open the breaker.
         let failed = *kind == OperationKind::Failover && *reason != Reason::OwnerStopped;
         let is_counted = left.as_ref().is_some_and(|owner| self.is_counted(owner, *reason, now));
         let counts = failed && proposal.is_by_controller() && !is_counted;
@@ -130,7 +130,7 @@ impl State {
         }
         let entry = self.floating_ip_mut(ip)?;
         if let Some(owner) = &mut entry.owner {
-            // A drain needs the old owner's lease; every other move takes the right to renew at once.
+            // A drain needs the old owner's lease. Every other move revokes the right to renew immediately.
             owner.revoked = !kind.drains();
         }
         let decided = StepRecord {
@@ -202,8 +202,8 @@ impl State {
         Ok(())
     }
 
-    /// The controller looks at the breaker before it decides; but what it decided in an earlier term may be in the log
-    /// and not yet applied, and be committed together with what it decides now.
+    /// Checks the breaker again at apply time. The controller checks it too, but a decision from an earlier
+    /// term may still be unapplied, and be committed together with the new one.
     fn room_for_a_failover(&self) -> Result<(), Refusal> {
         let Some(policy) = self.spec.as_ref().map(|spec| &spec.policy) else { return Ok(()) };
         let counted = self.automatic_failovers_within(policy.failover_window.0, self.wall);
@@ -286,7 +286,7 @@ impl State {
         }
         let entry = self.floating_ip_mut(ip)?;
         if fenced {
-            entry.owner = None; // its token is dead; the next operation places the address anew
+            entry.owner = None; // the token is fenced; the next operation places the address again
         } else if let Some(owner) = &mut entry.owner {
             owner.revoked = false;
         }
@@ -346,7 +346,7 @@ impl Operation {
 }
 
 impl Fence {
-    /// Whether a person, not the protocol, stands for this fence.
+    /// Whether the fence rests on an operator's attestation instead of the protocol.
     pub const fn is_attested(self) -> bool {
         matches!(self, Self::Attested)
     }

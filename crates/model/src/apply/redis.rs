@@ -1,4 +1,4 @@
-//! Which server of the managed Redis is primary.
+//! Commands that select the primary of the managed Redis.
 
 use super::refusal::Refusal;
 use super::{Effect, Handled};
@@ -68,7 +68,7 @@ impl State {
     fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> Handled {
         let RedisPrimary { node, token, mode, since, .. } = primary;
         self.has_redis(node)?;
-        // Somebody may still use the one before.
+        // Endpoints may still be using the previous primary.
         if self.redis.primary.is_some() && self.redis.switch.as_ref().is_none_or(|switch| !switch.fenced) {
             return Err(Refusal::RedisInUse);
         }
@@ -104,7 +104,7 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisModeSet { mode }]))
     }
 
-    /// What nodes of an earlier generation were told may still be believed there for a while.
+    /// Starts a switch away from the primary, because nodes of an earlier generation may keep using it for a while.
     pub(super) fn give_redis_up(&mut self, why: &str) {
         let redis = &mut self.redis;
         if redis.primary.is_some() {

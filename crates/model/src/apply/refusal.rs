@@ -15,11 +15,11 @@ use crate::state::AHEAD_MAX;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// The caller expected another revision.
-    #[error("the state is at revision {actual}, not at {expected}: look again, then repeat")]
+    #[error("the state is at revision {actual}, not at {expected}: read it again, then retry")]
     RevisionMismatch {
-        /// What the caller expected.
+        /// The expected revision.
         expected: Revision,
-        /// What it is.
+        /// The current revision.
         actual: Revision,
     },
     /// There is no specification yet.
@@ -28,10 +28,10 @@ pub enum Refusal {
     /// No such upstream.
     #[error("there is no upstream `{0}`")]
     UnknownUpstream(UpstreamName),
-    /// No such node, or its life has not been recorded.
+    /// No such node, or its incarnation has not been recorded.
     #[error("there is no live node {0}")]
     UnknownNode(NodeId),
-    /// The id belonged to a node that is gone.
+    /// The id belonged to a removed node.
     #[error("node id {0} belonged to a node that was removed: take a new one")]
     RetiredNode(NodeId),
     /// The id belongs to another member.
@@ -42,8 +42,8 @@ pub enum Refusal {
         /// Name of the member that has it.
         name: NodeName,
     },
-    /// No more withdrawals can be kept.
-    #[error("{max} certificates are withdrawn already: found the cluster anew, with a new authority", max = WITHDRAWN_MAX)]
+    /// The list of withdrawn certificates is full.
+    #[error("{max} certificates are already withdrawn: create the cluster again, with a new authority", max = WITHDRAWN_MAX)]
     TooManyWithdrawn,
     /// No such floating IP.
     #[error("there is no floating IP `{0}`")]
@@ -65,40 +65,40 @@ pub enum Refusal {
     /// The fence is not complete.
     #[error("operation {0} has not fenced the old owner")]
     NotFenced(OperationId),
-    /// The token was given; there is no way back.
+    /// The target already has the token, so the move cannot be undone.
     #[error("operation {0} has given the address to its target: it can only go forward")]
     TooLateToAbort(OperationId),
-    /// The owner has another token than the caller thought.
+    /// The owner's token differs from the expected one.
     #[error("the owner's token is not {given:?} (it is {current:?})")]
     OwnerChanged {
-        /// What the caller thought.
+        /// The expected token.
         given: Option<Token>,
-        /// What it is.
+        /// The owner's current token.
         current: Option<Token>,
     },
-    /// As many automatic failovers have begun as the policy allows.
+    /// The number of automatic failovers has reached the policy's limit.
     #[error("{counted} automatic failovers began within {window}, which is as many as the policy allows")]
     BreakerOpen {
-        /// How many.
+        /// Number of automatic failovers in the window.
         counted: usize,
         /// The policy's window.
         window: HumanDuration,
     },
-    /// An errand for the address is under way.
-    #[error("errand {0} at the provider is under way already")]
+    /// A provider call for the address is in progress.
+    #[error("provider call {0} is already in progress")]
     ErrandUnderWay(ErrandId),
-    /// No such errand is under way.
-    #[error("errand {0} is not under way")]
+    /// No such provider call is in progress.
+    #[error("provider call {0} is not in progress")]
     NoSuchErrand(ErrandId),
-    /// The errand was not recalled, so it may begin at any time.
-    #[error("errand {0} stands: it was not recalled")]
+    /// The provider call was not recalled, so it may start at any time.
+    #[error("provider call {0} may still start: it was not recalled")]
     ErrandStands(ErrandId),
     /// The writer missed a change of owner.
     #[error("token {given} is older than {seen}")]
     StaleToken {
-        /// The writer's.
+        /// The writer's token.
         given: Token,
-        /// The newest seen.
+        /// The newest token seen.
         seen: Token,
     },
     /// The embedded store is full.
@@ -113,7 +113,7 @@ pub enum Refusal {
     /// The command needs a newer format than the cluster has agreed on.
     #[error("the cluster has agreed on an older format than this command needs ({})", .0.0)]
     FormatTooNew(Format),
-    /// The node does not read what the cluster writes.
+    /// The node cannot read the cluster's format.
     #[error("node {node} reads format {} at most, and the cluster uses {}: upgrade it", reads.0, used.0)]
     FormatTooOld {
         /// The node.
@@ -129,10 +129,10 @@ pub enum Refusal {
     /// A point in time is too far ahead.
     #[error("it would end more than {} from now: choose a shorter time", HumanDuration(AHEAD_MAX))]
     TooFarAhead,
-    /// A drill runs already.
+    /// A drill is already running.
     #[error("drill {0} runs already: wait for its end, or abort it")]
     DrillRunning(DrillId),
-    /// No such drill runs.
+    /// No such drill is running.
     #[error("drill {0} does not run")]
     NoSuchDrill(DrillId),
     /// Drills are not allowed now.
@@ -141,21 +141,19 @@ pub enum Refusal {
     /// A text about a drill is too long.
     #[error("{what} has {bytes} bytes, at most {max} are allowed")]
     DrillTextTooLong {
-        /// Which text.
+        /// Name of the text.
         what: &'static str,
-        /// How long it is.
+        /// Actual length in bytes.
         bytes: usize,
-        /// How long it may be.
+        /// Maximum length in bytes.
         max: usize,
     },
-    /// A floating IP is taken away or changed while somebody may still answer for it.
+    /// The change removes or alters a floating IP that a node may still serve.
     #[error(
-        "floating IP `{0}` is, or was until a moment ago, held by a node: to change it or to give its address to \
-         another, apply a specification without it first; when nobody holds it any more, apply the one that has it \
-         as it shall be"
+        "floating IP `{0}` is, or was until a moment ago, held by a node: to change it or reuse its address, apply a specification without it first, wait until it is released, then apply the new one"
     )]
     FloatingIpHeld(FloatingIpName),
-    /// An address is moved and taken away at once.
+    /// The change removes or alters an address during its move.
     #[error(
         "operation {operation} is moving floating IP `{ip}`: wait for its end, or abort it, then apply again"
     )]
@@ -171,22 +169,22 @@ pub enum Refusal {
          with `members remove`, then apply again"
     )]
     NodeMissing(NodeId),
-    /// A node that has a vote would lose it and stay, or the other way round.
-    #[error("node {0} cannot lose its vote and stay: remove it, and add it anew under another id")]
+    /// A voter would become a non-voter while it remains a member.
+    #[error("node {0} cannot lose its vote and remain a member: remove it, then add it again under another id")]
     VoteKept(NodeId),
     /// The node has no server of the managed Redis.
-    #[error("beside node {0} runs no Redis of this cluster")]
+    #[error("node {0} has no managed Redis server")]
     NoRedis(NodeId),
     /// The primary of the managed Redis may still be used.
     #[error("the primary Redis is, or may still be, in use")]
     RedisInUse,
-    /// Another primary is being chosen already, or there has been none.
-    #[error("which Redis is primary is being decided already")]
+    /// A switch of the primary is already in progress, or there is no primary yet.
+    #[error("a switch of the primary Redis is already in progress")]
     RedisSwitching,
     /// The specification leaves out the server that is primary.
     #[error("node {0} has the primary Redis: move it first (`twinsite redis switch`), then apply again")]
     RedisPrimaryMissing(NodeId),
-    /// The specification that would result cannot be used.
+    /// The resulting specification is invalid.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     SpecInvalid(Vec<Finding>),
 }

@@ -1,4 +1,4 @@
-//! Session placement in the replicated state: the same rules as the scripts that run in Redis.
+//! Session placement in the replicated state. It follows the same rules as the Redis scripts.
 
 use super::refusal::Refusal;
 use super::{Effect, Handled};
@@ -10,15 +10,15 @@ use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
 use crate::time::WallTime;
 
 impl State {
-    /// If the given token is older than the newest seen: refuse.
+    /// Rejects a token that is older than the newest one seen.
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
         let forgets = Faults::here().has(Fault::ForgetTokenCheck);
         if given < seen && !forgets { Err(Refusal::StaleToken { given, seen }) } else { Ok(()) }
     }
 
-    /// Keeps the newest token of an accepted write. What a writer gives is never trusted beyond what the state itself
-    /// has reached: a wrong number would lock every other writer out.
+    /// Records the session token after an accepted write. It uses the state's own token, because a wrong,
+    /// higher token from a writer would lock out all other writers.
     fn keep_session_token(&mut self) {
         self.sessions.token = self.session_token();
     }

@@ -1,4 +1,4 @@
-//! What the operators want, and how it may change while nodes act by it.
+//! Changes to the specification, and the rules that keep them safe on a running cluster.
 
 use super::refusal::Refusal;
 use super::{Handled, upstream_names};
@@ -27,7 +27,7 @@ impl State {
             return Ok((Effect::Unchanged, Vec::new()));
         }
         if let Some(known) = self.wanted_spec().cloned() {
-            // An old file must not take nodes out by leaving them out.
+            // An outdated file must not remove nodes by omitting them.
             if let Some(missing) = known.nodes.iter().find(|node| spec.node(node.id).is_none()) {
                 return Err(Refusal::NodeMissing(missing.id));
             }
@@ -53,7 +53,7 @@ impl State {
         Ok((Effect::Done, vec![Event::SpecApplied]))
     }
 
-    /// Keeps the specification in force among the earlier ones, for whoever wants it back.
+    /// Adds the current specification to the history, for rollbacks.
     fn remember_spec(&mut self, replaced_by: &str) {
         let Some(spec) = self.wanted_spec().cloned().filter(|_| self.format >= Format::EDGE) else { return };
         let (revision, until) = (self.spec_revision, self.wall);
@@ -104,10 +104,11 @@ impl State {
         self.spec_settled = revision;
     }
 
-    /// The part of a specification that can be in force now; `None` if all of it can.
+    /// Returns the part of a specification that can take effect now; `None` if all of it can.
     ///
-    /// An address that may be held stays as its holder has it until the last token is fenced. An address that comes new waits
-    /// while it may be held under another name: its own entry has no owner, so it would be assigned immediately.
+    /// An address that may be held keeps its old settings until its last token is fenced. A new address waits
+    /// while it may be held under another name, because its own entry has no owner and would be assigned
+    /// immediately.
     fn in_force_now(&self, wanted: &ClusterSpec) -> Option<ClusterSpec> {
         let known = self.spec.as_ref().filter(|_| self.format >= Format::AVAILABILITY)?;
         let held: Vec<_> =
@@ -117,7 +118,7 @@ impl State {
             .filter_map(|name| known.floating_ip(name))
             .filter(|old| wanted.floating_ip(&old.name).is_none_or(|new| !is_same_place(old, new)))
             .collect();
-        // Taken out under an earlier format, and not fenced yet: its address is not recorded.
+        // Removed under an earlier format and not fenced yet, so its address is not recorded.
         let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
         let waits = |ip: &&FloatingIpSpec| {
             let comes = known.floating_ip(&ip.name).is_none_or(|old| !is_same_place(old, ip));
@@ -144,7 +145,7 @@ impl State {
         }
     }
 
-    /// Replaces the specification in force, and forgets what the new one does not name.
+    /// Replaces the specification in force, and drops the records of items that the new one lacks.
     fn install_spec(&mut self, spec: Arc<ClusterSpec>) {
         let upstreams = upstream_names(&spec);
         self.verdicts.retain(|name, _| upstreams.contains(name));
@@ -154,21 +155,21 @@ impl State {
         self.lost_lives.retain(|id, _| spec.node(*id).is_some());
         self.sessions.pins.retain(|_, pin| upstreams.contains(&pin.upstream));
         for ip in &spec.floating_ips {
-            // The epoch of a name outlives its removal and return, so entries are never taken away.
+            // Entries are never deleted, so that a name keeps its epoch if it is removed and added again.
             self.floating_ips.entry(ip.name.clone()).or_default();
         }
         if spec.redis.servers.is_empty() {
-            // Its tokens outlive it, as those of floating IPs do.
+            // The epoch survives the removal, as it does for floating IPs.
             self.redis = RedisState { epoch: self.redis.epoch, ..RedisState::default() };
         }
-        // The former one counts too: it may be of a time when this was not kept.
+        // The previous specification counts too, because it may predate this record.
         self.longest = self.lease_bound().or(LeaseBound::of(&spec.timing()));
         self.spec = Some(spec);
     }
 
-    /// An address is known to the journal by its name. If it came under another name, or a name came to stand for
-    /// another address, the new entry would have no owner and be assigned at once, while the old owner answers. So
-    /// nothing comes new while something leaves, and what is held stays as it is.
+    /// Rejects unsafe changes to floating IPs. The journal identifies an address by its name. After a rename
+    /// or a change of address, the new entry would have no owner and be assigned while the old owner still
+    /// answers. So a held address cannot change, and no address is added while a held one is being removed.
     fn floating_ips_may_change(&self, known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
         let same =
             |ip: &FloatingIpSpec| known.floating_ip(&ip.name).is_some_and(|known| same_address(known, ip));
@@ -210,8 +211,8 @@ impl State {
         Ok((Effect::Done, vec![Event::NodePut(node.id)]))
     }
 
-    /// `by_node`: the program itself takes out what a forced recovery left behind. Those nodes are lost whatever is left,
-    /// so nothing may stand in the way.
+    /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery, which skips
+    /// validation because those nodes are lost in any case.
     pub(super) fn retire_node(&mut self, revision: Revision, node: NodeId, by_node: bool) -> Handled {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
@@ -220,7 +221,7 @@ impl State {
         let mut spec = ClusterSpec::clone(&known);
         spec.nodes.retain(|known| known.id != node);
         if !by_node {
-            // A Redis beside it waits for the node that takes its place.
+            // The node's Redis server entry stays for its replacement.
             let mut rest = spec.clone();
             rest.redis.servers.retain(|server| spec.node_named(&server.node).is_some());
             usable(&known, &rest)?;
@@ -231,23 +232,24 @@ impl State {
     }
 }
 
-/// Whether a floating IP is the same address, moved in the same way. Its ports may differ: a holder opens and closes them.
+/// Whether two floating IPs have the same address and provider. Ports may differ, because the owner can open
+/// and close them.
 fn is_same_place(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.provider == other.provider
 }
 
-/// Whether a floating IP is served in the same place and way.
+/// Whether two floating IPs have the same address, ports and provider.
 fn same_address(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.ports == other.ports && one.provider == other.provider
 }
 
-/// The consensus gives votes to members and takes them only from those that leave.
+/// Rejects the demotion of a voter, because the consensus layer removes votes only from departing members.
 fn keeps_its_vote(known: &ClusterSpec, node: &NodeSpec) -> Result<(), Refusal> {
     let votes = known.node(node.id).is_some_and(|known| known.kind.votes());
     if votes && !node.kind.votes() { Err(Refusal::VoteKept(node.id)) } else { Ok(()) }
 }
 
-/// Refuses what a change would make wrong. What was wrong before, by rules that came later, is no reason.
+/// Rejects a change that introduces validation errors. Existing violations of rules that were added later do not count.
 fn usable(known: &ClusterSpec, new: &ClusterSpec) -> Result<(), Refusal> {
     let introduced = validate::introduced(known, new);
     if introduced.is_empty() { Ok(()) } else { Err(Refusal::SpecInvalid(introduced)) }

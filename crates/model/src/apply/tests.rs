@@ -23,7 +23,7 @@ use crate::state::{State, Verdict};
 use crate::time::WallTime;
 use std::sync::Arc;
 
-/// A state with a log of its own: each command gets the next index and a clock that advances.
+/// A state with a simulated log: each command gets the next index and a later time.
 struct Cluster {
     state: State,
     index: u64,
@@ -31,7 +31,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// With the sample specification, and every node alive: node N in its life 10·N.
+    /// Returns a cluster with the sample specification, in which node N has incarnation 10·N.
     fn new() -> Self {
         let mut cluster = Self { state: State::default(), index: 0, wall: 1_000 };
         cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec()) });
@@ -51,7 +51,7 @@ impl Cluster {
         self.apply(&Proposal::by_controller(WallTime(self.wall), command))
     }
 
-    /// Expects the command to change something; returns the events.
+    /// Expects the command to change the state; returns the events.
     #[track_caller]
     fn done(&mut self, command: Command) -> Vec<Event> {
         let applied = self.propose(command);
@@ -61,7 +61,7 @@ impl Cluster {
         applied.events
     }
 
-    /// Expects the command to change nothing, because things are already so.
+    /// Expects the command to be accepted without changing the state.
     #[track_caller]
     fn unchanged(&mut self, command: Command) {
         let before = self.state.clone();
@@ -71,7 +71,7 @@ impl Cluster {
         assert_eq!(self.state, State { wall: self.state.wall, ..before });
     }
 
-    /// Expects the command to be refused without a trace.
+    /// Expects the command to be rejected without side effects.
     #[track_caller]
     fn refused(&mut self, command: Command, refusal: &Refusal) {
         let before = self.state.clone();

@@ -72,7 +72,7 @@ impl State {
             if same || !named.contains(upstream) {
                 continue;
             }
-            // Since when it is this address, whatever else has moved meanwhile.
+            // Keeps the start time while the address stays the same, even if the token changes.
             let since = known.filter(|known| known.address == *address && self.format >= Format::TWO_SITES);
             let since = since.map_or(now, |known| known.since);
             let record = AnnouncedRecord { address: *address, token: *token, since, by };

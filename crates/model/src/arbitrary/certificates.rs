@@ -1,4 +1,4 @@
-//! Anything about withdrawn certificates.
+//! Arbitrary withdrawn certificates.
 
 use super::{text, wall};
 use crate::certificates::{CertificateSerial, Withdrawal};

@@ -1,4 +1,4 @@
-//! Anything about the managed Redis.
+//! Arbitrary commands and states of the managed Redis.
 
 use super::{node, text, token, wall};
 use crate::ids::Epoch;

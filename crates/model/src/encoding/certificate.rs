@@ -35,7 +35,7 @@ pub(super) fn read(
     Ok((read_serial(&record.serial)?, withdrawal))
 }
 
-/// One spelling only: two records of one certificate would be two keys.
+/// Accepts only the canonical spelling, so that one certificate cannot have two keys.
 fn read_serial(text: &str) -> Result<CertificateSerial, DecodeError> {
     let serial: CertificateSerial = text.parse().map_err(|error| DecodeError::invalid("serial", error))?;
     if serial.as_str() == text { Ok(serial) } else { Err(DecodeError::invalid("serial", "another spelling")) }

@@ -1,4 +1,4 @@
-//! Errands.
+//! Provider calls.
 
 use super::fields::{read_nanos, required_token, write_nanos, write_token};
 use super::{DecodeError, wire};

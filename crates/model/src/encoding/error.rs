@@ -1,43 +1,43 @@
-//! Why bytes could not be read.
+//! Decoding errors.
 
-/// Why bytes are not an entry of the log or a state. Reading the same bytes again never helps.
+/// Error in decoding a log entry or a state. A retry with the same bytes always fails.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// A newer program wrote it. The node must stop: a guess would give it a state that the others do not have.
+    /// A newer program wrote the data. The node must stop, because a guess would make its state diverge.
     #[error("written by a newer version of twinsite ({what}): upgrade this node, then start it again")]
     Newer {
-        /// What is not known here.
+        /// The unknown item.
         what: String,
     },
-    /// It is something else altogether.
+    /// The header does not match the expected kind of data.
     #[error("these bytes are not {expected}")]
     NotThis {
-        /// What was expected.
+        /// The expected kind of data.
         expected: &'static str,
     },
-    /// It is longer than anything that is ever written.
+    /// The data exceeds the size limit.
     #[error("{bytes} bytes are too many: at most {max} are read")]
     TooLarge {
-        /// How many there are.
+        /// Actual size in bytes.
         bytes: usize,
-        /// How many are allowed.
+        /// Maximum size in bytes.
         max: usize,
     },
-    /// Something that is always written is not there.
+    /// A required field is missing.
     #[error("damaged: `{field}` is missing")]
     Missing {
         /// The field.
         field: &'static str,
     },
-    /// Something has a value that is never written.
+    /// A field has an invalid value.
     #[error("damaged: `{field}`: {problem}")]
     Invalid {
         /// The field.
         field: &'static str,
-        /// What is wrong with it.
+        /// The problem with the value.
         problem: String,
     },
-    /// It is no protobuf message of this kind.
+    /// The data is not a protobuf message of this type.
     #[error("damaged: {0}")]
     Malformed(#[from] prost::DecodeError),
 }

@@ -1,4 +1,4 @@
-//! Single values: names, tokens, addresses, keys, choices.
+//! Scalar values: names, tokens, addresses, keys and enums.
 
 use super::{DecodeError, wire};
 use crate::drill::DrillOutcome;
@@ -22,7 +22,7 @@ pub(super) fn read_name<N: TryFrom<String, Error = NameError>>(
     N::try_from(text).map_err(|error| DecodeError::invalid(field, error))
 }
 
-/// The value's text, as the message owns it.
+/// Returns the name as an owned string for the message.
 pub(super) fn write_name(name: &(impl ToString + ?Sized)) -> String {
     name.to_string()
 }
@@ -39,7 +39,7 @@ pub(super) fn required_token(token: Option<wire::LogToken>) -> Result<Token, Dec
     required(token, "token").map(read_token)
 }
 
-/// What is longer than 584 years is written as that.
+/// Converts to nanoseconds, saturating at 584 years.
 pub(super) fn write_nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -77,11 +77,11 @@ pub(super) fn read_secret(bytes: &[u8]) -> Result<TicketSecret, DecodeError> {
     secret.map(TicketSecret::new).map_err(|_| DecodeError::invalid("secret", "it must have 32 bytes"))
 }
 
-/// A choice among named values, with its number on the wire.
+/// An enum with a wire number for each variant.
 pub(super) trait Choice: Sized {
     fn write(self) -> i32;
 
-    /// `None` if nothing was chosen.
+    /// Returns `None` for the unspecified value.
     fn read(number: i32) -> Result<Option<Self>, DecodeError>;
 
     fn read_required(number: i32, field: &'static str) -> Result<Self, DecodeError> {

@@ -1,4 +1,4 @@
-//! Whatever the bytes: an error, or a value that is written and read the same again.
+//! Any input yields an error, or a value that survives a round trip.
 
 use super::{decode_proposal, decode_state, encode_proposal, encode_state};
 use proptest::prelude::*;

@@ -1,4 +1,4 @@
-//! What each format writes, byte for byte: `golden/v1/*.bin` and so on. See `golden/README.md` for how files are added.
+//! The exact bytes of each format: `golden/v1/*.bin` and so on. `golden/README.md` explains how to add files.
 
 use super::{
     decode_proposal, decode_proposal_as, decode_state, decode_state_as, encode_proposal, encode_state,
@@ -13,8 +13,8 @@ fn directory(format: Format) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("golden/v{}", format.0))
 }
 
-/// The bytes of a golden file. A file that does not exist yet is written when the environment asks for it; one that
-/// exists is never touched.
+/// Returns the bytes of a golden file. Creates a missing file if `TWINSITE_ADD_GOLDEN` is set, but never
+/// changes an existing one.
 fn golden(format: Format, name: &str, written_now: &[u8]) -> Vec<u8> {
     let path = directory(format).join(format!("{name}.bin"));
     if !path.exists() && std::env::var_os("TWINSITE_ADD_GOLDEN").is_some() {
@@ -79,7 +79,7 @@ fn no_golden_file_is_left_without_a_test() {
     }
 }
 
-/// A program that knows older formats only stops at everything that later ones brought, and reads all else.
+/// An older program rejects all data of later formats, and reads the rest.
 #[test]
 fn an_older_program_reads_what_its_format_has_and_stops_at_the_rest() {
     for known in (Format::FIRST.0..Format::NEWEST.0).map(Format) {

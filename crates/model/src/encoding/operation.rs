@@ -87,7 +87,7 @@ fn read_step(record: wire::SnapshotStep) -> Result<StepRecord, DecodeError> {
     })
 }
 
-/// When and how something ended: both or neither.
+/// Combines an end time and a result. Both must be present, or both absent.
 fn end<T>(
     at_ms: Option<u64>,
     how: Option<T>,

@@ -67,7 +67,7 @@ fn read_loss(loss: wire::LogRedisLoss) -> RedisLoss {
     RedisLoss { last: loss.last_ns.map(read_nanos), bytes: loss.bytes }
 }
 
-/// None if there is nothing to write: so older formats have it.
+/// Returns `None` for the default state, as older formats require.
 pub(super) fn write(state: &RedisState) -> Option<wire::SnapshotRedis> {
     if *state == RedisState::default() {
         return None;

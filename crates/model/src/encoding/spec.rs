@@ -1,7 +1,7 @@
-//! The specification inside an encoding: JSON, with the version of its own format beside it.
+//! The embedded specification: JSON, with its own format version.
 //!
-//! It is read as it stands, without validation: it was validated before it was proposed, and a later, stricter
-//! program must still be able to read what its cluster agreed on.
+//! Decoding does not validate it. It was validated before it was proposed, and a later, stricter program must
+//! still read the specification that its cluster agreed on.
 
 use super::{DecodeError, wire};
 use crate::spec::{ClusterSpec, NodeSpec, SPEC_VERSION, to_json};

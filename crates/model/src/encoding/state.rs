@@ -144,7 +144,7 @@ fn has_format_9(state: &wire::Snapshot) -> bool {
         || state.floating_ips.iter().any(|ip| ip.failed_owners.is_some())
 }
 
-/// Reads a list that stands for a table: keys in order, each once.
+/// Reads a list that represents a map. Keys must be sorted and unique.
 fn table<W, K: Ord, V>(
     list: Vec<W>,
     field: &'static str,

@@ -1,4 +1,4 @@
-//! Round trips, and everything that must be refused.
+//! Round trips, and inputs that must be rejected.
 
 use super::{DecodeError, decode_proposal, decode_state, drill, encode_proposal, encode_state, wire};
 use crate::{arbitrary, samples};
@@ -168,7 +168,7 @@ fn a_proposal_is_no_state_and_a_state_no_proposal() {
     assert!(matches!(decode_proposal(&zeros), Err(DecodeError::TooLarge { .. })));
 }
 
-/// A specification that today's rules would refuse is still what the cluster agreed on.
+/// A replicated specification stays readable even if current rules would reject it.
 #[test]
 fn the_agreed_specification_is_read_without_judging_it() {
     let mut state = samples::rich_state();

@@ -1,4 +1,4 @@
-//! States, each with what a format brought.
+//! Sample states, each with the additions of one format.
 
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;
@@ -65,7 +65,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
     }
 }
 
-/// A state with something in every field.
+/// A state with every field set.
 pub(crate) fn rich_state() -> State {
     let life = NodeLife {
         incarnation: Incarnation(11),
@@ -144,7 +144,7 @@ pub(crate) fn rich_state() -> State {
     }
 }
 
-/// The managed Redis is on its way from one site to the other; the first format that has one.
+/// A state during a Redis switch between sites, in the first format with a managed Redis.
 pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
@@ -184,7 +184,7 @@ pub(crate) fn state_with_redis() -> State {
     }
 }
 
-/// A specification that waits for a fence, an owner that failed, and a life that was lost; the first format that has them.
+/// A state with a pending specification, a failed owner and a lost incarnation, in the first format that has them.
 pub(crate) fn state_with_pending_spec() -> State {
     let mut state = State { format: Format::AVAILABILITY, ..state_with_redis() };
     let mut wanted = spec_with_redis();
@@ -200,7 +200,7 @@ pub(crate) fn state_with_pending_spec() -> State {
     state
 }
 
-/// With a withdrawn certificate; the first format that has them.
+/// A state with a withdrawn certificate, in the first format that has them.
 pub(crate) fn state_with_withdrawn_certificate() -> State {
     let withdrawal = Withdrawal {
         since: WallTime(1_800_000_000_950),
@@ -213,7 +213,7 @@ pub(crate) fn state_with_withdrawn_certificate() -> State {
     }
 }
 
-/// With keys of TLS session tickets and an earlier specification; the first format that has them.
+/// A state with TLS session ticket keys and an earlier specification, in the first format that has them.
 pub(crate) fn state_with_edge() -> State {
     let mut state = State { format: Format::EDGE, ..rich_state() };
     state.spec = Some(Arc::new(spec_with_edge()));
@@ -228,7 +228,7 @@ pub(crate) fn state_with_edge() -> State {
     state
 }
 
-/// With ports for media; the first format that has them.
+/// A state with media ports, in the first format that has them.
 pub(crate) fn state_with_media() -> State {
     State {
         spec: Some(Arc::new(spec_with_media())),
@@ -236,7 +236,7 @@ pub(crate) fn state_with_media() -> State {
     }
 }
 
-/// A room that got its place at a known revision; the first format that has such.
+/// A state whose rooms record their placement revision, in the first format that has it.
 pub(crate) fn state_with_places() -> State {
     let mut state = State { format: Format::PLACES, ..rich_state() };
     for pin in state.sessions.pins.values_mut() {
@@ -245,7 +245,7 @@ pub(crate) fn state_with_places() -> State {
     state
 }
 
-/// A drill runs, and there was one before; the first format that has them.
+/// A state with a running and a finished drill, in the first format that has them.
 pub(crate) fn state_with_drill() -> State {
     let mut state = State { format: Format::DRILLS, ..rich_state() };
     state.spec = Some(Arc::new(spec_with_windows()));
@@ -272,7 +272,7 @@ pub(crate) fn state_with_drill() -> State {
     state
 }
 
-/// A node is on an errand; the first format that has them.
+/// A state with a provider call in progress, in the first format that has them.
 pub(crate) fn state_with_errand() -> State {
     let mut state = State { format: Format::ERRANDS, ..rich_state() };
     let mut spec = spec();
@@ -294,7 +294,7 @@ pub(crate) fn state_with_errand() -> State {
     state
 }
 
-/// The same once a longer lease than the present one was agreed, with a move after a stop in good order.
+/// A state that once had a longer lease than now, with a move after a graceful stop.
 pub(crate) fn state_with_longer_lease() -> State {
     let mut state = rich_state();
     state.longest = LeaseBound { lease: Duration::from_secs(3), wait: Duration::from_millis(3_107) };

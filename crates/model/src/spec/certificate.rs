@@ -1,18 +1,18 @@
-//! Certificates for clients.
+//! Server certificates that the proxy presents to clients.
 
 use crate::ids::CertificateName;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-/// A certificate that each serving node has in files of its own; what is in them the cluster does not know.
+/// A certificate that each serving node keeps in local files. The cluster does not replicate their contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateSpec {
-    /// Its name.
+    /// The certificate's name.
     pub name: CertificateName,
-    /// Where its chain is on every node: the certificate, then those that lead to its authority; PEM.
+    /// Path of the PEM chain on every node: the certificate, followed by its intermediates.
     pub chain: PathBuf,
-    /// Where its private key is on every node; PEM.
+    /// Path of the PEM private key on every node.
     pub key: PathBuf,
 }

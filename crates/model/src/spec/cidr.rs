@@ -24,20 +24,20 @@ fn bits(address: IpAddr) -> (u128, u32) {
 }
 
 impl Cidr {
-    /// Whether the address lies within.
+    /// Whether the prefix contains the address.
     pub fn contains(&self, address: IpAddr) -> bool {
         let ((base, width), (given, given_width)) = (bits(self.base), bits(address));
         let host_bits = width - u32::from(self.length);
         width == given_width && (host_bits == 128 || base >> host_bits == given >> host_bits)
     }
 
-    /// Whether every address of its kind lies within.
+    /// Whether the prefix covers its whole address family.
     pub const fn is_everything(&self) -> bool {
         self.length == 0
     }
 
-    /// The address with this prefix put in place of `from`'s, keeping the host part: what a 1:1 NAT between two
-    /// sites does. `None` if the address lies outside `from` or the two prefixes differ in kind or length.
+    /// Replaces the prefix `from` with this one and keeps the host part, as a 1:1 NAT does. `None` if the
+    /// address lies outside `from`, or the prefixes differ in family or length.
     pub fn translate(&self, from: &Self, to: SocketAddr) -> Option<SocketAddr> {
         let same_shape = self.length == from.length && self.base.is_ipv4() == from.base.is_ipv4();
         if !same_shape || !from.contains(to.ip()) {

@@ -1,4 +1,4 @@
-//! What differs between two specifications, for people: a line for each thing.
+//! A human-readable diff of two specifications, with one line per change.
 
 use super::{ClusterSpec, to_json};
 use serde_json::{Map, Value};
@@ -7,11 +7,11 @@ use std::fmt;
 /// One difference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// Where, as a person would point at it: `route (static).balance`.
+    /// Path of the changed value, such as `route (static).balance`.
     pub key: String,
-    /// What was there, as JSON; none for what is new.
+    /// The old value as JSON; `None` for an addition.
     pub before: Option<String>,
-    /// What is there now; none for what is gone.
+    /// The new value as JSON; `None` for a removal.
     pub after: Option<String>,
 }
 
@@ -27,8 +27,8 @@ impl fmt::Display for Change {
     }
 }
 
-/// Everything that differs, in the order of the keys. Things with a name are compared with their namesakes, wherever they
-/// stand; that they stand in another order is a change of its own.
+/// Returns all differences, in key order. Named items are matched by name, regardless of position. A
+/// different order is reported as a separate change.
 pub fn changes(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Change> {
     let value = |spec: &ClusterSpec| serde_json::from_slice(&to_json(spec)).unwrap_or(Value::Null);
     let mut found = Vec::new();

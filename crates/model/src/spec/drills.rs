@@ -14,9 +14,9 @@ const DAY_MINUTES: u64 = 24 * 60;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct DrillsSpec {
-    /// Whether there may be any.
+    /// Whether drills are allowed.
     pub allowed: bool,
-    /// When there may be none.
+    /// Time windows in which drills may not run.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub blocked: Vec<BlockedWindow>,
 }
@@ -28,35 +28,35 @@ impl Default for DrillsSpec {
 }
 
 impl DrillsSpec {
-    /// Whether nothing is said of drills.
+    /// Whether all drill settings have their defaults.
     pub(crate) fn is_default(&self) -> bool {
         *self == Self::default()
     }
 
-    /// The first window that touches the time between these two, both included.
+    /// Returns the first blocked window that overlaps the inclusive interval.
     pub fn blocking(&self, from: WallTime, to: WallTime) -> Option<&BlockedWindow> {
         self.blocked.iter().find(|window| window.touches(from, to))
     }
 }
 
-/// A time of the week in which no drill may run, in UTC.
+/// A weekly time window in which no drill may run, in UTC.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BlockedWindow {
-    /// The days on which it begins. Empty: every day.
+    /// The days on which the window begins. Empty: every day.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub days: Vec<Day>,
-    /// When it begins.
+    /// Start time.
     pub from: DayTime,
-    /// When it ends; of the next day, if that is not later than its beginning.
+    /// End time. If it is not later than `from`, the window ends on the next day.
     pub to: DayTime,
 }
 
 impl BlockedWindow {
-    /// Whether some of it lies between these two times, both included.
+    /// Whether the window overlaps the inclusive interval.
     pub fn touches(&self, from: WallTime, to: WallTime) -> bool {
         let (from, to) = (minute(from), minute(to));
-        // One that began yesterday may reach into today; a whole week has every day there is.
+        // Yesterday's window may reach into today. One week is enough, because it covers every weekday.
         let first = (from / DAY_MINUTES).saturating_sub(1);
         let last = (to / DAY_MINUTES).min(first + 8);
         (first..=last).filter(|day| self.begins_on(*day)).any(|day| {
@@ -71,7 +71,7 @@ impl BlockedWindow {
         self.days.is_empty() || self.days.contains(&weekday)
     }
 
-    /// In minutes.
+    /// Returns the window's length in minutes.
     fn length(&self) -> u64 {
         let (from, to) = (u64::from(self.from.0), u64::from(self.to.0));
         if to > from { to - from } else { to + DAY_MINUTES - from }
@@ -118,7 +118,7 @@ impl Day {
     /// The days of a week in their order.
     pub const ALL: [Self; 7] = [Self::Mon, Self::Tue, Self::Wed, Self::Thu, Self::Fri, Self::Sat, Self::Sun];
 
-    /// The word for people, as in the file.
+    /// Returns the name used in the file.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Mon => "mon",
@@ -132,17 +132,17 @@ impl Day {
     }
 }
 
-/// A time of a day, `"08:00"`, up to `"24:00"`: minutes since midnight.
+/// A time of day, from `"00:00"` to `"24:00"`, stored as minutes since midnight.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DayTime(u16);
 
-/// Why a text is no time of a day.
+/// Error for a text that is not a time of day.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no time of a day: write hours and minutes in UTC, as in \"08:00\"")]
+#[error("`{0}` is not a time of day: write hours and minutes in UTC, as in \"08:00\"")]
 pub struct DayTimeError(String);
 
 impl DayTime {
-    /// How long after midnight.
+    /// Returns the time since midnight.
     pub fn after_midnight(self) -> Duration {
         Duration::from_secs(u64::from(self.0) * 60)
     }
@@ -247,7 +247,7 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// However far apart the two times are, and whenever they are.
+        /// No pair of times causes a panic, however far apart they are.
         #[test]
         fn any_time_can_be_asked_about(from: u64, to: u64, begins in 0..=1_440_u16, ends in 0..=1_440_u16) {
             let window = BlockedWindow { days: vec![Day::Sat], from: DayTime(begins), to: DayTime(ends) };

@@ -2,12 +2,12 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::fmt;
 use std::time::Duration;
 
-/// A duration that people write with its unit: `"250ms"`, `"3s"`, `"10m"`.
+/// A duration written with its unit: `"250ms"`, `"3s"`, `"10m"`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HumanDuration(pub Duration);
 
 impl HumanDuration {
-    /// Whether it is none at all.
+    /// Whether the duration is zero.
     pub const fn is_zero(&self) -> bool {
         self.0.is_zero()
     }

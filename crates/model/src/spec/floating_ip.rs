@@ -1,4 +1,4 @@
-//! Floating IPs, as the specification names them.
+//! Floating IPs in the specification.
 
 use super::cidr::Cidr;
 use super::duration::HumanDuration;
@@ -11,21 +11,21 @@ use std::net::IpAddr;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProviderKind {
-    /// An address of one machine's loopback range: for the demo and for tests.
+    /// An address in one machine's loopback range, for the demo and for tests.
     Loopback,
-    /// An address on an interface of its holder, in a network that all hosts share: a local network, or one that is
-    /// stretched over the sites (a vRack).
+    /// An address on the owner's interface, in a network that all hosts share: a LAN, or one that spans the
+    /// sites (a vRack).
     Netlink,
-    /// An address that OVH routes to one server at a time, by its API.
+    /// An address that OVH routes to one server at a time. The OVH API moves it.
     Ovh,
-    /// A failover address of Hetzner's dedicated servers, by the API of its Robot.
+    /// A failover address of Hetzner's dedicated servers. The Robot API moves it.
     HetznerRobot,
-    /// An address that somebody else routes to one server at a time: a program of the operators' knows how.
+    /// An address that another provider routes to one server at a time. A program supplied by the operator moves it.
     Exec,
 }
 
 impl ProviderKind {
-    /// Whether a provider routes the address to one node, and a call there moves it.
+    /// Whether a provider routes the address to one node, so that a move needs a provider call.
     pub const fn is_routed(self) -> bool {
         match self {
             Self::Loopback | Self::Netlink => false,
@@ -33,7 +33,7 @@ impl ProviderKind {
         }
     }
 
-    /// The word for people, logs and files.
+    /// Returns the name used in output, logs and files.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Loopback => "loopback",
@@ -45,28 +45,28 @@ impl ProviderKind {
     }
 }
 
-/// What a floating IP's holder does when it cannot tell whether a quorum exists.
+/// Behaviour of a floating IP's owner while it cannot confirm a quorum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OnQuorumUnknown {
-    /// Keep serving what still arrives, change nothing.
+    /// Keep serving incoming traffic, without making changes.
     ServeFrozen,
-    /// Finish what runs, accept nothing new.
+    /// Finish the requests in progress, and accept no new ones.
     Drain,
-    /// Stop at the end of the lease.
+    /// Stop when the lease expires.
     Stop,
 }
 
-/// When an address goes back to the preferred site by itself.
+/// Policy for returning an address to the preferred site automatically.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Failback {
-    /// Never, and `switchover` to the preferred site is the only way.
+    /// Never. Only a `switchover` returns the address to the preferred site.
     Never,
-    /// When a person says so.
+    /// On an operator's request.
     #[default]
     Manual,
-    /// After the preferred site has been fully healthy for so long.
+    /// After the preferred site has been fully healthy for this duration.
     After(HumanDuration),
 }
 
@@ -74,46 +74,47 @@ pub enum Failback {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct FloatingIpSpec {
-    /// Its name.
+    /// The floating IP's name.
     pub name: FloatingIpName,
     /// The address.
     pub address: IpAddr,
     /// The TCP ports on which the owner proxies HTTP.
     pub ports: Vec<u16>,
-    /// Those of them on which it speaks TLS.
+    /// The subset of `ports` that uses TLS.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tls_ports: Vec<u16>,
-    /// How it is moved.
+    /// The mechanism that moves the address.
     pub provider: ProviderKind,
-    /// For a routed address: the block that it is part of, which the provider moves as a whole. None: it is moved alone.
+    /// For a routed address: the block that contains it, which the provider moves as a whole. Default: the
+    /// address moves alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub block: Option<Cidr>,
-    /// For `netlink`: the interface on which its holder has it. For a routed address: the interface, usually `lo`, on which
-    /// every node that may own it puts it, if the hosts' own network configuration does not. Where a host calls it
-    /// otherwise, its `node.toml` says so.
+    /// For `netlink`: the interface on which the owner configures the address. For a routed address: the
+    /// interface, usually `lo`, on which every possible owner configures it, unless the host's network
+    /// configuration already does. A host can override the name in its `node.toml`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interface: Option<InterfaceName>,
-    /// The sites that may own it, the preferred one first. Empty: all sites that are no witness, in their order.
+    /// The sites that may own the address, the preferred one first. Empty: all sites except witnesses, in their order.
     #[serde(default)]
     pub sites: Vec<SiteName>,
-    /// When it goes back by itself.
+    /// Policy for returning the address to the preferred site.
     #[serde(default)]
     pub failback: Failback,
-    /// What its holder does while it is unknown whether a quorum exists. For addresses that the network cannot keep
-    /// apart (loopback, netlink) it is always `stop`: the lease ends without a quorum, and with it the right to act. Nothing
-    /// else can be written for them.
+    /// Behaviour of the owner while it cannot confirm a quorum. `loopback` and `netlink` addresses allow only
+    /// `stop`, because the network does not prevent two owners. Without a quorum the lease expires, and so
+    /// does the right to serve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub on_quorum_unknown: Option<OnQuorumUnknown>,
 }
 
 impl FloatingIpSpec {
-    /// The port at which the cluster itself looks whether the address answers: the first that speaks no TLS, so that a bad
-    /// certificate is not taken for a lost address.
+    /// Returns the port at which the cluster probes the address. It is the first port without TLS, so that a
+    /// bad certificate does not look like a lost address.
     pub fn probe_port(&self) -> Option<u16> {
         self.ports.iter().copied().find(|port| !self.tls_ports.contains(port))
     }
 
-    /// What the holder does while it is unknown whether a quorum exists.
+    /// Returns the owner's effective behaviour while it cannot confirm a quorum.
     pub fn on_quorum_unknown(&self) -> OnQuorumUnknown {
         self.on_quorum_unknown.unwrap_or(match self.provider {
             ProviderKind::Loopback | ProviderKind::Netlink => OnQuorumUnknown::Stop,
@@ -123,7 +124,7 @@ impl FloatingIpSpec {
         })
     }
 
-    /// Whether it says what [`Format::TWO_SITES`](crate::format::Format::TWO_SITES) brought.
+    /// Whether it uses a setting of [`Format::TWO_SITES`](crate::format::Format::TWO_SITES).
     pub(super) fn is_of_format_7(&self) -> bool {
         self.block.is_some() || matches!(self.provider, ProviderKind::HetznerRobot | ProviderKind::Exec)
     }

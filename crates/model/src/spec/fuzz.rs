@@ -1,4 +1,4 @@
-//! Whatever the text: a specification that is written and read the same again, or one error that names its place.
+//! Any text yields a specification that survives a round trip, or an error with its location.
 
 use super::{Cidr, DayTime, Template, from_json, from_toml, to_json, to_toml};
 use crate::{RoomKey, Token, UpstreamName};
@@ -28,7 +28,7 @@ proptest! {
         }
     }
 
-    /// As the log keeps it: damage of what was sound.
+    /// Mutates a valid specification in the JSON form that the log stores.
     #[test]
     fn fuzz_specification_in_the_log(bytes in mutated(vec![to_json(&crate::samples::sound_spec())])) {
         if let Ok(spec) = from_json(&bytes) {
@@ -36,8 +36,7 @@ proptest! {
         }
     }
 
-    /// Short texts that stand in files, in requests to the API, in Redis and in what other programs say: each is written
-    /// and read the same again, or is none.
+    /// Short values from files, API requests, Redis and other programs either survive a round trip or are rejected.
     #[test]
     fn fuzz_short_texts(bytes in mutated(
         ["{scheme}://{host}{uri}#{{x}} {header.X-Id}", "10.1.0.0/16", "2001:db8::/32", "1.7", "02:30",

@@ -1,4 +1,4 @@
-//! Changes of headers on their way.
+//! Header changes that the proxy applies.
 
 use super::template::{Template, is_token_byte};
 use schemars::JsonSchema;
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// Headers that belong to one connection, or say where a message ends: whoever changes them breaks the proxy, or lets one
-/// request smuggle another (RFC 9110 section 7.6.1, RFC 9112 section 6).
+/// Hop-by-hop and framing headers. Changing them breaks the proxy or allows request smuggling (RFC 9110
+/// section 7.6.1, RFC 9112 section 6).
 const NOT_OURS: [&str; 10] = [
     "connection",
     "content-length",
@@ -29,10 +29,10 @@ pub struct HeaderName(String);
 /// Why a name cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderNameError {
-    /// It is none.
+    /// The text is not a valid header name.
     #[error("`{0}` is not the name of a header")]
     NotAName(String),
-    /// It belongs to one connection.
+    /// The header is hop-by-hop.
     #[error("`{0}` belongs to a single connection, and the proxy sets it itself; remove it")]
     NotOurs(String),
 }
@@ -73,23 +73,23 @@ impl fmt::Display for HeaderName {
     }
 }
 
-/// What is changed: first what is removed, then what is set, then what is added.
+/// Header changes, applied in this order: `remove`, `set`, `add`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HeaderEdits {
-    /// Headers that go.
+    /// Headers to remove.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub remove: BTreeSet<HeaderName>,
-    /// Headers that have this value alone.
+    /// Headers to set, replacing any existing values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub set: BTreeMap<HeaderName, Template>,
-    /// Headers that have this value too.
+    /// Headers to add, keeping any existing values.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub add: BTreeMap<HeaderName, Template>,
 }
 
 impl HeaderEdits {
-    /// Whether nothing is changed.
+    /// Whether there are no changes.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }

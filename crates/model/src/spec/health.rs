@@ -45,24 +45,24 @@ pub struct HealthSpec {
     /// Status codes that count as healthy, in place of the probe's defaults.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<u16>,
-    /// The pause between probes.
+    /// Interval between probes.
     pub interval: HumanDuration,
-    /// The deadline of one probe, body included.
+    /// Timeout of one probe, including the body.
     pub timeout: HumanDuration,
-    /// How many good probes in a row make an upstream healthy.
+    /// Number of consecutive successful probes that make an upstream healthy.
     pub rise: u32,
-    /// How many bad probes in a row make it unhealthy.
+    /// Number of consecutive failed probes that make an upstream unhealthy.
     pub fall: u32,
     /// Whether a Socket.IO handshake must succeed too. A handshake may depend on the session store.
     pub socket_io: bool,
-    /// After so many failed requests in a row a node by itself leaves an upstream out for a while, without waiting for the
-    /// cluster's verdict; 0 for never. Rooms stay where they are.
+    /// Number of consecutive failed requests after which a node temporarily ejects an upstream, without
+    /// waiting for the cluster's verdict. 0 disables ejection. Rooms stay on their upstream.
     #[serde(skip_serializing_if = "is_default")]
     pub eject_after: u32,
-    /// For how long, the first time; then twice as long each time, up to ten times.
+    /// Duration of the first ejection. Each further ejection lasts twice as long, up to ten times this value.
     #[serde(skip_serializing_if = "is_eject_for_default")]
     pub eject_for: HumanDuration,
-    /// How long an upstream that was unhealthy takes, once it is healthy again, to get as much as the others.
+    /// Time over which a recovered upstream ramps up to its full share of requests.
     #[serde(skip_serializing_if = "HumanDuration::is_zero")]
     pub slow_start: HumanDuration,
 }
@@ -71,7 +71,8 @@ pub struct HealthSpec {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProbeOverrides {
-    /// Kind of the probe; `http` if only `path` is given. Another kind than in `[health]` inherits neither `path` nor `status`.
+    /// Kind of the probe; `http` if only `path` is given. A kind that differs from the one in `[health]`
+    /// inherits neither `path` nor `status`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probe: Option<ProbeKind>,
     /// Path, with an optional query.

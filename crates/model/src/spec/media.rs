@@ -1,4 +1,4 @@
-//! Ports for media: which instance receives at which, so that all of them can be reached at one address.
+//! Media ports. Each instance has its own range, so that all instances can be reached at one address.
 
 use super::ClusterSpec;
 use crate::ids::UpstreamName;
@@ -9,12 +9,12 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 
-/// The fewest ports of one instance: two for each participant, and one that answers probes.
+/// Minimum number of ports per instance. Each participant needs two, and one answers probes.
 pub const MEDIA_PORTS_MIN: u32 = 16;
-/// What an instance gets where the specification does not say, while there is room for it.
+/// Default number of ports per instance, if the range is large enough.
 const PORTS_EACH: u32 = 1_000;
 
-/// Ports from the first to the last, both included; of UDP and of TCP. Written `40000-40999`.
+/// An inclusive range of UDP and TCP ports, written as `40000-40999`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct PortRange {
@@ -28,7 +28,7 @@ pub struct PortRange {
 pub struct PortRangeError(String);
 
 impl PortRange {
-    /// The range; none if it has no port, or port 0.
+    /// Creates a range; `None` if it is empty or includes port 0.
     pub const fn new(first: u16, last: u16) -> Option<Self> {
         if first == 0 || first > last { None } else { Some(Self { first, last }) }
     }
@@ -38,17 +38,17 @@ impl PortRange {
         self.first
     }
 
-    /// The last one.
+    /// The last port.
     pub const fn last(self) -> u16 {
         self.last
     }
 
-    /// How many there are.
+    /// Number of ports.
     pub const fn count(self) -> u32 {
         self.last as u32 - self.first as u32 + 1
     }
 
-    /// Whether a port is among them.
+    /// Whether the range contains a port.
     pub const fn contains(self, port: u16) -> bool {
         self.first <= port && port <= self.last
     }
@@ -91,29 +91,28 @@ impl From<PortRange> for String {
     }
 }
 
-/// Where media is received, and whether nodes pass it on.
+/// Media ports, and whether nodes forward media.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MediaSpec {
-    /// The ports that are shared out among the instances without `media_ports` of their own, in their order.
+    /// The port range that is divided, in order, among the instances without their own `media_ports`.
     pub ports: PortRange,
-    /// How many each of them gets. Without it 1,000, or half of that, and so on, until there is room for all.
+    /// Number of ports per instance. Default: 1,000, halved repeatedly until all instances fit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ports_each: Option<u16>,
-    /// Whether every node that may hold a floating IP passes on what comes there at the ports of an instance, whichever host
-    /// that runs on.
+    /// Whether every possible owner of a floating IP forwards traffic on an instance's ports to that instance, on any host.
     pub forward: bool,
 }
 
 impl Default for MediaSpec {
     fn default() -> Self {
-        // The range that the meeting service's own documents name.
+        // The range from the meeting service's documentation.
         Self { ports: PortRange { first: 40_000, last: 49_999 }, ports_each: None, forward: false }
     }
 }
 
 impl MediaSpec {
-    /// Whether it is what nothing needs to be said of.
+    /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
@@ -123,11 +122,11 @@ impl MediaSpec {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no room in `media.ports` ({ports}) for {each} ports of `{upstream}`")]
 pub struct NoPorts {
-    /// The first instance without.
+    /// The first instance that gets no ports.
     pub upstream: UpstreamName,
-    /// The ports that are shared out.
+    /// The range that is divided among the instances.
     pub ports: PortRange,
-    /// How many each should get.
+    /// Number of ports per instance.
     pub each: u32,
 }
 
@@ -140,25 +139,25 @@ pub struct MediaPlan(BTreeMap<UpstreamName, MediaPorts>);
 pub struct MediaPorts(PortRange);
 
 impl MediaPorts {
-    /// All of them.
+    /// The whole range.
     pub const fn all(self) -> PortRange {
         self.0
     }
 
-    /// Those at which media is received.
+    /// The ports that receive media.
     pub const fn media(self) -> PortRange {
-        // The last is the probe's; one port alone is both.
+        // The last port answers probes. A single port serves both purposes.
         let last = if self.0.last > self.0.first { self.0.last - 1 } else { self.0.last };
         PortRange { first: self.0.first, last }
     }
 
-    /// The one at which the instance answers whether it can be reached.
+    /// The port on which the instance answers reachability probes.
     pub const fn probe(self) -> u16 {
         self.0.last
     }
 }
 
-/// What comes to a port in the range is for an instance at this address.
+/// A forwarding rule: traffic on these ports goes to the instance at this address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MediaRoute {
     /// The ports.
@@ -168,8 +167,8 @@ pub struct MediaRoute {
 }
 
 impl MediaPlan {
-    /// Shares the ports out. An instance that is added at the end of the list takes nothing from those before it, as long as
-    /// there is room.
+    /// Allocates the ports. An instance appended to the list does not change earlier allocations, as long as
+    /// the range is large enough.
     pub fn of(spec: &ClusterSpec) -> Result<Self, NoPorts> {
         let media = &spec.media;
         let given: Vec<_> = spec.upstreams.iter().filter_map(|upstream| upstream.media_ports).collect();
@@ -212,7 +211,7 @@ impl MediaPlan {
 }
 
 impl ClusterSpec {
-    /// Where a node that holds a floating IP passes media on to; nothing if it does not.
+    /// Returns the forwarding rules for the owner of a floating IP; empty if forwarding is off.
     pub fn media_routes(&self, floating: IpAddr) -> Vec<MediaRoute> {
         let Some(plan) = self.media.forward.then(|| MediaPlan::of(self).ok()).flatten() else {
             return Vec::new();
@@ -295,7 +294,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever is given: what is shared out lies within the range, and no port is anybody else's.
+        /// For any input, allocated ports lie within the range and do not overlap those of another instance.
         #[test]
         fn no_port_is_shared_out_twice(
             given in proptest::collection::vec(proptest::option::of((1_u16.., 0_u16..2_000)), 4),

@@ -1,7 +1,7 @@
-//! The cluster specification: what the operators want, agreed by all nodes, written by people in `cluster.toml`.
+//! The cluster specification: the configuration that operators write in `cluster.toml` and all nodes replicate.
 //!
-//! The types here say what can be written; [`validate`] says what makes sense. Durations are written as text with
-//! a unit (`"250ms"`, `"3s"`, `"10m"`).
+//! The types here define the syntax; [`validate`] checks the semantics. Durations are written as text with a
+//! unit (`"250ms"`, `"3s"`, `"10m"`).
 
 mod certificate;
 mod cidr;
@@ -59,7 +59,7 @@ use std::time::Duration;
 /// The newest version of the specification's format that this program reads.
 pub const SPEC_VERSION: u32 = 1;
 
-/// Everything that the operators decide about a cluster.
+/// The configuration that all nodes of a cluster share.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSpec {
@@ -70,7 +70,7 @@ pub struct ClusterSpec {
     /// The set of timings to use.
     #[serde(default)]
     pub profile: Profile,
-    /// Single timings that differ from the profile's.
+    /// Individual timings that override the profile's.
     #[serde(default, skip_serializing_if = "TimingOverrides::is_empty")]
     pub timing: TimingOverrides,
     /// The sites, in order of preference.
@@ -85,7 +85,7 @@ pub struct ClusterSpec {
     /// The floating IPs.
     #[serde(rename = "floating_ip", default)]
     pub floating_ips: Vec<FloatingIpSpec>,
-    /// The certificates. A client gets the first one for the name that it asks for, or simply the first.
+    /// The server certificates. A client gets the first one that matches the requested name, or else the first in the list.
     #[serde(rename = "certificate", default, skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<CertificateSpec>,
     /// The routes, tried in order.
@@ -103,10 +103,10 @@ pub struct ClusterSpec {
     /// The Redis that meeting servers share.
     #[serde(default, skip_serializing_if = "RedisSpec::is_default")]
     pub redis: RedisSpec,
-    /// What the controller may do by itself.
+    /// Limits on the controller's automatic actions.
     #[serde(default)]
     pub policy: PolicySpec,
-    /// The bounds of the proxy.
+    /// Limits of the proxy.
     #[serde(default)]
     pub proxy: ProxySpec,
     /// Drills on this cluster.
@@ -132,7 +132,7 @@ impl ClusterSpec {
         }
     }
 
-    /// The oldest format whose programs read all that is written here.
+    /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
         if self.is_of_format_10() {
             Format::MEETINGS
@@ -159,7 +159,7 @@ impl ClusterSpec {
             || self.routes.iter().any(|route| route.sticky.is_some() || route.room_path.is_some())
     }
 
-    /// Whether it says what [`Format::TWO_SITES`] brought.
+    /// Whether it uses a setting of [`Format::TWO_SITES`].
     fn is_of_format_7(&self) -> bool {
         !self.media.is_default()
             || self.nodes.iter().any(|node| node.required_format() == Format::TWO_SITES)
@@ -168,7 +168,7 @@ impl ClusterSpec {
             || self.sites.iter().any(|site| site.announced_name.is_some())
     }
 
-    /// Whether it says what [`Format::EDGE`] brought.
+    /// Whether it uses a setting of [`Format::EDGE`].
     fn is_of_format_6(&self) -> bool {
         !self.certificates.is_empty()
             || !self.proxy.proxy_protocol_from.is_empty()
@@ -178,7 +178,7 @@ impl ClusterSpec {
             || self.proxy.retry_percent != ProxySpec::default().retry_percent
     }
 
-    /// Whether any node serves clients by TLS.
+    /// Whether any node serves clients over TLS.
     pub fn speaks_tls(&self) -> bool {
         self.nodes.iter().any(|node| !node.https.is_empty())
             || self.floating_ips.iter().any(|ip| !ip.tls_ports.is_empty())

@@ -5,34 +5,34 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The longest text of a specification that is looked at, in bytes.
+/// Maximum size of a specification's text, in bytes.
 pub const SPEC_TEXT_BYTES_MAX: usize = 8 << 20;
 
-/// Why a specification cannot be used: a line for each thing that is wrong, saying where, what, and what to do.
+/// Error in a specification. Each problem has one line with its location and remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
-    /// It cannot be read.
+    /// The text cannot be parsed.
     #[error("{}{problem}", place.map_or_else(String::new, |place| format!("{place}: ")))]
     Syntax {
-        /// Where, if that is known.
+        /// The position, if known.
         place: Option<Place>,
-        /// What is wrong, in one line.
+        /// The problem, in one line.
         problem: String,
     },
-    /// It was written for another version of the format.
+    /// The text uses another version of the format.
     #[error(
         "version = {found}: this program reads version {SPEC_VERSION}; upgrade this node, or write the older format"
     )]
     Version {
-        /// What it says.
+        /// The version in the text.
         found: u32,
     },
-    /// It contradicts itself.
+    /// Validation failed.
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
     Invalid(Vec<validate::Finding>),
 }
 
-/// A place in a text, both counted from 1.
+/// A position in a text. Lines and columns count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
     /// The line.
@@ -77,7 +77,7 @@ fn one_line(message: &str) -> String {
     message.lines().map(str::trim).collect::<Vec<_>>().join(" ")
 }
 
-/// Reads and validates a specification in TOML, as people write it.
+/// Reads and validates a specification in TOML, the form that operators write.
 #[inline] // compiles the large TOML code in the callers, which need no optimisation
 pub fn from_toml(text: &str) -> Result<ClusterSpec, SpecError> {
     if text.len() > SPEC_TEXT_BYTES_MAX {
@@ -103,14 +103,14 @@ pub fn to_json(part: &impl Serialize) -> Vec<u8> {
         .expect("every key of a specification is text, and no part of it fails to be written")
 }
 
-/// Writes a specification as people do. Fails for numbers that TOML cannot hold (above 2^63 - 1).
+/// Writes a specification as TOML. Fails for numbers that TOML cannot hold (above 2^63 - 1).
 #[inline] // as `from_toml`
 pub fn to_toml(spec: &ClusterSpec) -> Result<String, SpecError> {
     toml::to_string(spec)
         .map_err(|error| SpecError::Syntax { place: None, problem: one_line(&error.to_string()) })
 }
 
-/// What is read before anything else, because everything else depends on it.
+/// The version alone. It is parsed first, because the rest of the syntax depends on it.
 #[derive(Deserialize, JsonSchema)]
 struct VersionOnly {
     version: u32,

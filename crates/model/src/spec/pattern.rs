@@ -1,9 +1,9 @@
-//! A text that something must look like, with `*` for anything at its beginning or end.
+//! Text patterns with an optional `*` wildcard at the start or end.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// `websocket`, `*Upgrade*`, `Mozilla/*`, `*`. Whether upper and lower case differ is up to who compares.
+/// A pattern such as `websocket`, `*Upgrade*`, `Mozilla/*` or `*`. The caller chooses the case sensitivity.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
@@ -12,19 +12,19 @@ pub struct Pattern {
     open_at_end: bool,
 }
 
-/// Why a text is no pattern.
+/// Error for an invalid pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PatternError {
-    /// `a*b`.
+    /// A `*` in the middle, as in `a*b`.
     #[error("`*` may stand at the beginning and at the end only")]
     StarWithin,
-    /// More than can be meant.
+    /// The pattern exceeds the size limit.
     #[error("it is longer than 1024 bytes")]
     TooLong,
 }
 
 impl Pattern {
-    /// Whether a text looks like this.
+    /// Whether a text matches, case-sensitively.
     pub fn matches(&self, text: &str) -> bool {
         match (self.open_at_begin, self.open_at_end) {
             (false, false) => text == self.text,
@@ -34,7 +34,7 @@ impl Pattern {
         }
     }
 
-    /// The same for those to whom `GET` and `get` are one word (of ASCII).
+    /// Whether a text matches, ignoring ASCII case.
     pub fn matches_in_any_case(&self, text: &[u8]) -> bool {
         let own = self.text.as_bytes();
         let same = |part: Option<&[u8]>| part.is_some_and(|part| part.eq_ignore_ascii_case(own));

@@ -5,22 +5,23 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// What the controller may do by itself.
+/// Limits on the controller's automatic actions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicySpec {
     /// Log every decision as "would have ..." and act on none.
     pub observe_only: bool,
-    /// A move needs at least so many healthy upstreams at the target's site.
+    /// Minimum number of healthy upstreams at the target's site for a move.
     pub healthy_upstreams_min: u32,
-    /// The breaker: after so many automatic failovers in a window an address leaves no living owner by itself. An owner that is gone
-    /// is always replaced, unless this is 0: then every failover is left to people.
+    /// The breaker's limit. After this many automatic failovers in the window, an address no longer leaves a
+    /// live owner automatically. A lost owner is always replaced, unless the value is 0: then all failovers
+    /// are manual.
     pub failovers_max: u32,
     /// The breaker's window.
     pub failover_window: HumanDuration,
     /// How long a switchover waits for requests in flight at the old owner.
     pub drain_timeout: HumanDuration,
-    /// How long a pause lasts if nobody says otherwise.
+    /// Default duration of a pause.
     pub pause_default: HumanDuration,
 }
 

@@ -6,35 +6,35 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The bounds of the proxy on each node.
+/// Limits of the proxy on each node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProxySpec {
-    /// The longest request or response head, in bytes.
+    /// Maximum size of a request or response head, in bytes.
     pub head_bytes_max: u32,
-    /// The longest wait for a complete request head on a new connection or after a response.
+    /// Timeout for a complete request head, on a new connection or after a response.
     pub head_timeout: HumanDuration,
     /// How long an idle client connection is kept.
     pub keep_alive_timeout: HumanDuration,
-    /// Client connections that a node accepts at once, tunnels included.
+    /// Maximum number of concurrent client connections per node, including tunnels.
     pub connections_max: u32,
-    /// The largest request body, in bytes; 0 for no limit.
+    /// Maximum size of a request body, in bytes; 0 for no limit.
     pub body_bytes_max: u64,
-    /// Idle connections that each core keeps to each upstream.
+    /// Maximum number of idle connections per core and upstream.
     pub idle_per_upstream_max: u32,
-    /// Proxies in front of the nodes: what they say of a client's address (`X-Forwarded-For`, from the right), scheme, host
-    /// and port counts; nobody else's word does.
+    /// Proxies in front of the nodes. Only these are trusted to report a client's address (`X-Forwarded-For`,
+    /// read from the right), scheme, host and port.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trusted_proxies: Vec<Cidr>,
-    /// Load balancers in front of the nodes: each of their connections begins with a PROXY header, version 1 or 2, that says
-    /// whose it is, and is closed if it does not.
+    /// Load balancers in front of the nodes. Each of their connections must begin with a PROXY header,
+    /// version 1 or 2, that identifies the client. Otherwise the connection is closed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub proxy_protocol_from: Vec<Cidr>,
-    /// How many of a hundred requests may be tried a second time where the first upstream did not take them: when everything
-    /// is down, retries would double the load. A few in each second always may.
+    /// Percentage of requests that may be retried when the first upstream did not accept them. The limit
+    /// keeps retries from doubling the load in an outage. A few retries per second are always allowed.
     #[serde(skip_serializing_if = "is_retry_percent_default")]
     pub retry_percent: u32,
-    /// Answer `x-twinsite-node` and `x-twinsite-token` to requests that carry `x-twinsite-trace: 1`.
+    /// Add `x-twinsite-node` and `x-twinsite-token` to the response if the request carries `x-twinsite-trace: 1`.
     pub trace_headers: bool,
 }
 

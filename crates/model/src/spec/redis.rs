@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a command waits for its answer, if the specification does not say.
+/// Default timeout of a command.
 const PATIENCE: HumanDuration = HumanDuration(Duration::from_secs(5));
 
-/// The Redis that meeting servers share. They reach it by the endpoint of their own host.
+/// The Redis that meeting servers share. They reach it through the endpoint on their own host.
 ///
-/// With `url` or `sentinel` it is somebody else's, and only used. With servers the cluster decides which of them is primary.
+/// With `url` or `sentinel`, the cluster uses an external Redis and does not manage it. With servers, the
+/// cluster selects the primary.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RedisSpec {
@@ -25,21 +26,21 @@ pub struct RedisSpec {
     /// The servers that this cluster manages: one at each site.
     #[serde(rename = "server", skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<RedisServerSpec>,
-    /// How long a command may wait for its answer while there is no primary. Then the meeting server gets an error.
+    /// Timeout of a command while there is no primary. After it, the meeting server gets an error.
     pub patience: HumanDuration,
-    /// For how long a session that an endpoint has seen is still good while there is no Redis to ask. Who is logged in stays so then; a
-    /// logout at another host is not known.
+    /// How long an endpoint serves a cached session while Redis is unavailable. Users then stay logged in,
+    /// but a logout on another host goes unnoticed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub serve_stale: Option<HumanDuration>,
 }
 
-/// Sentinels, which decide about somebody else's servers.
+/// The Sentinels that manage an external Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RedisSentinelSpec {
-    /// What they call the servers, as in `sentinel monitor NAME ...`.
+    /// The primary's name, as in `sentinel monitor NAME ...`.
     pub name: String,
-    /// Where each of them is reached. What most of them say counts.
+    /// The addresses of the Sentinels. The majority's response applies.
     pub addresses: Vec<SocketAddr>,
 }
 
@@ -47,9 +48,9 @@ pub struct RedisSentinelSpec {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RedisServerSpec {
-    /// The node beside which it runs, on the same host: it makes the server primary or replica.
+    /// The node on the same host, which makes the server primary or replica.
     pub node: NodeName,
-    /// Where the other hosts reach it.
+    /// The address at which other hosts reach the server.
     pub address: SocketAddr,
 }
 
@@ -60,14 +61,14 @@ impl Default for RedisSpec {
 }
 
 impl RedisSpec {
-    /// Whether there is nothing to say of it.
+    /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl ClusterSpec {
-    /// The managed Redis that runs beside a node.
+    /// Returns the managed Redis server on a node's host.
     pub fn redis_server(&self, node: NodeId) -> Option<&RedisServerSpec> {
         let name = &self.node(node)?.name;
         self.redis.servers.iter().find(|server| server.node == *name)

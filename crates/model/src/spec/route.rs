@@ -1,4 +1,4 @@
-//! Routes: which requests go where, and what is changed on the way.
+//! Routes: request matching, upstream selection, and changes to requests and responses.
 
 use super::duration::HumanDuration;
 use super::headers::HeaderEdits;
@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How a request is given an upstream.
+/// Load balancing method.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Balance {
     /// Rendezvous hashing of the client's address.
     #[default]
     IpHash,
-    /// One after the other.
+    /// Each upstream in turn.
     RoundRobin,
-    /// The one with the fewest requests and tunnels of this node.
+    /// The upstream with the fewest requests and tunnels from this node.
     LeastConn,
-    /// The first healthy one, in the order written.
+    /// The first healthy upstream, in the order written.
     First,
 }
 
@@ -37,11 +37,11 @@ pub enum Sticky {
     Sid,
 }
 
-/// Which requests go where.
+/// A rule that matches requests and selects their destination.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RouteSpec {
-    /// Its name.
+    /// The route's name.
     pub name: RouteName,
     /// Host names, without port; `*` for any, `*.example.org` for any name below. Empty: any.
     #[serde(default)]
@@ -49,23 +49,23 @@ pub struct RouteSpec {
     /// The path: exact (`/health`), or a prefix ending in `*` (`/socket.io/*`).
     #[serde(default = "any_path")]
     pub path: String,
-    /// What else a request must look like.
+    /// Further conditions that a request must meet.
     #[serde(default, rename = "match", skip_serializing_if = "MatchSpec::is_any")]
     pub matches: MatchSpec,
-    /// Sends the client elsewhere instead of asking an upstream.
+    /// Redirects the client instead of forwarding the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<RedirectSpec>,
-    /// Answers by itself instead of asking an upstream.
+    /// Sends a fixed response instead of forwarding the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub respond: Option<RespondSpec>,
     /// The upstreams, by name. Empty: all of them.
     #[serde(default)]
     pub upstreams: Vec<UpstreamName>,
-    /// How one is chosen.
+    /// The load balancing method.
     #[serde(default)]
     pub balance: Balance,
-    /// The query parameter that names the room. With it, all participants of a room meet on one upstream,
-    /// whatever their addresses; requests without it use `balance`.
+    /// The query parameter that names the room. All participants of a room then use one upstream, regardless
+    /// of their addresses. Requests without the parameter use `balance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub room_query: Option<String>,
     /// The path that names the room, as in `/doc/{room}`. Paths below it belong to the same room.
@@ -74,31 +74,31 @@ pub struct RouteSpec {
     /// Client affinity for requests that name no room. Clients without one use `balance`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sticky: Option<Sticky>,
-    /// What is changed of the request, after what the proxy itself sets.
+    /// Changes to the request headers, applied after the proxy sets its own.
     #[serde(default, skip_serializing_if = "HeaderEdits::is_empty")]
     pub request_headers: HeaderEdits,
-    /// What is changed of the answer.
+    /// Changes to the response headers.
     #[serde(default, skip_serializing_if = "HeaderEdits::is_empty")]
     pub response_headers: HeaderEdits,
-    /// How answers are compressed, the preferred way first, for clients that accept it. Empty: not at all.
+    /// Compression methods for responses, the preferred one first, for clients that accept them. Empty: no compression.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compress: Vec<Compression>,
-    /// The longest wait for a connection to an upstream.
+    /// Timeout for connecting to an upstream.
     #[serde(default = "duration_ms::<1_000>")]
     pub connect_timeout: HumanDuration,
-    /// The longest wait for an upstream's response head, once the upstream has what came of the request.
+    /// Timeout for an upstream's response head, counted from when the upstream has all request data received so far.
     #[serde(default = "duration_ms::<60_000>")]
     pub response_timeout: HumanDuration,
-    /// The longest silence within a body, and the longest that a client may take nothing of an answer.
+    /// Idle timeout within a body. It also applies to a client that stops reading a response.
     #[serde(default = "duration_ms::<60_000>")]
     pub body_idle_timeout: HumanDuration,
-    /// The longest silence, in both directions together, of a WebSocket.
+    /// Idle timeout of a WebSocket. Traffic in either direction resets it.
     #[serde(default = "duration_ms::<600_000>")]
     pub tunnel_idle_timeout: HumanDuration,
 }
 
 impl RouteSpec {
-    /// Whether it says what [`Format::ROUTES`](crate::Format::ROUTES) brought.
+    /// Whether it uses a setting of [`Format::ROUTES`](crate::Format::ROUTES).
     pub(super) fn is_of_format_5(&self) -> bool {
         let changes =
             [&self.request_headers, &self.response_headers].into_iter().any(|edits| !edits.is_empty());
@@ -119,7 +119,7 @@ impl RouteSpec {
         self.room_query.is_some() || self.room_path.is_some()
     }
 
-    /// A route for everything, to all upstreams.
+    /// Creates a route that sends all requests to all upstreams.
     pub fn new(name: RouteName) -> Self {
         Self {
             name,
@@ -144,71 +144,71 @@ impl RouteSpec {
     }
 }
 
-/// What a request must look like beside its host and path; all of it.
+/// Conditions on a request, in addition to host and path. All of them must hold.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct MatchSpec {
     /// One of these methods, in upper case. Empty: any.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<String>,
-    /// How the client came.
+    /// The scheme that the client used.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scheme: Option<Scheme>,
-    /// Headers that it must have; upper and lower case are the same.
+    /// Required headers, matched case-insensitively.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, Pattern>,
-    /// Parameters that its query must have, decoded.
+    /// Required query parameters, matched after decoding.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub query: BTreeMap<String, Pattern>,
 }
 
 impl MatchSpec {
-    /// Whether every request looks like this.
+    /// Whether every request matches.
     pub fn is_any(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// How a client came.
+/// The scheme that a client used.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Scheme {
-    /// In clear.
+    /// Without TLS.
     Http,
-    /// By TLS.
+    /// With TLS.
     Https,
 }
 
-/// Where a client is sent.
+/// A redirect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RedirectSpec {
-    /// The address, as in `https://{host}{uri}`.
+    /// The target URL, as in `https://{host}{uri}`.
     pub to: Template,
-    /// 301, 302, 303, 307 or 308.
+    /// Status code: 301, 302, 303, 307 or 308.
     #[serde(default = "permanent_redirect")]
     pub status: u16,
 }
 
-/// What is answered.
+/// A response that the proxy sends itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RespondSpec {
-    /// 200 to 599.
+    /// Status code, from 200 to 599.
     #[serde(default = "ok")]
     pub status: u16,
-    /// The text.
+    /// The response body.
     #[serde(default)]
     pub body: Template,
 }
 
-/// A way to compress.
+/// A compression method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Compression {
-    /// RFC 8878.
+    /// Zstandard (RFC 8878).
     Zstd,
-    /// RFC 1952.
+    /// gzip (RFC 1952).
     Gzip,
 }
 

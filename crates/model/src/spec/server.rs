@@ -1,4 +1,4 @@
-//! What a provider calls the server that a node runs on.
+//! The provider's name for the server that a node runs on.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -10,16 +10,15 @@ pub const SERVER_NAME_LENGTH_MAX: usize = 128;
 /// Why a string is not the name of a server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{given}` is not what a provider calls a server: 1 to {SERVER_NAME_LENGTH_MAX} letters, digits, `.`, `-`, `_` and \
-     `:`, as `ns3000001.ip-203-0-113.eu` (OVH) or `203.0.113.7` (Hetzner)"
+    "`{given}` is not a provider's server name: use 1 to {SERVER_NAME_LENGTH_MAX} letters, digits, `.`, `-`, `_` and `:`, as in `ns3000001.ip-203-0-113.eu` (OVH) or `203.0.113.7` (Hetzner)"
 )]
 pub struct ServerNameError {
-    /// What was given, cut to a printable length.
+    /// The input, truncated to a printable length.
     pub given: String,
 }
 
-/// What a provider calls a server, or a virtual one: the name of the service at OVH, the main address at Hetzner. It
-/// becomes a part of addresses and questions there, so it has no other characters than these need.
+/// The provider's name for a physical or virtual server: the service name at OVH, the main address at
+/// Hetzner. The character set is restricted, because the name becomes part of URLs and queries.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ServerName(String);

@@ -20,17 +20,17 @@ pub enum SessionStoreKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SessionsSpec {
-    /// Which store.
+    /// The kind of store.
     pub store: SessionStoreKind,
     /// `redis://HOST:PORT/DB` or `rediss://…`, without credentials: those come from a file or the environment of
     /// each node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub url: Option<String>,
-    /// How long a room that nobody uses keeps its place.
+    /// How long an unused room keeps its upstream.
     pub room_ttl: HumanDuration,
     /// How long the first placement of a room may wait for the store.
     pub placement_timeout: HumanDuration,
-    /// Whether every accepted write is noted, with its token, in a bounded stream for later audit.
+    /// Whether every accepted write is recorded, with its token, in a bounded stream for later audit.
     pub audit: bool,
 }
 

@@ -7,7 +7,7 @@ use std::str::FromStr;
 /// The longest text, in bytes.
 const BYTES_MAX: usize = 8 * 1024;
 
-/// Text with variables. Braces that are meant as they are, are written twice: `{{` and `}}`.
+/// Text with variables. Literal braces are doubled: `{{` and `}}`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Template {
@@ -17,18 +17,18 @@ pub struct Template {
 /// A piece of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// As it is.
+    /// Literal text.
     Text(String),
-    /// What a request says in its place.
+    /// A variable, replaced by a value from the request.
     Variable(Variable),
 }
 
-/// What can be said of a request.
+/// A property of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Variable {
-    /// The host that was asked for, without port.
+    /// The requested host, without port.
     Host,
-    /// The same with its port, if one was written.
+    /// The requested host, with its port if the request has one.
     HostPort,
     /// Path and query.
     Uri,
@@ -36,25 +36,25 @@ pub enum Variable {
     Path,
     /// The query without `?`.
     Query,
-    /// `GET`.
+    /// The method, such as `GET`.
     Method,
-    /// `http` or `https`, as the client asked.
+    /// The client's scheme: `http` or `https`.
     Scheme,
     /// The port at which the request came in.
     Port,
-    /// The client's address: behind trusted proxies what they say, else that of the connection.
+    /// The client's address, as trusted proxies report it, or else the connection's peer address.
     ClientIp,
-    /// The address of the connection's other end.
+    /// The connection's peer address.
     RemoteIp,
     /// The request's id.
     RequestId,
-    /// A header of the request, `{header.User-Agent}`; nothing if it has none. In lower case.
+    /// A request header, as in `{header.User-Agent}`; empty if absent. The name is stored in lower case.
     Header(String),
     /// A parameter of the query, `{query.roomId}`, decoded.
     Parameter(String),
 }
 
-/// Why a text is no template.
+/// Error for an invalid template.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TemplateError {
     /// `{` without `}`.
@@ -63,32 +63,32 @@ pub enum TemplateError {
     /// `}` without `{`.
     #[error("`}}` ends no variable; write `}}}}` for a brace")]
     WithoutBegin,
-    /// A name that means nothing.
+    /// An unknown variable name.
     #[error(
         "there is no variable `{{{0}}}`; known are host, hostport, uri, path, query, method, scheme, port, client_ip, \
          remote_ip, request_id, header.NAME and query.NAME"
     )]
     Unknown(String),
-    /// A control character: it could end a header.
+    /// A control character, which could terminate a header.
     #[error("it contains the control character {0:?}")]
     Control(char),
-    /// More than can be meant.
+    /// The template exceeds the size limit.
     #[error("it is longer than {BYTES_MAX} bytes")]
     TooLong,
 }
 
 impl Template {
-    /// Its pieces, in their order.
+    /// Returns the parts, in order.
     pub fn parts(&self) -> &[Part] {
         &self.parts
     }
 
-    /// Whether it is the same for all requests.
+    /// Whether the template has no variables.
     pub fn is_fixed(&self) -> bool {
         self.parts.iter().all(|part| matches!(part, Part::Text(_)))
     }
 
-    /// The text with every variable in its place, as `write` writes it.
+    /// Renders the template. `write` appends the value of each variable.
     pub fn render(&self, mut write: impl FnMut(&Variable, &mut String)) -> String {
         let mut text = String::new();
         for part in &self.parts {
@@ -169,7 +169,7 @@ impl FromStr for Variable {
     }
 }
 
-/// `tchar` of RFC 9110 section 5.6.2: what names of headers are made of.
+/// Whether a byte is valid in a header name (`tchar` of RFC 9110 section 5.6.2).
 pub(in crate::spec) const fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()
         || matches!(

@@ -8,28 +8,29 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TimingOverrides {
-    /// See [`Timing::heartbeat`].
+    /// Interval between the Raft leader's heartbeats.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub heartbeat: Option<HumanDuration>,
-    /// See [`Timing::election_min`].
+    /// Lower bound of the random part of the election timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub election_min: Option<HumanDuration>,
-    /// See [`Timing::election_max`].
+    /// Upper bound of the random part of the election timeout. A voter also rejects other candidates for this
+    /// long after contact with a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub election_max: Option<HumanDuration>,
-    /// See [`Timing::renew`].
+    /// Interval at which the owner of a floating IP renews its lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub renew: Option<HumanDuration>,
-    /// See [`Timing::lease`].
+    /// Duration of a lease, counted from when the owner sent its renewal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease: Option<HumanDuration>,
-    /// See [`Timing::slack`].
+    /// Allowance for kernel ticks, the guardian's wake-up and a kill.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slack: Option<HumanDuration>,
-    /// See [`Timing::provider_call`].
+    /// Timeout of one provider call.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub provider_call: Option<HumanDuration>,
-    /// See [`Timing::drift_ppm`].
+    /// Maximum rate error of any clock in the cluster, in parts per million.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drift_ppm: Option<u32>,
 }

@@ -11,15 +11,15 @@ use std::net::{IpAddr, SocketAddr};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SiteSpec {
-    /// Its short name.
+    /// The site's short name.
     pub name: SiteName,
-    /// A witness site has a vote and serves nothing.
+    /// Whether this is a witness site, which votes but serves no traffic.
     #[serde(default)]
     pub witness: bool,
     /// The site's own public address, which its meeting instances announce for media by default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announced_ip: Option<IpAddr>,
-    /// A name of that address, which they announce instead of it. Firefox leaves out candidates with a name.
+    /// A host name for that address, which the instances announce instead. Firefox ignores candidates with a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub announced_name: Option<String>,
     /// Which address the site's meeting instances announce.
@@ -38,14 +38,14 @@ pub enum AnnounceMode {
     Floating,
 }
 
-/// What a node is for.
+/// The role of a node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeKind {
     /// Votes and serves.
     #[default]
     Proxy,
-    /// Votes, never owns, serves nothing.
+    /// Votes, but owns no address and serves no traffic.
     Witness,
     /// Serves without a vote.
     Edge,
@@ -72,32 +72,32 @@ impl NodeKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeSpec {
-    /// Its number; never used twice in the life of a cluster.
+    /// The node's id. It must never be reused within a cluster.
     pub id: NodeId,
-    /// Its name for people.
+    /// The node's human-readable name.
     pub name: NodeName,
-    /// The site at which it runs.
+    /// The site at which the node runs.
     pub site: SiteName,
-    /// What it is for.
+    /// The node's role.
     #[serde(default)]
     pub kind: NodeKind,
-    /// Where the other nodes reach it (consensus, reports, leases).
+    /// The address at which other nodes reach this node (consensus, reports, leases).
     pub peer: SocketAddr,
-    /// Where the public API answers.
+    /// The address of the public API.
     pub api: SocketAddr,
-    /// Where it proxies HTTP on addresses of its own, beside the floating ones.
+    /// The node's own addresses on which it proxies HTTP, in addition to the floating IPs.
     #[serde(default)]
     pub http: Vec<SocketAddr>,
-    /// The same by TLS.
+    /// The node's own addresses on which it proxies HTTPS.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub https: Vec<SocketAddr>,
-    /// What the provider of routed addresses calls the server that this node runs on.
+    /// The name of this node's server at the provider of routed addresses.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server: Option<ServerName>,
 }
 
 impl NodeSpec {
-    /// The oldest format whose programs read all that is written here.
+    /// Returns the oldest format that supports all settings in use.
     pub(crate) fn required_format(&self) -> Format {
         if self.server.is_some() {
             Format::TWO_SITES

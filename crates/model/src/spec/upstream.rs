@@ -1,4 +1,4 @@
-//! Upstreams: where they are, what they speak, how much of the requests each gets.
+//! Upstreams: addresses, protocols and weights.
 
 use super::{PortRange, ProbeOverrides};
 use crate::format::Format;
@@ -11,23 +11,23 @@ use std::path::PathBuf;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UpstreamSpec {
-    /// Its name.
+    /// The upstream's name.
     pub name: UpstreamName,
-    /// The site at which it runs.
+    /// The site at which the upstream runs.
     pub site: SiteName,
-    /// `host:port`. Hashes score this very string, so it should not change while people are in rooms. A name is looked up
-    /// again every few seconds, and its last good addresses are kept for an hour.
+    /// `host:port`. Hashing uses this exact string, so it should not change while rooms are in use. A host
+    /// name is resolved again every few seconds, and its last good addresses are kept for an hour.
     pub address: String,
-    /// What it speaks.
+    /// The protocol of the upstream.
     #[serde(default, skip_serializing_if = "UpstreamProtocol::is_default")]
     pub protocol: UpstreamProtocol,
-    /// How its certificate is looked at, with `https`.
+    /// Certificate verification, for `https`.
     #[serde(default, skip_serializing_if = "UpstreamTlsSpec::is_default")]
     pub tls: UpstreamTlsSpec,
-    /// How much it gets beside the others of its site: one of weight 2 twice as much as one of weight 1.
+    /// Relative share of requests within the site. Weight 2 gets twice as much as weight 1.
     #[serde(default = "one", skip_serializing_if = "is_one")]
     pub weight: u32,
-    /// The ports at which it receives media, which no other instance uses; without, [`MediaSpec`](super::MediaSpec) says.
+    /// The ports on which the instance receives media, which no other instance uses. Default: a share of `media.ports`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub media_ports: Option<PortRange>,
     /// Probe settings that differ from `[health]`.
@@ -35,38 +35,38 @@ pub struct UpstreamSpec {
     pub health: ProbeOverrides,
 }
 
-/// What an upstream speaks. `WebSockets` are HTTP/1.1 whatever it is.
+/// The protocol of an upstream. WebSocket connections always use HTTP/1.1.
 #[derive(
     Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
 )]
 #[serde(rename_all = "lowercase")]
 pub enum UpstreamProtocol {
-    /// HTTP/1.1 in clear.
+    /// HTTP/1.1 without TLS.
     #[default]
     Http,
-    /// HTTP/2 in clear. One that turns out not to speak it is spoken to in HTTP/1.1.
+    /// HTTP/2 without TLS. The proxy falls back to HTTP/1.1 if the upstream does not support it.
     H2c,
-    /// HTTP/1.1 by TLS.
+    /// HTTP/1.1 over TLS.
     Https,
 }
 
 impl UpstreamProtocol {
-    /// Whether it is what nothing needs to be said of.
+    /// Whether this is the default protocol.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
-/// How an upstream's certificate is looked at.
+/// Verification of an upstream's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct UpstreamTlsSpec {
-    /// Whether it must be good. Without, what is said is hidden from listeners, and who hears it is not known.
+    /// Whether the certificate must be valid. If false, traffic is encrypted but the upstream is not authenticated.
     pub verify: bool,
-    /// The name that it must be for; without one, the host of `address`.
+    /// The name that the certificate must match. Default: the host of `address`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Where the authorities are that may have signed it, on every node, PEM; without, those of the host.
+    /// Path of a PEM file with the trusted CA certificates, on every node. Default: the host's trust store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub authorities: Option<PathBuf>,
 }
@@ -78,14 +78,14 @@ impl Default for UpstreamTlsSpec {
 }
 
 impl UpstreamTlsSpec {
-    /// Whether it is what nothing needs to be said of.
+    /// Whether all settings have their defaults.
     pub fn is_default(&self) -> bool {
         *self == Self::default()
     }
 }
 
 impl UpstreamSpec {
-    /// One that speaks HTTP/1.1 in clear.
+    /// Creates an upstream that uses HTTP/1.1 without TLS.
     pub fn new(name: UpstreamName, site: SiteName, address: String) -> Self {
         let (protocol, tls) = (UpstreamProtocol::default(), UpstreamTlsSpec::default());
         Self {
@@ -100,7 +100,7 @@ impl UpstreamSpec {
         }
     }
 
-    /// The oldest format whose programs read what is written here of requests.
+    /// Returns the oldest format that supports the protocol, TLS and weight settings.
     pub(crate) fn required_format(&self) -> Format {
         let is_of_format_6 = !self.protocol.is_default() || !self.tls.is_default() || self.weight != 1;
         if is_of_format_6 { Format::EDGE } else { Format::FIRST }

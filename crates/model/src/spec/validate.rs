@@ -1,4 +1,4 @@
-//! What makes a specification usable. Every finding names the key and the remedy.
+//! Validation of a specification. Every finding names the key and the remedy.
 
 mod certificates;
 mod floating_ips;
@@ -23,7 +23,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The longest specification, in bytes of JSON: it travels in one entry of the log.
+/// Maximum size of a specification, in bytes of JSON, because it must fit into one log entry.
 pub const SPEC_BYTES_MAX: usize = 1_900_000;
 /// How many sites a cluster may have. Two serving ones and a witness are the standard.
 pub const SITES: RangeInclusive<usize> = 2..=20;
@@ -36,19 +36,19 @@ pub const FLOATING_IPS_MAX: usize = 100;
 /// How many routes a cluster may have.
 pub const ROUTES_MAX: usize = 1_000;
 
-/// One thing about a specification: a contradiction ([`check`]) or something to know ([`warnings`]).
+/// An error ([`check`]) or a warning ([`warnings`]) about a specification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// Where, as a person would point at it, counting from 1: `node[2] (gra-2).site`.
+    /// Path of the key, with indexes from 1: `node[2] (gra-2).site`.
     pub key: String,
-    /// What is wrong.
+    /// The problem.
     pub problem: String,
-    /// What to do.
+    /// The remedy.
     pub remedy: String,
 }
 
 impl Finding {
-    /// The finding without the number of the thing in its list, which changes when others come and go.
+    /// Returns key and problem without the list index, which changes when other items are added or removed.
     fn without_place(&self) -> (String, String) {
         let numbered =
             self.key.split_once('[').and_then(|(list, rest)| Some((list, rest.split_once(']')?.1)));
@@ -63,7 +63,7 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Everything that is wrong with a specification; empty if it can be used.
+/// Returns all errors in a specification; empty if it is valid.
 pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     let mut findings = Findings::default();
     sites::check(spec, &mut findings);
@@ -85,14 +85,13 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
     findings.0
 }
 
-/// What a change of a specification makes wrong: findings about the new one that the former one did not have, wherever
-/// in their lists the things stand.
+/// Returns the errors of the new specification that the former one did not have, ignoring list positions.
 pub fn introduced(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Finding> {
     let former: BTreeSet<_> = check(former).iter().map(Finding::without_place).collect();
     check(new).into_iter().filter(|finding| !former.contains(&finding.without_place())).collect()
 }
 
-/// What can be used, and yet should be known: each with the remedy.
+/// Returns warnings about a usable specification, each with its remedy.
 pub fn warnings(spec: &ClusterSpec) -> Vec<Finding> {
     let mut findings = Findings::default();
     sites::warn(spec, &mut findings);
@@ -159,7 +158,7 @@ fn key(list: &str, index: usize, name: &impl fmt::Display, field: &str) -> Strin
     format!("{list}[{}] ({name}).{field}", index + 1)
 }
 
-/// Says where a value occurs for the second time.
+/// Reports each duplicate value with its key.
 fn unique<'a, V: Ord + fmt::Display + 'a>(
     values: impl Iterator<Item = (V, String)> + 'a,
     remedy: &str,
@@ -175,7 +174,7 @@ fn unique<'a, V: Ord + fmt::Display + 'a>(
     }
 }
 
-/// Why an address cannot be given to one thing of its own.
+/// Returns the reason why an address cannot identify a single host.
 fn unusable(address: IpAddr) -> Option<&'static str> {
     match address {
         _ if address.is_unspecified() => Some("stands for every address"),
@@ -185,7 +184,7 @@ fn unusable(address: IpAddr) -> Option<&'static str> {
     }
 }
 
-/// No two things may listen on, or be reached at, the same address and port.
+/// Checks that no two listeners or targets share an address and port.
 fn addresses_used_twice(spec: &ClusterSpec, findings: &mut Findings) {
     let mut all: Vec<(SocketAddr, String)> = Vec::new();
     for (index, node) in spec.nodes.iter().enumerate() {

@@ -31,7 +31,7 @@ fn move_for(cluster: &Cluster, reason: Reason, target: u64) -> Command {
     command
 }
 
-/// Moves the address as far as its new owner, for this reason. `served`: the new owner is seen from outside.
+/// Moves the address to a new owner for this reason. `served`: the move is verified from outside.
 fn replace(cluster: &mut Cluster, reason: Reason, target: u64, served: bool) {
     cluster.done(move_for(cluster, reason, target));
     let operation = cluster.running().unwrap().id;

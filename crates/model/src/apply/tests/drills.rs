@@ -1,4 +1,4 @@
-//! Drills: what keeps one from beginning, what ends one, and that nothing else cares.
+//! Drills: the conditions for starting and ending one, and their independence of other commands.
 
 use super::super::DrillBlock;
 use super::{
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const MINUTE: Duration = Duration::from_mins(1);
 
-/// A cluster that knows drills.
+/// Returns a cluster whose format supports drills.
 fn cluster() -> Cluster {
     let mut cluster = Cluster::new();
     cluster.state.format = Format::DRILLS;
@@ -100,7 +100,7 @@ fn no_drill_begins_while_something_moves_and_a_drill_keeps_nothing_from_moving()
     let mut cluster = self::cluster();
     cluster.move_to(OperationKind::Placement, 1);
     let drill = begun(&mut cluster);
-    // A real failure in the middle of it.
+    // A real failure during the drill.
     cluster.move_to(OperationKind::Failover, 3);
     assert_eq!(cluster.state.drill.as_ref().map(|running| running.id), Some(drill));
     let operation = cluster.begin(OperationKind::Switchover, 1);
@@ -115,7 +115,7 @@ fn no_drill_begins_while_somebody_has_paused() {
     let until = WallTime(cluster.wall).plus(MINUTE);
     cluster.done(Command::Pause { until, reason: "a kernel update".to_owned() });
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Paused("controller".to_owned()));
-    // One that is over, and whose end nobody has noted yet, is in nobody's way.
+    // An expired pause does not block a drill, even before its end is recorded.
     cluster.wall = until.0;
     begun(&mut cluster);
 }
@@ -147,7 +147,7 @@ fn the_specification_says_when_drills_are_wanted() {
     assert!(matches!(why, DrillBlock::Window(..)), "it would reach into the window: {why}");
     assert!(why.to_string().contains("mon,tue 08:00-18:00 UTC"), "{why}");
     let drill = begun(&mut cluster);
-    // A window that begins in the middle of one does not end it.
+    // A window that begins during a drill does not end it.
     cluster.wall += 60 * 60_000;
     cluster.done(end(drill));
 }
@@ -191,7 +191,7 @@ fn an_older_format_knows_no_drills() {
     cluster.refused(command, &Refusal::FormatTooNew(Format::DRILLS));
     let with_windows = Command::ApplySpec { spec: Arc::new(samples::spec_with_windows()) };
     cluster.refused(with_windows.clone(), &Refusal::FormatTooNew(Format::DRILLS));
-    // A new cluster has no format that could be raised before it has a specification.
+    // A new cluster cannot raise its format before it has a specification.
     let mut new = Cluster { state: crate::State::default(), index: 0, wall: 0 };
     new.done(with_windows);
     assert_eq!(new.propose(life(1, 10)).result, Ok(Effect::Done));

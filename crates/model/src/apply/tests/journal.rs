@@ -1,4 +1,4 @@
-//! The journal of a move, step by step, and everything that is out of order.
+//! The journal of a move, step by step, and commands that are out of order.
 
 use super::specification::changed;
 use super::{
@@ -92,7 +92,7 @@ fn beginning_is_refused_for_good_reasons() {
     cluster.refused(failover(stale, 3), &Refusal::OwnerChanged { given: stale, current: from });
     cluster.refused(failover(from, 9), &Refusal::UnknownNode(NodeId(9)));
     cluster.refused(failover(from, 5), &Refusal::UnknownNode(NodeId(5))); // a witness never owns
-    cluster.done(life(3, 31)); // restarted: the caller knew an earlier life
+    cluster.done(life(3, 31)); // restarted: the caller knew an earlier incarnation
     cluster.refused(failover(from, 3), &Refusal::UnknownNode(NodeId(3)));
     let mut unknown = failover(from, 4);
     if let Command::BeginOperation { ip, .. } = &mut unknown {
@@ -295,7 +295,7 @@ fn the_breaker_counts_the_controllers_failovers_only() {
     assert_eq!(cluster.state.automatic_failovers.len(), 64);
 }
 
-/// Two decisions of the controller may meet here that it took without knowing of each other.
+/// Two independent decisions of the controller may both reach the state machine.
 #[test]
 fn no_more_automatic_failovers_begin_than_the_policy_allows() {
     let mut cluster = Cluster::new();

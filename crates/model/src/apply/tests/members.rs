@@ -5,7 +5,7 @@ use super::{Cluster, Command, Effect, Event, Format, NodeId, Refusal, samples};
 use crate::certificates::{REASON_LENGTH_MAX, WITHDRAWN_MAX};
 use crate::spec::NodeSpec;
 
-/// A further machine, with the id of the first one.
+/// Returns another machine with the id of the first node.
 fn copied() -> NodeSpec {
     let mut node = samples::spec().nodes[0].clone();
     node.name = "gra-9".parse().unwrap();
@@ -29,7 +29,7 @@ fn a_new_node_never_gets_the_id_of_a_member() {
     cluster.refused(Command::PutNode { node: copied() }, &in_use);
     cluster.refused(changed(&cluster, |spec| spec.nodes[0] = copied()), &in_use);
 
-    // The same node with another address, and in a whole specification with another name, stays possible.
+    // Changing a node's address is still allowed, and so is renaming it in a whole specification.
     let moved = NodeSpec { name: samples::spec().nodes[0].name.clone(), ..copied() };
     cluster.done(Command::PutNode { node: moved });
     cluster.done(changed(&cluster, |spec| spec.nodes[0].name = "gra-9".parse().unwrap()));

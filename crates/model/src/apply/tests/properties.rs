@@ -1,4 +1,4 @@
-//! What holds after any commands in any order.
+//! Invariants that hold after any sequence of commands.
 
 use super::{Fence, Outcome, Step, StepResult};
 use crate::command::{Command, NewVerdict, Proposal};
@@ -19,8 +19,8 @@ use proptest::prelude::*;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A command in the making. Ids and tokens are taken from the state at hand where `fits`, so that long sequences get
-/// somewhere; otherwise they are off by one.
+/// Template of a random command. If `fits`, ids and tokens come from the current state, so that long
+/// sequences make progress. Otherwise they are off by one.
 #[derive(Debug, Clone)]
 struct Draft {
     what: u8,
@@ -212,7 +212,7 @@ fn started() -> State {
     state
 }
 
-/// What must hold between a state and the one after it.
+/// Checks the invariants between two consecutive states.
 fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Event]) {
     assert!(after.revision >= before.revision);
     assert!(after.wall >= before.wall);
@@ -225,7 +225,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
         assert!(events.is_empty());
         assert_eq!(State { wall: before.wall, ..after.clone() }, *before, "no trace without a revision");
     }
-    // Whether a drill runs is of no consequence to anything but drills.
+    // A running drill affects only other drills.
     if let (None, Some(drill)) = (&before.drill, &after.drill) {
         assert!(before.floating_ips.values().all(|ip| ip.operation.is_none()), "begun while something moves");
         assert!(drill.until > after.wall && drill.until <= after.wall.plus(DRILL_LENGTH_MAX));
@@ -270,7 +270,7 @@ fn check_step(before: &State, after: &State, proposal: &Proposal, events: &[Even
     }
 }
 
-/// What must hold of every state.
+/// Checks the invariants of a single state.
 fn check_state(state: &State) {
     for entry in state.floating_ips.values() {
         if let Some(owner) = &entry.owner {
@@ -325,7 +325,7 @@ proptest! {
     }
 }
 
-/// The property test above is worth something only if its sequences get through whole moves.
+/// The property test above is useful only if its sequences complete whole moves.
 #[test]
 fn the_drafts_complete_moves() {
     use proptest::strategy::ValueTree;
@@ -346,7 +346,7 @@ fn the_drafts_complete_moves() {
     assert!(drills_ended > 0, "no drill in 150 sequences");
 }
 
-/// An address that may be held is in force as its holder has it, and under no other name.
+/// Checks that an address that may be held stays in force unchanged, and under no other name.
 fn held_addresses_stay(before: &State, after: &State) {
     let (Some(was), Some(is)) = (&before.spec, &after.spec) else { return };
     for (name, _) in after.floating_ips.iter().filter(|(_, entry)| entry.may_be_held()) {

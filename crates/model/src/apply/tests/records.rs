@@ -1,4 +1,4 @@
-//! What is merely recorded: specification, nodes, verdicts, drains, pauses, announcements; and repetitions.
+//! Simple records (specification, nodes, verdicts, drains, pauses, announcements) and duplicate requests.
 
 use super::{
     Applied, Cluster, Command, Effect, Event, Format, NewVerdict, NodeId, OperationKind, Proposal, Refusal,
@@ -112,7 +112,7 @@ fn verdicts_change_with_their_evidence() {
     };
     assert_eq!(evidence.len(), EVIDENCE_MAX);
     cluster.unchanged(verdict("gra-meet-1", Verdict::Healthy));
-    // `Draining` is a person's wish and not a finding: as a verdict it counts as healthy.
+    // `Draining` is an operator's request, not a probe result. As a verdict it counts as healthy.
     cluster.unchanged(verdict("gra-meet-1", Verdict::Draining));
     cluster.unchanged(verdict("not-there", Verdict::Healthy));
     cluster.unchanged(Command::SetVerdicts { verdicts: Vec::new() });

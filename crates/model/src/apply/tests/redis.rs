@@ -1,4 +1,4 @@
-//! Which server of the managed Redis is primary.
+//! Selection of the managed Redis primary.
 
 use super::{Cluster, Command, Event, Format, NodeId, Refusal, Token, samples};
 use crate::ids::{Epoch, Generation};
@@ -112,7 +112,7 @@ fn only_the_newest_moves_are_remembered_with_what_they_may_have_lost() {
     assert_eq!(cluster.state.redis.moves[0].loss, Some(loss));
 }
 
-/// A machine that is replaced joins under a new id and its old name.
+/// A replacement machine joins with a new id and the old name.
 #[test]
 fn a_node_with_a_server_beside_it_can_be_replaced() {
     let mut cluster = managed();
@@ -121,7 +121,7 @@ fn a_node_with_a_server_beside_it_can_be_replaced() {
     cluster.done(Command::RetireNode { node: NodeId(1) });
     let spec = cluster.state.spec.clone().unwrap();
     assert_eq!((spec.redis.servers.len(), spec.redis_server(NodeId(1))), (2, None));
-    // Its primary is nobody's reason to refuse a specification any more.
+    // The removed node's primary no longer blocks a specification.
     let mut other = crate::ClusterSpec::clone(&spec);
     other.policy.failovers_max += 1;
     cluster.done(Command::ApplySpec { spec: Arc::new(other) });

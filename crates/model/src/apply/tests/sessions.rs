@@ -46,7 +46,7 @@ fn a_place_is_replaced_only_by_who_knows_it() {
     cluster.refused(pin(ROOM, "nope", None, token), &Refusal::UnknownUpstream(unknown));
 }
 
-/// By it a node tells what was agreed from what it decided by itself meanwhile.
+/// A node uses the revision to distinguish replicated placements from local ones made in the meantime.
 #[test]
 fn a_room_remembers_the_revision_that_placed_it_there() {
     let mut cluster = Cluster::new();
@@ -77,7 +77,7 @@ fn a_writer_that_missed_a_change_of_owner_is_refused() {
     assert_eq!(cluster.state.sessions.token, seen);
 }
 
-/// A token that nobody has given out yet must not lock out those who hold the newest real one.
+/// A token that was never issued must not lock out the holders of the newest real one.
 #[test]
 fn a_token_from_the_future_is_not_kept() {
     let mut cluster = Cluster::new();

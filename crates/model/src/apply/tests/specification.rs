@@ -1,4 +1,4 @@
-//! How the specification may change while nodes act by it.
+//! Changes to the specification on a running cluster.
 
 use super::{
     Cluster, Command, Effect, Format, NodeId, OperationKind, Proposal, Refusal, WallTime, abort, begin,
@@ -12,7 +12,7 @@ use crate::timing::LeaseBound;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The specification in force, changed.
+/// Returns a command that applies a changed copy of the specification in force.
 pub(super) fn changed(cluster: &Cluster, change: impl FnOnce(&mut ClusterSpec)) -> Command {
     let mut spec = ClusterSpec::clone(cluster.state.spec.as_ref().unwrap());
     change(&mut spec);
@@ -33,7 +33,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
     let other = "127.0.0.99".parse().unwrap();
     cluster.refused(changed(&cluster, |spec| spec.floating_ips[0].address = other), &held);
     cluster.refused(changed(&cluster, |spec| spec.floating_ips[0].ports = vec![9_090]), &held);
-    // The other one has no owner, and yet the address is not free.
+    // The other floating IP has no owner, but the address is not free.
     let give_away = |spec: &mut ClusterSpec| {
         let gone = spec.floating_ips.remove(0);
         spec.floating_ips[0].address = gone.address;
@@ -136,7 +136,7 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
     assert_eq!(cluster.state.lease_bound(), long);
     let restored = decode_state(&encode_state(&cluster.state)).unwrap();
     assert_eq!(restored.lease_bound(), long);
-    // A state of a time when this was not kept still knows its own specification.
+    // A state that predates this record falls back to its own specification.
     cluster.state.longest = LeaseBound::default();
     let own = LeaseBound::of(&cluster.state.spec.as_ref().unwrap().timing());
     assert_eq!(cluster.state.lease_bound(), own);
@@ -243,7 +243,7 @@ fn what_the_specification_was_before_is_kept_and_not_for_ever() {
     assert_eq!(cluster.state.earlier_specs.len(), EARLIER_SPECS_MAX);
     assert!(cluster.state.earlier_specs.iter().is_sorted_by_key(|earlier| earlier.revision));
     assert_eq!(decode_state(&encode_state(&cluster.state)).unwrap(), cluster.state);
-    // Going back is a change like any other.
+    // A rollback is an ordinary change.
     let oldest = Arc::clone(&cluster.state.earlier_specs.front().unwrap().spec);
     cluster.done(Command::ApplySpec { spec: Arc::clone(&oldest) });
     assert_eq!(cluster.state.spec.as_ref(), Some(&oldest));

@@ -1,9 +1,9 @@
-//! Certificates, and whether there are any where TLS is spoken.
+//! Certificates, and their presence if TLS is used.
 
 use super::{Findings, key, unique};
 use crate::spec::ClusterSpec;
 
-/// Certificates of one cluster: each handshake looks for its name among them, and each node reads them all.
+/// Maximum number of certificates. Each handshake searches them by name, and each node reads them all.
 const CERTIFICATES_MAX: usize = 1_000;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {

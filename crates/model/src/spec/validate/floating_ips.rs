@@ -99,7 +99,7 @@ fn check_ip(spec: &ClusterSpec, index: usize, ip: &FloatingIpSpec, findings: &mu
     }
 }
 
-/// A provider moves a block as a whole, so everything in it has one owner.
+/// A provider moves a block as a whole, so all its addresses have one owner.
 fn check_block(spec: &ClusterSpec, ip: &FloatingIpSpec, key: &str, findings: &mut Findings) {
     let Some(block) = ip.block else { return };
     if !ip.provider.is_routed() {

@@ -5,7 +5,7 @@ use crate::spec::media::{MEDIA_PORTS_MIN, MediaPlan, PortRange};
 use crate::spec::{AnnounceMode, ClusterSpec, ProviderKind};
 use std::net::SocketAddr;
 
-/// Ports below belong to services.
+/// Lower ports are reserved for system services.
 const PORT_MIN: u16 = 1_024;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
@@ -48,7 +48,8 @@ fn check_range(key: impl Into<String>, range: PortRange, findings: &mut Findings
     }
 }
 
-/// Of ranges in the order of their beginnings, one that overlaps any before it overlaps the one that reaches furthest.
+/// Checks explicit ranges for overlaps. After sorting by start, it suffices to compare each range with the
+/// earlier one that ends last.
 fn check_given(spec: &ClusterSpec, findings: &mut Findings) {
     let place = |index: usize| key("upstream", index, &spec.upstreams[index].name, "media_ports");
     let given = spec.upstreams.iter().enumerate();

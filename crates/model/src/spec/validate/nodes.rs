@@ -32,7 +32,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
             let own = node.http.iter().chain(&node.https).chain([&node.peer, &node.api]);
             own.map(SocketAddr::ip).any(|own| prefix.contains(own))
         };
-        // One on everything is warned of.
+        // A prefix that covers all addresses gets a warning instead.
         if let Some(node) = spec.nodes.iter().find(of_node).filter(|_| !prefix.is_everything()) {
             findings.add(
                 "proxy.proxy_protocol_from",

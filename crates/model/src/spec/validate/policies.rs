@@ -1,4 +1,4 @@
-//! Health checks, sessions, policy and the bounds of the proxy.
+//! Health checks, sessions, policy and proxy limits.
 
 use super::{DAY, Findings, HOUR, MINUTE, MS, SECOND, upstreams};
 use crate::spec::{
@@ -8,13 +8,13 @@ use crate::spec::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Windows in which no drill may run.
+/// Maximum number of blocked windows for drills.
 const WINDOWS_MAX: usize = 64;
 
-/// Prefixes of trusted proxies; each request of one of them is compared with all.
+/// Maximum number of trusted prefixes, because each request of a trusted proxy is compared with all of them.
 const TRUSTED_MAX: usize = 256;
 
-/// The state remembers so many automatic failovers; a breaker above that never opens.
+/// Number of automatic failovers that the state retains. A breaker with a higher limit never opens.
 const BREAKER_MAX: u32 = 64;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {

@@ -4,9 +4,9 @@ use super::{Findings, MINUTE, SECOND, policies, unique};
 use crate::spec::{ClusterSpec, RedisServerSpec};
 use std::collections::BTreeSet;
 
-/// Managed servers at most: one primary, and replicas that could take its place.
+/// Maximum number of managed servers: one primary and its replicas.
 const SERVERS_MAX: usize = 5;
-/// Sentinels at most.
+/// Maximum number of Sentinels.
 const SENTINELS_MAX: usize = 9;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {

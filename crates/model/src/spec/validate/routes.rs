@@ -7,7 +7,7 @@ use crate::spec::template::is_token_byte;
 use crate::spec::{ClusterSpec, MatchSpec, RouteSpec, Sticky};
 use std::collections::BTreeSet;
 
-/// What a route looks at, or changes, of one kind.
+/// Maximum number of match conditions, or of header changes, in a route.
 const EDITS_MAX: usize = 100;
 
 pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
@@ -121,7 +121,7 @@ fn check_room_path(key: &str, route: &RouteSpec, findings: &mut Findings) {
     }
 }
 
-/// What a request must look like makes sense.
+/// Checks the match conditions of a route.
 fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
     let is_token = |text: &String| (1..=64).contains(&text.len()) && text.bytes().all(is_token_byte);
     for method in
@@ -157,7 +157,7 @@ fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
     }
 }
 
-/// A route that answers by itself has one answer and no upstreams.
+/// Checks that a route with a redirect or a fixed response has only one of them, and no upstreams.
 fn check_own_answer(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     let (redirect, respond) = (route.redirect.as_ref(), route.respond.as_ref());
     if let Some(redirect) = redirect {
@@ -209,7 +209,7 @@ fn is_host_pattern(host: &str) -> bool {
             .is_some_and(|h| h.parse::<std::net::Ipv6Addr>().is_ok())
 }
 
-/// Checks a path, or a beginning of paths that ends with `*`.
+/// Checks a path, or a path prefix that ends with `*`.
 pub fn path_pattern(path: &str) -> Result<(), &'static str> {
     let fixed = path.strip_suffix('*').unwrap_or(path);
     if !path.starts_with('/') {

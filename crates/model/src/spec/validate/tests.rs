@@ -167,7 +167,7 @@ fn upstreams() {
         assert_eq!(findings(|s| s.upstreams[0].address = good.to_owned()), [], "{good}");
     }
     let many = findings(|s| {
-        s.sites[1].announce = AnnounceMode::Site; // there are not so many ports
+        s.sites[1].announce = AnnounceMode::Site; // too few ports for this many upstreams
         for n in 0..10_000_u32 {
             let mut more = s.upstreams[0].clone();
             more.name = upstream(&format!("m-{n}"));
@@ -457,7 +457,7 @@ fn times_without_drills() {
     found("drills.blocked", "there are 65", |s| s.drills.blocked = vec![window("08:00", "18:00"); 65]);
 }
 
-/// The sample with all its nodes on one machine, as the only provider wants it.
+/// Returns the sample with all nodes on one machine, as the loopback provider requires.
 fn on_one_machine() -> ClusterSpec {
     let mut spec = spec();
     for (index, node) in spec.nodes.iter_mut().enumerate() {

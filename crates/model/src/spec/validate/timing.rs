@@ -24,7 +24,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         findings.number("timing.drift_ppm", drift.into(), 1..=100_000);
     }
     if findings.0.len() > before {
-        return; // the sums below would be of numbers that make no sense
+        return; // the inequalities below are meaningless for invalid values
     }
     for rule in spec.timing().inequalities().into_iter().filter(|rule| !rule.holds) {
         let (low, high) = (HumanDuration(rule.low), HumanDuration(rule.high));

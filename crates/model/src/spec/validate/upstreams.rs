@@ -12,7 +12,7 @@ pub(super) fn check(spec: &ClusterSpec, findings: &mut Findings) {
         "give each upstream its own name",
         findings,
     );
-    // Addresses with numbers are compared with everything else that has an address and a port.
+    // Numeric addresses are checked elsewhere, against all other socket addresses.
     let named = upstreams().filter(|(_, upstream)| upstream.address.parse::<std::net::SocketAddr>().is_err());
     unique(
         named.map(|(index, upstream)| (&upstream.address, key("upstream", index, &upstream.name, "address"))),
