@@ -1,12 +1,12 @@
-//! What a Caddyfile means here: its sites as routes, its backends as upstreams, and what twinsite does otherwise.
+//! Translates a Caddyfile: sites become routes, backends become upstreams, and differences from Caddy become warnings.
 //!
 //! ```text
-//!  Document ── options.rs (global options) ── address.rs (sites) ── directive.rs (directives, put in order by order.rs)
-//!           ── walk.rs (every way through a site's directives is a route) ── check.rs ──► Adapted
+//!  Document ── options.rs (global options) ── address.rs (sites) ── directive.rs (directives, sorted by order.rs)
+//!           ── walk.rs (each branch through a site's directives is a route) ── check.rs ──► Adapted
 //! ```
 //!
-//! Nothing is dropped in silence. What cannot be said here is an error, and all errors are found at once; what can be said and
-//! yet surprises is a [`Trap`].
+//! No setting is dropped silently. An unsupported setting is an error, and one run reports all errors. A
+//! supported setting with surprising behaviour is a [`Trap`].
 
 mod address;
 mod answer;
@@ -45,26 +45,26 @@ use notes::Notes;
 use site::Sites;
 use twinsite_model::spec::{CertificateSpec, Cidr, HealthSpec, RouteSpec, UpstreamSpec};
 
-/// What a Caddyfile says of a cluster.
+/// The cluster settings that a Caddyfile translates to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Adapted {
-    /// Every backend that it names, once.
+    /// The backends, without duplicates.
     pub upstreams: Vec<UpstreamSpec>,
-    /// Its sites, the most specific routes first.
+    /// The routes of all sites, most specific first.
     pub routes: Vec<RouteSpec>,
-    /// How upstreams are probed, if it says anything about that.
+    /// Health check settings, if the Caddyfile has any.
     pub health: Option<HealthSpec>,
-    /// The files that it names.
+    /// The certificate files that the Caddyfile names.
     pub certificates: Vec<CertificateSpec>,
-    /// Whose word on a client's address counts, if it says so.
+    /// Proxies that are trusted to report the client address.
     pub trusted_proxies: Vec<Cidr>,
-    /// How many idle connections are kept, if it says so.
+    /// Limit on idle connections per upstream, if the Caddyfile sets one.
     pub idle_per_upstream_max: Option<u32>,
-    /// What is supported and surprises, in the order of their places.
+    /// Warnings about surprising behaviour, in source order.
     pub traps: Vec<Trap>,
 }
 
-/// Says what a document means, or everything that stands in the way.
+/// Translates a document, or returns all errors that prevent the translation.
 pub fn adapt(document: &Document, wishes: &Wishes) -> Result<Adapted, Vec<AdaptError>> {
     let mut notes = Notes::default();
     let options = options::read(&document.options, &mut notes);

@@ -1,58 +1,58 @@
-//! What is written in a Caddyfile.
+//! The syntax tree of a Caddyfile.
 
 use crate::place::Place;
 
-/// A whole file, with what it imports put in place.
+/// A whole file, with its imports expanded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Document {
     /// The global options.
     pub options: Vec<Directive>,
-    /// The sites, in their order.
+    /// The sites, in source order.
     pub sites: Vec<Site>,
 }
 
-/// One site: its addresses, and what is to be done there.
+/// A site block: its addresses and directives.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Site {
-    /// At least one.
+    /// The addresses; never empty.
     pub addresses: Vec<Word>,
-    /// In their order.
+    /// The directives, in source order.
     pub directives: Vec<Directive>,
 }
 
-/// A directive, a subdirective, an option or the definition of a matcher: its name, its arguments, its block.
+/// A directive, subdirective, option or matcher definition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Directive {
     /// The first word.
     pub name: Word,
-    /// The others of its line.
+    /// The remaining words of the line.
     pub arguments: Vec<Word>,
-    /// What is between its braces, if it has any.
+    /// The directives between its braces, if it has a block.
     pub block: Option<Vec<Directive>>,
 }
 
 /// One word.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Word {
-    /// What it says, without quotation marks.
+    /// The text, without quotation marks.
     pub text: String,
-    /// Where.
+    /// Source location.
     pub place: Place,
-    /// Whether it was in quotation marks, or a text of several lines: then braces in it are no blocks.
+    /// Whether the word was quoted or a heredoc. Braces in such a word do not delimit blocks.
     pub is_quoted: bool,
-    /// Whether it is the first of its line; one that goes on after `\` is the same line.
+    /// Whether the word is the first of its line. A continuation after `\` belongs to the same line.
     pub(crate) begins_line: bool,
-    /// Within how many imports it was found.
+    /// Import nesting depth.
     pub(crate) depth: usize,
 }
 
 impl Word {
-    /// Whether a block begins with this word.
+    /// Whether this word opens a block.
     pub(crate) fn is_begin(&self) -> bool {
         self.text == "{" && !self.is_quoted
     }
 
-    /// Whether a block ends with it.
+    /// Whether this word closes a block.
     pub(crate) fn is_end(&self) -> bool {
         self.text == "}" && !self.is_quoted
     }

@@ -1,41 +1,41 @@
-//! Why a Caddyfile cannot be read.
+//! Syntax errors.
 
 use crate::place::Place;
 
-/// What is wrong, and where.
+/// A syntax error with its source location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct CaddyfileError {
-    /// The place, as written.
+    /// Source location.
     pub place: Place,
-    /// What is wrong there.
+    /// The kind of error.
     pub problem: Problem,
 }
 
-/// What can be wrong.
+/// The kinds of syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
-    /// More than can be read.
+    /// The file exceeds the size limit.
     #[error("the file has more than {0} bytes; split it")]
     TooLong(usize),
     /// `{$` without `}`.
     #[error("`{{$` begins an environment variable that does not end; close it with `}}`, as in `{{$NAME}}`")]
     VariableWithoutEnd,
-    /// A quotation that does not end.
+    /// An unterminated quotation.
     #[error("the quotation that begins here does not end; close it with {0}")]
     QuotationWithoutEnd(char),
-    /// `<<` and no word after it.
+    /// `<<` without a heredoc marker.
     #[error(
         "`<<` begins a text of several lines and needs a word that ends it, of letters, digits, `-` and `_`, at the end of its line; write \"<<\" in quotation marks if it is meant as it is"
     )]
     NoMarker,
-    /// A text of several lines that does not end.
-    #[error("the text that begins here does not end; write `{0}` on a line of its own")]
+    /// An unterminated heredoc.
+    #[error("the heredoc that begins here does not end; write `{0}` on a line of its own")]
     TextWithoutEnd(String),
-    /// A line that is less far to the right than the word that ends the text.
-    #[error("this line of the text must begin with the same spaces as its last line, `{0}`")]
+    /// A heredoc line that is indented less than the closing marker.
+    #[error("this heredoc line must begin with `{0}`, the indentation of the closing marker")]
     Padding(String),
-    /// A block that does not end.
+    /// An unterminated block.
     #[error("the block that begins here does not end; close it with `}}` on a line of its own")]
     BlockWithoutEnd,
     /// `}` without a block.
@@ -51,36 +51,36 @@ pub enum Problem {
     #[error("`{0}` follows a block in its line; write it on a line of its own")]
     WordAfterBlock(String),
     /// A block without a directive.
-    #[error("a block begins here, and nothing says of what; write a directive before `{{`")]
+    #[error("this block has no directive; write a directive before `{{`")]
     BlockOfNothing,
-    /// The options are not first.
+    /// The global options are not the first block.
     #[error("only one block without a name is allowed, before everything else: the global options")]
     OptionsNotFirst,
     /// A list of addresses that ends with a comma.
-    #[error("`,` promises another address; write it, or remove the comma")]
+    #[error("`,` must be followed by another address; add one, or remove the comma")]
     AddressMissing,
     /// A comma within an address.
     #[error("`{0}` contains a comma; put a space after it")]
     CommaInAddress(String),
-    /// Something that may be there only once.
+    /// A duplicate snippet name.
     #[error("a snippet `({0})` is already defined")]
     SnippetTwice(String),
     /// `()`.
-    #[error("a snippet needs a name, as in `(name)`, and nothing else in its line")]
+    #[error("a snippet needs a name and no other arguments, as in `(name)`")]
     SnippetName,
     /// `&(name)`.
     #[error("named routes are not supported; write a snippet `({0})` and `import {0}`")]
     NamedRoute(String),
-    /// Sites after one without braces.
-    #[error("a site without braces reaches to the end of the file; put braces around each site")]
+    /// More blocks follow a site without braces.
+    #[error("a site without braces extends to the end of the file; put braces around each site")]
     SiteWithoutBraces,
-    /// `import` alone.
+    /// `import` without an argument.
     #[error("`import` needs the name of a snippet or of a file")]
     ImportOfNothing,
-    /// Neither a snippet nor a file.
-    #[error("`{name}` is no snippet that is defined before, and no file: {why}")]
+    /// The import names neither a snippet nor a readable file.
+    #[error("`{name}` is neither a previously defined snippet nor a readable file: {why}")]
     Import {
-        /// What was asked for.
+        /// The imported name.
         name: String,
         /// Why it cannot be read.
         why: String,
@@ -91,18 +91,18 @@ pub enum Problem {
     /// A file that contains sites, imported within one.
     #[error("sites and snippets cannot be imported within a site; import the file outside of it")]
     SitesWithinSite,
-    /// Imports within imports.
-    #[error("imports are more than {0} deep; does something import itself?")]
+    /// Imports are nested too deeply.
+    #[error("imports are nested more than {0} deep; does a file or snippet import itself?")]
     ImportsTooDeep(usize),
-    /// Imports that multiply.
-    #[error("with everything that is imported there are more than {0} words")]
+    /// Imports expand to too many words.
+    #[error("the imports expand to more than {0} words")]
     TooManyWords(usize),
-    /// `{args[5]}` of three.
-    #[error("`{placeholder}` asks for an argument that `import` does not give: there are {given}")]
+    /// An argument index out of range, such as `{args[5]}` with three arguments.
+    #[error("`{placeholder}` is out of range: the number of `import` arguments is {given}")]
     NoSuchArgument {
-        /// As written.
+        /// The placeholder as written.
         placeholder: String,
-        /// How many there are.
+        /// Number of arguments.
         given: usize,
     },
     /// `{args[x]}`.
@@ -110,8 +110,8 @@ pub enum Problem {
         "`{0}` is no argument; write `{{args[0]}}`, or `{{args[:]}}`, `{{args[1:]}}`, `{{args[:2]}}` as a word by itself for several"
     )]
     BadArgument(String),
-    /// Blocks within blocks.
-    #[error("blocks are more than {0} deep")]
+    /// Blocks are nested too deeply.
+    #[error("blocks are nested more than {0} deep")]
     BlocksTooDeep(usize),
 }
 

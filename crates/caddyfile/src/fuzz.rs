@@ -1,4 +1,4 @@
-//! Whatever the text: a document, or one error that names its place.
+//! Any text parses to a document, or to one error with a source location.
 
 use crate::{Surroundings, read};
 use proptest::prelude::*;

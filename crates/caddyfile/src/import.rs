@@ -1,4 +1,4 @@
-//! Snippets and files, put where they are imported.
+//! Expands imports of snippets and files.
 
 use crate::Surroundings;
 use crate::document::Word;
@@ -7,12 +7,12 @@ use crate::{lexer, text};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Imports within imports.
+/// Maximum nesting depth of imports.
 const DEPTH_MAX: usize = 32;
-/// Words of all imports together.
+/// Maximum number of words in all imports together.
 const WORDS_MAX: usize = 100_000;
 
-/// What can be imported, and what was.
+/// The defined snippets and the number of words imported so far.
 pub(crate) struct Imports<'s> {
     surroundings: &'s dyn Surroundings,
     snippets: BTreeMap<String, Vec<Word>>,
@@ -24,7 +24,7 @@ impl<'s> Imports<'s> {
         Self { surroundings, snippets: BTreeMap::new(), imported: 0 }
     }
 
-    /// A snippet that can be imported from now on.
+    /// Defines a snippet for later imports.
     pub(crate) fn define(&mut self, name: &str, at: &Word, words: Vec<Word>) -> Result<(), CaddyfileError> {
         if self.snippets.contains_key(name) {
             return Err(Problem::SnippetTwice(name.to_owned()).at(&at.place));
@@ -33,7 +33,7 @@ impl<'s> Imports<'s> {
         Ok(())
     }
 
-    /// What stands in the place of an `import`: `import NAME [ARGUMENTS...] [{ BLOCK }]`, all words of it but the last brace.
+    /// Expands `import NAME [ARGUMENTS...] [{ BLOCK }]`. `import` holds all its words except the closing brace.
     pub(crate) fn resolve(&mut self, import: &[Word]) -> Result<Vec<Word>, CaddyfileError> {
         let [keyword, name, rest @ ..] = import else {
             return match import.first() {
@@ -81,7 +81,7 @@ impl<'s> Imports<'s> {
     }
 }
 
-/// A word with the arguments of its import in it; several where it stands for several, or for the block.
+/// Substitutes the import's arguments into a word. A range of arguments or `{block}` expands to several words.
 fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, CaddyfileError> {
     if word.text == "{block}" && !word.is_quoted {
         return Ok(block.to_vec());

@@ -1,11 +1,11 @@
-//! Cuts a text into words, by the rules of Caddy's own lexer.
+//! Splits a text into words, by the rules of Caddy's own lexer.
 
 use crate::document::Word;
 use crate::error::{CaddyfileError, Problem};
 use crate::place::Place;
 use crate::text::Character;
 
-/// All words.
+/// Splits the whole text into words.
 pub(crate) fn words(text: &[Character]) -> Result<Vec<Word>, CaddyfileError> {
     let mut lexer = Lexer { text, at: 0, begins_line: true };
     let mut words = Vec::new();
@@ -40,7 +40,8 @@ impl Lexer<'_> {
         Ok(Some(Word { text, place, is_quoted, begins_line, depth: 0 }))
     }
 
-    /// Spaces, ends of lines and comments. A comment begins where a word could; `\` at the end of a line joins the next.
+    /// Skips whitespace and comments. A comment starts only where a word could start. `\` at the end of a
+    /// line joins the next line.
     fn skip_space(&mut self) {
         while let Some(is) = self.peek(0) {
             match is {
@@ -62,7 +63,7 @@ impl Lexer<'_> {
         }
     }
 
-    /// Whether the line ends after so many characters.
+    /// Whether the line ends `ahead` characters from here.
     fn ends_line(&self, ahead: usize) -> bool {
         match self.peek(ahead) {
             Some('\r') => self.peek(ahead + 1) == Some('\n'),
@@ -70,7 +71,8 @@ impl Lexer<'_> {
         }
     }
 
-    /// Up to the next space. `\<` is `<`, so that a word can begin with `<<`; before anything else `\` is itself.
+    /// Reads an unquoted word up to the next space. `\<` gives `<`, so that a word can begin with `<<`. Any
+    /// other `\` is literal.
     fn bare(&mut self) -> String {
         let mut text = String::new();
         while let Some(is) = self.peek(0) {
@@ -85,7 +87,7 @@ impl Lexer<'_> {
         text
     }
 
-    /// What is between quotation marks, ends of lines too. Between `"` a `\"` is `"`; between backticks nothing is special.
+    /// Reads a quoted word, which may span lines. Within `"`, `\"` gives `"`. Backtick quotations have no escapes.
     fn quotation(&mut self, quote: char, place: &Place) -> Result<String, CaddyfileError> {
         self.at += 1;
         let mut text = String::new();
@@ -104,7 +106,8 @@ impl Lexer<'_> {
         Err(Problem::QuotationWithoutEnd(quote).at(place))
     }
 
-    /// `<<WORD`, lines, and `WORD` on a line of its own. What that line begins with is taken away from all lines.
+    /// Reads a heredoc: `<<WORD`, lines, and `WORD` on a line of its own. The indentation of that last line
+    /// is removed from all lines.
     fn several_lines(&mut self, place: &Place) -> Result<String, CaddyfileError> {
         self.at += 2;
         let marker = self.line();
@@ -126,7 +129,7 @@ impl Lexer<'_> {
         Err(Problem::TextWithoutEnd(marker).at(place))
     }
 
-    /// The rest of the line without its end, which is passed.
+    /// Consumes the rest of the line and returns it without the line ending.
     fn line(&mut self) -> String {
         let rest = &self.text[self.at.min(self.text.len())..];
         let line: String = rest.iter().map(|one| one.is).take_while(|is| *is != '\n').collect();
@@ -135,7 +138,8 @@ impl Lexer<'_> {
     }
 }
 
-/// The spaces before the marker, if the line is the last one of the text: nothing follows but more words after a space.
+/// Returns the indentation of the marker if this line closes the heredoc. Only whitespace and further words
+/// may follow the marker.
 fn ends_text<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
     let inner = line.trim_start();
     let rest = inner.strip_prefix(marker)?;
@@ -149,7 +153,7 @@ fn without_padding(lines: &[(String, Place)], padding: &str) -> Result<String, C
         if number > 0 {
             text.push('\n');
         }
-        // An empty line needs no spaces.
+        // An empty line needs no indentation.
         if !line.is_empty() {
             let rest = line.strip_prefix(padding);
             text += rest.ok_or_else(|| Problem::Padding(padding.to_owned()).at(place))?;
@@ -181,7 +185,7 @@ mod tests {
         words(&characters(&Arc::from("Caddyfile"), text, &Nothing)?)
     }
 
-    /// Words as `line:column:text`, quoted ones with `"`, the first of a line with `>`.
+    /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.
     fn said(text: &str) -> Vec<String> {
         let said = |word: &Word| {
             let (begin, quote) =

@@ -1,5 +1,5 @@
-//! Reads a Caddyfile: words, directives, blocks, snippets and imports, each with its place; and says what it means here. See
-//! `OVERVIEW.md`.
+//! Parses a Caddyfile, with snippets, imports and source locations, and translates it into twinsite's
+//! settings. See `OVERVIEW.md`.
 
 mod adapt;
 mod document;
@@ -21,17 +21,18 @@ pub use wishes::Wishes;
 
 use std::sync::Arc;
 
-/// What a Caddyfile may refer to beside itself.
+/// Access to the environment variables and files that a Caddyfile refers to.
 pub trait Surroundings {
     /// The value of an environment variable, if it is set.
     fn variable(&self, name: &str) -> Option<String>;
 
-    /// The files that a path or a pattern with `*` names, as seen from the file that imports them: each with its name for
-    /// people and its text. In the order of their names. Says in a few words why not, if they cannot be read.
+    /// Returns the display name and text of each file that a path or `*` pattern matches, sorted by name.
+    ///
+    /// The pattern is relative to the importing file `from`. The error is a short reason why the files cannot be read.
     fn files(&self, pattern: &str, from: &str) -> Result<Vec<(String, String)>, String>;
 }
 
-/// Reads a Caddyfile; `name` is what messages call it.
+/// Parses a Caddyfile. `name` is the file name for messages.
 pub fn read(name: &str, text: &str, surroundings: &dyn Surroundings) -> Result<Document, CaddyfileError> {
     let file: Arc<str> = Arc::from(name);
     let words = lexer::words(&text::characters(&file, text, surroundings)?)?;

@@ -1,4 +1,4 @@
-//! Puts words together: options, snippets, sites, directives and their blocks.
+//! Parses words into options, snippets, sites, directives and blocks.
 
 use crate::Surroundings;
 use crate::document::{Directive, Document, Site, Word};
@@ -6,10 +6,10 @@ use crate::error::{CaddyfileError, Problem};
 use crate::import::Imports;
 use std::collections::VecDeque;
 
-/// Blocks within blocks.
+/// Maximum nesting depth of blocks.
 const DEPTH_MAX: usize = 32;
 
-/// Reads one file after the other into one document.
+/// Parses a file and its imports into one document.
 pub(crate) struct Parser<'s> {
     imports: Imports<'s>,
     words: VecDeque<Word>,
@@ -20,7 +20,7 @@ impl<'s> Parser<'s> {
         Self { imports: Imports::new(surroundings), words: VecDeque::new() }
     }
 
-    /// All of them.
+    /// Parses all words.
     pub(crate) fn document(mut self, words: Vec<Word>) -> Result<Document, CaddyfileError> {
         self.words = words.into();
         let mut document = Document::default();
@@ -49,17 +49,17 @@ impl<'s> Parser<'s> {
         Ok(document)
     }
 
-    /// Whether the next word is in the line of those before it.
+    /// Whether the next word is on the current line.
     fn line_goes_on(&self) -> bool {
         self.words.front().is_some_and(|word| !word.begins_line)
     }
 
-    /// The next word, if it is in the line of those before it.
+    /// Takes the next word if it is on the current line.
     fn next_of_line(&mut self) -> Option<Word> {
         if self.line_goes_on() { self.words.pop_front() } else { None }
     }
 
-    /// Puts what is imported at the front. Its line must hold nothing else, as everywhere.
+    /// Replaces an `import` line with the imported words. Like any directive, the import takes its whole line.
     fn import_here(&mut self) -> Result<(), CaddyfileError> {
         let import = self.directive_words()?;
         let imported = self.imports.resolve(&import)?;
@@ -73,7 +73,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// `(name) { ... }`: kept as words, to be read where they are imported.
+    /// Parses `(name) { ... }`. The body stays a list of words, which is parsed at each import.
     fn snippet(&mut self) -> Result<(), CaddyfileError> {
         let Some(header) = self.words.pop_front() else { return Ok(()) };
         let name = header.text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
@@ -86,7 +86,7 @@ impl<'s> Parser<'s> {
         self.imports.define(name, &header, inner)
     }
 
-    /// `address[, address] { ... }`, or the same without braces to the end of the file.
+    /// Parses `address[, address] { ... }`, or a site without braces, which extends to the end of the file.
     fn site(&mut self) -> Result<Site, CaddyfileError> {
         let mut addresses: Vec<Word> = Vec::new();
         let mut another = true;
@@ -129,7 +129,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// What a site without braces has.
+    /// Parses the directives of a site without braces.
     fn rest_of_file(&mut self) -> Result<Vec<Directive>, CaddyfileError> {
         let mut directives = Vec::new();
         while let Some(word) = self.words.front() {
@@ -144,7 +144,7 @@ impl<'s> Parser<'s> {
         Ok(directives)
     }
 
-    /// The directives up to the end of a block that has begun.
+    /// Parses the directives of an open block, up to its end.
     fn block(&mut self, begin: &Word, depth: usize) -> Result<Vec<Directive>, CaddyfileError> {
         if depth > DEPTH_MAX {
             return Err(Problem::BlocksTooDeep(DEPTH_MAX).at(&begin.place));
@@ -166,7 +166,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// One directive; none where something else was imported in its place.
+    /// Parses one directive. Returns `None` after expanding an import.
     fn directive(&mut self, depth: usize) -> Result<Option<Directive>, CaddyfileError> {
         let Some(name) = self.words.pop_front() else { return Ok(None) };
         if name.is_begin() {
@@ -198,7 +198,7 @@ impl<'s> Parser<'s> {
         Ok(Some(directive))
     }
 
-    /// After the end of a block a line may only end another.
+    /// Checks that only another `}` follows a `}` on its line.
     fn check_end(&self) -> Result<(), CaddyfileError> {
         match self.words.front() {
             Some(word) if !word.begins_line && !word.is_end() => {
@@ -208,7 +208,7 @@ impl<'s> Parser<'s> {
         }
     }
 
-    /// The words of a line, with those of its block: what an `import` is made of.
+    /// Takes the words of an `import`: its line and its block.
     fn directive_words(&mut self) -> Result<Vec<Word>, CaddyfileError> {
         let mut words: Vec<_> = self.words.pop_front().into_iter().collect();
         while let Some(word) = self.next_of_line() {
@@ -227,7 +227,7 @@ impl<'s> Parser<'s> {
         Ok(words)
     }
 
-    /// The words of a block that has begun, without its end, which is passed.
+    /// Consumes an open block and returns its words without the closing brace.
     fn words_of_block(&mut self, begin: &Word) -> Result<Vec<Word>, CaddyfileError> {
         let (mut inner, mut depth) = (Vec::new(), 1_usize);
         while let Some(word) = self.words.pop_front() {
@@ -243,7 +243,7 @@ impl<'s> Parser<'s> {
     }
 }
 
-/// A word that is meant to be followed by a block, and is not.
+/// Rejects `word{`, which lacks the space before the brace.
 fn check_brace(word: &Word) -> Result<(), CaddyfileError> {
     let forgot = !word.is_quoted && word.text.len() > 1 && word.text.ends_with('{');
     if forgot { Err(Problem::BeginWithoutSpace(word.text.clone()).at(&word.place)) } else { Ok(()) }
@@ -290,7 +290,7 @@ mod tests {
         line(directive)
     }
 
-    /// A document in one line.
+    /// Formats a document as one line.
     fn said(text: &str) -> String {
         let document = read(text).unwrap();
         let mut parts: Vec<String> =

@@ -1,16 +1,16 @@
-//! Where something is written.
+//! Source locations.
 
 use std::fmt;
 use std::sync::Arc;
 
-/// A place in a file, both counting from 1. Columns count characters.
+/// A position in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// The file, as people call it.
+    /// The file name for messages.
     pub file: Arc<str>,
     /// The line.
     pub line: usize,
-    /// The character in it.
+    /// The column.
     pub column: usize,
 }
 

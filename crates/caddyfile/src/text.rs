@@ -1,22 +1,23 @@
-//! The text before it is cut into words: each character with its place, and environment variables put in.
+//! Preprocesses the text for the lexer: expands environment variables and gives each character its source location.
 
 use crate::Surroundings;
 use crate::error::{CaddyfileError, Problem};
 use crate::place::Place;
 use std::sync::Arc;
 
-/// The longest text, in bytes, with the values of its variables.
+/// Maximum size of a text in bytes, including the values of its variables.
 const BYTES_MAX: usize = 1 << 20;
 
-/// A character and where it was written; one of a variable's value is where the variable is.
+/// A character and its source location. Characters of a variable's value have the location of the variable.
 #[derive(Debug, Clone)]
 pub(crate) struct Character {
     pub(crate) is: char,
     pub(crate) place: Place,
 }
 
-/// All characters, with `{$NAME}` and `{$NAME:default}` replaced. Like Caddy, everywhere, also in quotations and comments; a
-/// value is not looked through again.
+/// Returns all characters, with `{$NAME}` and `{$NAME:default}` expanded.
+///
+/// As in Caddy, variables are also expanded in quotations and comments, and values are not expanded again.
 pub(crate) fn characters(
     file: &Arc<str>,
     text: &str,
@@ -50,7 +51,7 @@ pub(crate) fn characters(
     Ok(all)
 }
 
-/// A variable that is not set is its default, or nothing.
+/// Returns the value of a variable. An unset variable gives its default, or an empty string.
 fn value(named: &str, surroundings: &dyn Surroundings) -> String {
     let (name, default) = named.split_once(':').unwrap_or((named, ""));
     surroundings.variable(name).unwrap_or_else(|| default.to_owned())

@@ -3,16 +3,15 @@
 use std::collections::BTreeMap;
 use twinsite_model::SiteName;
 
-/// What the Caddyfile does not know and whoever adapts it does.
+/// Settings from the operator that a Caddyfile does not contain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Wishes {
-    /// The site of each upstream that is named here by its `host:port`.
+    /// Explicit sites of upstreams, by `host:port`.
     pub upstream_sites: BTreeMap<String, SiteName>,
-    /// The sites that there are; an upstream whose host begins with the name of one is at that one.
+    /// The cluster's sites. An upstream whose host name starts with a site's name belongs to that site.
     pub known_sites: Vec<SiteName>,
     /// The site of all other upstreams.
     pub site: Option<SiteName>,
-    /// Leaves Socket.IO to the client's address where the Caddyfile does, although people in one room may then be on
-    /// different instances.
+    /// Keeps `ip_hash` on Socket.IO routes, although members of one room may then reach different instances.
     pub keep_ip_hash: bool,
 }

@@ -1,4 +1,4 @@
-//! Makes connections.
+//! Opens connections.
 
 use crate::discovery::{Discovered, speaks_http2};
 use crate::names::Names;
@@ -18,16 +18,16 @@ use twinsite_model::spec::UpstreamProtocol;
 /// Time after which the next address of a name is tried in parallel (RFC 8305 section 8).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// What a connection is for.
+/// The intended use of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
-    /// Requests and their answers.
+    /// Ordinary requests and responses.
     Requests,
-    /// A request that becomes something else: always in HTTP/1.1.
+    /// A protocol upgrade, which always uses HTTP/1.1.
     Upgrade,
 }
 
-/// What is to be spoken on a connection.
+/// The HTTP version to use on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Spoken {
     /// HTTP/1.1.
@@ -36,32 +36,32 @@ pub enum Spoken {
     Http2,
 }
 
-/// Why there is no connection.
+/// Reasons for which a connection attempt fails.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// The name stands for nothing.
+    /// The name did not resolve.
     #[error("{host} is not known: {why}")]
     Unresolved {
         /// The name.
         host: String,
-        /// What the resolver said.
+        /// The resolver's error.
         why: String,
     },
-    /// Nobody takes it.
+    /// The TCP connection failed.
     #[error("{0}")]
     Refused(#[from] io::Error),
-    /// It took too long.
+    /// The connection attempt timed out.
     #[error("not connected within {0:?}")]
     Late(Duration),
     /// The TCP connection is open, and the TLS or HTTP/2 handshake timed out.
     #[error("no handshake within {0:?}")]
     HandshakeTimeout(Duration),
-    /// There is no trust, or nobody who speaks TLS.
+    /// The certificate is not trusted, or the peer does not support TLS.
     #[error("TLS: {0}")]
     Tls(String),
 }
 
-/// Makes connections, and remembers what it found out.
+/// Opens connections. Caches resolved addresses, TLS configurations and HTTP/2 support.
 #[derive(Debug, Default)]
 pub struct Connector {
     dial: DialMap,
@@ -71,12 +71,13 @@ pub struct Connector {
 }
 
 impl Connector {
-    /// With translations of addresses.
+    /// Creates a connector that translates addresses with `dial`.
     pub fn new(dial: DialMap) -> Self {
         Self { dial, ..Self::default() }
     }
 
-    /// A connector for outside services. It keeps their last known addresses for good, because the resolver may be at the lost site.
+    /// A connector for external services. It keeps their last known addresses indefinitely, because the
+    /// resolver may be at the failed site.
     pub fn persistent() -> Self {
         Self { names: Names::persistent(), ..Self::default() }
     }
@@ -92,22 +93,22 @@ impl Connector {
         Ok(self.connect(&Target::in_clear(address), Purpose::Requests, timeout).await?.0)
     }
 
-    /// Whether HTTP/2 may be spoken there, as far as is known.
+    /// Whether the target is configured for h2c and is not known to lack HTTP/2.
     pub fn may_speak_http2(&self, target: &Target) -> bool {
         target.protocol == UpstreamProtocol::H2c && self.discovered.known(&target.address) != Some(false)
     }
 
-    /// What was found out about somebody may not be so any more.
+    /// Invalidates the cached addresses and HTTP/2 support of a target.
     pub fn doubt(&self, target: &Target) {
         self.names.doubt(&target.address);
         self.discovered.forget(&target.address);
     }
 
-    /// A new connection, everything within `within`, and what is to be spoken on it.
+    /// Opens a connection and returns it with its HTTP version. `within` limits all steps together.
     ///
     /// # Errors
     ///
-    /// See [`ConnectError`]. The last one, where there are several addresses.
+    /// See [`ConnectError`]. If the name has several addresses, the last error is returned.
     pub async fn connect(
         &self,
         target: &Target,
@@ -124,7 +125,7 @@ impl Connector {
             Err(_) => Err(ConnectError::Late(within)),
         };
         if connected.is_err() {
-            // It may have moved, or become another program.
+            // The upstream may have moved, or another program may now serve the port.
             self.doubt(target);
         }
         connected
@@ -153,14 +154,14 @@ impl Connector {
         }
     }
 
-    /// Asks whether HTTP/2 is spoken at all; the connection that was used for it is given up.
+    /// Probes for HTTP/2 support on `asked`, discards that connection, and opens a new one.
     async fn discover(
         &self,
         target: &Target,
         asked: TcpStream,
         within: Duration,
     ) -> Result<(Stream, Spoken), ConnectError> {
-        // The rest of the time is for the connection that is used.
+        // The other half of the time is reserved for the real connection.
         let said = speaks_http2(asked, within / 2).await?;
         if let Some(speaks) = said
             && self.discovered.note(&target.address, speaks)
@@ -168,10 +169,10 @@ impl Connector {
         {
             tracing::warn!(
                 upstream = target.address,
-                "it is to speak HTTP/2 in clear (`protocol = \"h2c\"`) and does not: HTTP/1.1 is used"
+                "upstream does not support HTTP/2 in cleartext (`protocol = \"h2c\"`); falling back to HTTP/1.1"
             );
         }
-        // Who says nothing is spoken to in HTTP/1.1 this time, and asked again the next.
+        // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
         Ok((Stream::Left(self.reach(target, within).await?), spoken(said == Some(true))))
     }
 
@@ -203,7 +204,7 @@ async fn first_that_takes(
             biased;
             result = attempts.next() => match result {
                 Some(Ok(stream)) => {
-                    drop(stream.set_nodelay(true)); // only a matter of speed
+                    drop(stream.set_nodelay(true)); // affects only latency
                     return Ok(stream);
                 }
                 Some(Err(refused)) => error = ConnectError::Refused(refused),
@@ -229,7 +230,7 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(10);
 
-    /// A server with a certificate for this name; its certificate as PEM.
+    /// Starts a server with a certificate for this name. Returns its address and the certificate as PEM.
     async fn tls_server(name: &str) -> (String, String) {
         let CertifiedKey { cert, signing_key } = generate_simple_self_signed([name.to_owned()]).unwrap();
         let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
@@ -336,7 +337,7 @@ mod tests {
     async fn every_address_of_a_name_is_tried() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let good = listener.local_addr().unwrap();
-        // Bound and not listening: refused.
+        // A closed port refuses connections.
         let closed = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let bad = closed.local_addr().unwrap();
         drop(closed);
@@ -372,7 +373,7 @@ mod tests {
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         let address = listener.local_addr().unwrap();
         let mut waiting = Vec::new();
-        // Each attempt that is still taken is kept; the first that is not shows that the queue is full.
+        // Keep each accepted attempt open. The first failure shows that the queue is full.
         while let Ok(stream) = std::net::TcpStream::connect_timeout(&address, Duration::from_millis(300)) {
             waiting.push(stream);
             assert!(waiting.len() < 64, "the queue is never full");

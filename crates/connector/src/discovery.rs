@@ -1,6 +1,7 @@
-//! Whether somebody speaks HTTP/2 in clear without having been asked in HTTP/1.1 first ("prior knowledge", RFC 9113 section
-//! 3.3). Who is configured to and does not (Node's `http` server, of which the service's own documents say that it does) would
-//! answer every request with an error.
+//! Detects whether an upstream supports cleartext HTTP/2 with prior knowledge (RFC 9113 section 3.3).
+//!
+//! An upstream that is configured for it but lacks it would fail every request. Node's `http` server is an
+//! example, although the service's own documentation claims support.
 
 use std::collections::HashMap;
 use std::io;
@@ -9,16 +10,17 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 
-/// What a client says first, and its settings: none (RFC 9113 section 3.4).
+/// The client connection preface with an empty SETTINGS frame (RFC 9113 section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// The kind of frame that a server must begin with.
+/// The frame type that a server must send first.
 const SETTINGS: u8 = 4;
-/// How long an answer is waited for at most: who speaks HTTP/2 says so at once.
+/// Maximum wait for a response. An HTTP/2 server responds immediately.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// How long it is remembered that somebody does not: it may have become another program.
+/// How long a negative result is cached. Another program may later serve the address.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Asks, on a connection that is of no more use afterwards. None if nothing is said within `patience`, a second at most.
+/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within `patience`
+/// or one second, whichever is shorter.
 pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     patience: Duration,
@@ -28,13 +30,13 @@ pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     let mut head = [0; 9];
     match timeout(PATIENCE.min(patience), stream.read_exact(&mut head)).await {
         Ok(Ok(_)) => Ok(Some(head[3] == SETTINGS && head[5..] == [0; 4])),
-        // It hung up.
+        // The peer closed the connection.
         Ok(Err(_)) => Ok(Some(false)),
         Err(_) => Ok(None),
     }
 }
 
-/// What was found out, by address.
+/// Cached probe results by address.
 #[derive(Debug, Default)]
 pub(crate) struct Discovered(Mutex<HashMap<String, (Instant, bool)>>);
 
@@ -45,7 +47,7 @@ impl Discovered {
         (*speaks || Instant::now() < *since + REMEMBERED).then_some(*speaks)
     }
 
-    /// Whether it is news.
+    /// Stores a result and returns whether it is new or changed.
     pub(crate) fn note(&self, address: &str, speaks: bool) -> bool {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let former = known.insert(address.to_owned(), (Instant::now(), speaks));
@@ -68,7 +70,7 @@ mod tests {
             there.read_exact(&mut asked).await.unwrap();
             assert_eq!(asked, PREFACE);
             there.write_all(answer).await.unwrap();
-            let _silent = (!answer.is_empty()).then_some(there); // else it hangs up
+            let _silent = (!answer.is_empty()).then_some(there); // otherwise the connection closes
             std::future::pending::<()>().await;
         };
         tokio::select! {
@@ -105,7 +107,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever somebody says: only settings of the connection are HTTP/2, and less than a head is none.
+        /// For any response, only a SETTINGS frame on stream 0 means HTTP/2. A partial frame header does not.
         #[test]
         fn fuzz_discovery(bytes in twinsite_fuzz::mutated(vec![
             b"\0\0\x06\x04\0\0\0\0\0\0\x03\0\0\0\x64".to_vec(),

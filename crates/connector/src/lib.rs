@@ -1,16 +1,16 @@
 //! Outgoing connections to upstreams, providers and webhooks: name resolution, TLS and the HTTP version.
 //!
-//! Requests and probes go the same way, so that what is probed is what is used.
+//! Requests and probes share this code, so that probes test the path that requests use.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `target` | an upstream, as far as reaching it goes |
-//! | `names` | addresses of names: asked for again and again, and the last good answer kept for a while |
-//! | `trust` | what an upstream's certificate must be |
-//! | `pem` | what is wrong with a file of certificates or keys, without telling what is in it |
-//! | `discovery` | whether somebody who should speak HTTP/2 in clear does |
+//! | `target` | the address, protocol and TLS settings of an upstream |
+//! | `names` | DNS cache that refreshes often and falls back to the last good result |
+//! | `trust` | verification of upstream certificates |
+//! | `pem` | error messages for certificate and key files that do not reveal their content |
+//! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
 //! | `request` | one HTTP request on a connection of its own |
-//! | `connector` | all of it together: a [`Stream`] |
+//! | `connector` | combines these to open a [`Stream`] |
 
 mod connector;
 mod discovery;

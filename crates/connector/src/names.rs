@@ -1,5 +1,5 @@
-//! The addresses of a name. Every WebSocket needs a connection of its own, and must not wait for a resolver that is slow, nor
-//! be refused because of one that is broken.
+//! DNS cache. Every WebSocket needs its own connection, which must not wait for a slow resolver or fail
+//! because of a broken one.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -8,13 +8,13 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, timeout};
 
-/// How long an answer is believed.
+/// Time until a result is looked up again.
 const FRESH: Duration = Duration::from_secs(5);
-/// How long the last good answer stands in for one that does not come.
+/// How long the last good result is used while lookups fail.
 const KEPT: Duration = Duration::from_hours(1);
-/// How long a resolver may take.
+/// Timeout of a lookup.
 const LOOKUP: Duration = Duration::from_secs(2);
-/// Addresses of one name that are tried.
+/// Maximum number of addresses that are tried for one name.
 const ADDRESSES_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -22,7 +22,7 @@ struct Answer {
     addresses: Arc<[SocketAddr]>,
     /// When it was last confirmed.
     since: Instant,
-    /// When it is to be asked for again.
+    /// Time of the next lookup.
     again: Instant,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct Names {
 }
 
 impl Names {
-    /// A cache whose last good answers never expire.
+    /// A cache whose last good results never expire.
     pub(crate) fn persistent() -> Self {
         Self { is_persistent: true, ..Self::default() }
     }
@@ -50,7 +50,7 @@ impl Names {
                 if now < known.again {
                     return Ok(Arc::clone(&known.addresses));
                 }
-                known.again = now + LOOKUP; // one asks, and the others go on with what is known
+                known.again = now + LOOKUP; // one caller refreshes; the others use the cache
             }
         }
         let found = match timeout(LOOKUP, lookup_host(name)).await {
@@ -67,20 +67,20 @@ impl Names {
         Ok(found)
     }
 
-    /// What was last known, if that is not too long ago. It is asked for again after a while, not by each connection.
+    /// Returns the last good result unless it has expired. Delays the next lookup, so that not every connection retries it.
     fn last_good(&self, name: &str, why: String) -> Result<Arc<[SocketAddr]>, String> {
         let mut known = self.known();
         let now = Instant::now();
         let answer =
             known.get_mut(name).filter(|answer| self.keeps(answer, now)).ok_or_else(|| why.clone())?;
         if answer.again <= now {
-            tracing::warn!(name, why, "a name's last good addresses stand in for an answer");
+            tracing::warn!(name, why, "DNS lookup ended without an answer; using the last good addresses");
             answer.again = now + FRESH;
         }
         Ok(Arc::clone(&answer.addresses))
     }
 
-    /// Nobody answers at any of its addresses: it may have moved.
+    /// Forces a new lookup, because no address of the name responds and the host may have moved.
     pub(crate) fn doubt(&self, name: &str) {
         if let Some(answer) = self.known().get_mut(name) {
             answer.again = Instant::now();
@@ -101,7 +101,8 @@ impl Names {
     }
 }
 
-/// Both kinds in turns, beginning with the one that the system prefers: one of them may lead nowhere.
+/// Interleaves IPv4 and IPv6 addresses, because one family may be unreachable. Starts with the family that
+/// the system prefers.
 fn in_turns(addresses: Vec<SocketAddr>) -> Vec<SocketAddr> {
     let first = addresses.first().is_some_and(SocketAddr::is_ipv6);
     let (preferred, others): (Vec<_>, Vec<_>) =

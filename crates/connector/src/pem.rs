@@ -1,11 +1,11 @@
-//! Errors of PEM files in words that hold nothing of the file: it may be a private key, and the error goes to logs.
+//! Error messages for PEM files. They never quote the file, because it may be a private key and errors are logged.
 
 use rustls::pki_types::pem::Error;
 
-/// What is wrong with a PEM file.
+/// Describes a PEM error without quoting the file.
 pub fn pem_problem(error: &Error) -> String {
     match error {
-        // These two say what stands there, which may be the whole of a key without line ends.
+        // These two errors quote the line, which is the whole key if the line endings are missing.
         Error::MissingSectionEnd { .. } => {
             "a section begins and does not end; are the ends of its lines missing?".to_owned()
         }
@@ -35,7 +35,7 @@ mod tests {
         }
     }
 
-    /// The same key for all, so that a failure can be repeated.
+    /// A fixed key, so that a failure is reproducible.
     const KEY: &str = "-----BEGIN PRIVATE KEY-----\n\
         MC4CAQAwBQYDK2VwBCIEIJ1hsZ3v/VpguoRK9JLsLMREScVpezJpGXA7rAMcrn9g\n\
         -----END PRIVATE KEY-----\n";
@@ -43,7 +43,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// However a file is damaged: what is said of it holds nothing of the key, as text or as numbers.
+        /// For any damage to the file, the message contains no part of the key, as text or as numbers.
         #[test]
         fn fuzz_pem(bytes in twinsite_fuzz::mutated(vec![KEY.as_bytes().to_vec()])) {
             if let Err(error) = PrivateKeyDer::from_pem_slice(&bytes) {

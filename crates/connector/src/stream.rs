@@ -1,8 +1,8 @@
-//! A connection to an upstream: in clear, or what TLS makes of it.
+//! A connection to an upstream, in cleartext or over TLS.
 
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
-/// The connection: as it is, or inside TLS.
+/// A plain TCP stream or a TLS stream.
 pub type Stream = Either<TcpStream, Box<TlsStream<TcpStream>>>;

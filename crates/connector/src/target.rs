@@ -1,25 +1,25 @@
-//! An upstream, as far as reaching it goes.
+//! The connection settings of an upstream.
 
 use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
 
-/// Whom to connect to, and how.
+/// The address to connect to, and the protocol to use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Target {
     /// `host:port`.
     pub address: String,
-    /// What is spoken.
+    /// The configured protocol.
     pub protocol: UpstreamProtocol,
-    /// How its certificate is looked at, if it has one.
+    /// Certificate verification settings, used for HTTPS.
     pub tls: UpstreamTlsSpec,
 }
 
 impl Target {
-    /// The upstream of a specification.
+    /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
         Self { address: spec.address.clone(), protocol: spec.protocol, tls: spec.tls.clone() }
     }
 
-    /// Somebody who speaks HTTP/1.1 in clear.
+    /// Creates a target for cleartext HTTP/1.1.
     pub fn in_clear(address: impl Into<String>) -> Self {
         Self {
             address: address.into(),

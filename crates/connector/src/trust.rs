@@ -14,15 +14,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::spec::UpstreamTlsSpec;
 
-/// How long files of authorities are believed to be as they were read.
+/// Time until CA files are read again.
 const BELIEVED: Duration = Duration::from_secs(60);
 
-/// Configurations of TLS clients, by what was specified.
+/// Cache of TLS client configurations, by their settings.
 #[derive(Debug, Default)]
 pub(crate) struct Trust(Mutex<HashMap<UpstreamTlsSpec, (Instant, Arc<ClientConfig>)>>);
 
 impl Trust {
-    /// How to shake hands with a target, and the name that it must have.
+    /// Returns the TLS configuration for a target, and the name that its certificate must have.
     pub(crate) fn of(&self, target: &Target) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
         let host = target.tls.name.as_deref().unwrap_or(target.host());
         let name =
@@ -44,15 +44,15 @@ impl Trust {
 /// Reasons for which a TLS client cannot be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsSetupError {
-    /// A file of authorities cannot be used.
+    /// A CA file cannot be used.
     #[error("{}: {problem}; name a PEM file with the certificates of authorities", path.display())]
     Authorities {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The reason.
         problem: String,
     },
-    /// This host has none.
+    /// This host has no CA certificates.
     #[error(
         "this host knows no certificate authorities; install the package `ca-certificates`, or name a file"
     )]
@@ -102,12 +102,12 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
     if roots.is_empty() { Err(told("there is no certificate in it".to_owned())) } else { Ok(roots) }
 }
 
-/// What takes anybody's certificate.
+/// Returns a verifier that accepts any certificate.
 pub fn anybody(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(Anybody(provider))
 }
 
-/// Takes anybody's certificate, as `verify = false` says: what is said is hidden from listeners, and who hears it is not known.
+/// Accepts any certificate, for `verify = false`. The traffic is encrypted, but the peer is not authenticated.
 #[derive(Debug)]
 struct Anybody(Arc<CryptoProvider>);
 

@@ -1,4 +1,5 @@
-//! What meeting instances announce: read back from them, not remembered from what was written.
+//! Polls the address that each meeting instance announces. The value is read back from the instance, not
+//! remembered from the last write.
 
 use crate::cookies::CookieJar;
 use crate::exchange::{Answer, NoAnswer, get};
@@ -12,12 +13,12 @@ use twinsite_connector::{Connector, Target};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 
-/// After something was delivered, by whichever node, it is asked so many times as often, so many times.
+/// After any node delivers an announcement, `HURRIED` polls run this many times faster.
 const HURRY_FACTOR: u32 = 5;
 const HURRIED: u32 = 10;
-/// Where an instance says what it announces.
+/// The page at which an instance reports its announced address.
 const ANNOUNCED_PATH: &str = "/announced";
-/// No address is longer, and no name of one.
+/// Maximum length of an address or host name.
 const ANNOUNCED_BYTES_MAX: usize = 253;
 /// Longest pause between requests to an instance without the page. Each request may cost it a write to its session store.
 const BACKOFF_MAX: Duration = Duration::from_mins(5);
@@ -31,7 +32,7 @@ pub enum AnnouncedPage {
     Text(String),
 }
 
-/// Asks the instances until dropped.
+/// Polls the instances until dropped.
 pub struct ReadBack {
     targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>>,
     announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
@@ -40,7 +41,7 @@ pub struct ReadBack {
 }
 
 impl ReadBack {
-    /// Asks nobody yet.
+    /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap, every: Duration) -> Self {
         let targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>> = Arc::default();
         let (announced, soon, stop) =
@@ -51,7 +52,7 @@ impl ReadBack {
         Self { targets, announced, soon, _stop: stop.drop_guard() }
     }
 
-    /// Asks these from now on, by name.
+    /// Replaces the instances to poll.
     pub fn configure(&self, targets: Vec<(UpstreamName, Target)>) {
         *self.targets.lock().unwrap_or_else(PoisonError::into_inner) = targets.into_iter().collect();
         self.soon.notify_one();
@@ -62,7 +63,7 @@ impl ReadBack {
         self.announced.subscribe()
     }
 
-    /// Something was delivered: ask at once.
+    /// Polls immediately, because an announcement was delivered.
     pub fn read_soon(&self) {
         self.soon.notify_one();
     }

@@ -12,7 +12,7 @@ use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
 const HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
-/// Number of late checks in a row after which a connect timeout means a full accept queue, and no lost host.
+/// Number of consecutive late checks after which a connect timeout means a full accept queue, not a lost host.
 const LATE_BEFORE_FULL_QUEUE: u32 = 2;
 
 /// Kind of a failed check.

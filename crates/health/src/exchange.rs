@@ -22,7 +22,7 @@ pub(crate) struct Answer {
     pub(crate) body: Bytes,
 }
 
-/// Why there is none. Without numbers that change from one time to the next, so that equal failures compare equal.
+/// Reasons for which a request gets no response. They contain no varying numbers, so that equal failures compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NoAnswer {
     #[error("{host} is not known: {why}")]
@@ -50,7 +50,7 @@ pub(crate) enum Extent {
     Body,
 }
 
-/// Gets `path` from a target, to the last byte.
+/// Gets `path` from a target and reads the whole body.
 pub(crate) async fn get(
     connector: &Connector,
     target: &Target,
@@ -118,7 +118,7 @@ impl Get<'_> {
         tokio::pin!(answer);
         tokio::select! {
             answered = &mut answer => answered,
-            // The response has the outcome, also that of a failed connection.
+            // The response future also reports a failed connection.
             _ = connection => answer.await,
         }
     }

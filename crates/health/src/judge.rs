@@ -1,6 +1,6 @@
-//! Rise and fall: how many probes in a row change an opinion.
+//! Rise and fall: the number of consecutive probe results that changes the health status.
 
-/// Judges one upstream.
+/// Counts consecutive probe results of one upstream.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Judge {
     healthy: Option<bool>,
@@ -9,8 +9,8 @@ pub(crate) struct Judge {
 }
 
 impl Judge {
-    /// Takes the outcome of a probe; tells whether the opinion has changed. The streak begins anew with every outcome of
-    /// the other kind, so that interleaved ones never add up.
+    /// Records a probe result and returns whether the status changed. An opposite result restarts the streak,
+    /// so that interleaved results never add up.
     pub(crate) fn take(&mut self, good: bool, rise: u32, fall: u32) -> bool {
         if self.streak_good == good {
             self.streak = self.streak.saturating_add(1);
@@ -25,12 +25,12 @@ impl Judge {
         changes
     }
 
-    /// The opinion; none before the first one is reached.
+    /// Returns the status; `None` until the first threshold is reached.
     pub(crate) fn healthy(&self) -> Option<bool> {
         self.healthy
     }
 
-    /// Whether an opinion is being formed or doubted: then probes follow each other faster.
+    /// Whether the status is unknown or contradicts the last result. Probes then run more often.
     pub(crate) fn in_doubt(&self) -> bool {
         self.healthy != Some(self.streak_good)
     }

@@ -1,8 +1,8 @@
-//! What can be seen from here: how upstreams are, what floating IPs answer from outside, what meeting instances
-//! announce, and whether media reaches them.
+//! This node's probes: upstream health, external reachability of floating IPs, the addresses that meeting
+//! instances announce, and media reachability.
 //!
-//! Everything is a probe: a request at a steady pace with a deadline, whose result is published when it changes. What
-//! is published is this node's opinion; the verdict is the cluster's (`controller`).
+//! A probe is a periodic request with a deadline, and its result is published when it changes. The result is
+//! only this node's view. The cluster decides the verdict (`controller`).
 //!
 //! See `OVERVIEW.md`.
 

@@ -1,8 +1,8 @@
-//! Whether media that comes to a floating IP reaches its instance: datagrams to the last port of each instance, where the
-//! instance itself answers with its name.
+//! Probes whether media sent to a floating IP reaches its instance. A datagram goes to the last port of each
+//! instance, which responds with its name.
 //!
-//! What is asked is `twinsite-media 1 NONCE` and spaces up to 128 bytes, and what is answered `twinsite-media 1 NONCE NAME`: never
-//! longer than the question, so that nobody can have others flooded by it.
+//! The request is `twinsite-media 1 NONCE`, padded with spaces to 128 bytes. The response is `twinsite-media
+//! 1 NONCE NAME`. It is never longer than the request, so that it cannot amplify a flood.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,50 +17,50 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{FloatingIpName, UpstreamName};
 
-/// How often everything is asked.
+/// Probe interval.
 const EVERY: Duration = Duration::from_secs(5);
-/// The pause after a change, until the rules that follow from it are there.
+/// Delay after a change, so that the resulting rules are in place.
 const SOON: Duration = Duration::from_millis(300);
-/// How long one answer may take, and how often it is asked for: datagrams get lost.
+/// Timeout of one attempt. There are `TRIES` attempts, because datagrams can be lost.
 const PATIENCE: Duration = Duration::from_millis(700);
 const TRIES: usize = 3;
-/// Questions under way at once.
+/// Maximum number of concurrent probes.
 const AT_ONCE: usize = 32;
-/// The length of a question in bytes.
+/// Length of a request in bytes.
 const QUESTION_BYTES: usize = 128;
 const GREETING: &str = "twinsite-media 1";
 
-/// What is asked: an instance, through a floating IP.
+/// An instance to probe through a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MediaTarget {
     /// The floating IP.
     pub ip: FloatingIpName,
     /// The instance that should answer.
     pub upstream: UpstreamName,
-    /// Where.
+    /// The address and port to probe.
     pub address: SocketAddr,
 }
 
-/// What came of it.
+/// The result of a media probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MediaAnswer {
     /// The instance answered.
     Reached,
-    /// Its host did, and nobody is at the port there: the way is good, as far as can be told.
+    /// The host responded that the port is closed. The network path appears to work.
     Unattended,
     /// Another instance answered.
     Misled {
-        /// The name that it said.
+        /// The name in the response.
         by: String,
     },
-    /// Nobody answered.
+    /// No response arrived.
     Silent,
 }
 
-/// All answers.
+/// All probe results.
 pub type MediaAnswers = Arc<BTreeMap<(FloatingIpName, UpstreamName), MediaAnswer>>;
 
-/// Asks until dropped.
+/// Probes until dropped.
 pub struct MediaProbes {
     targets: Arc<Mutex<Vec<MediaTarget>>>,
     answers: watch::Sender<MediaAnswers>,
@@ -69,7 +69,7 @@ pub struct MediaProbes {
 }
 
 impl MediaProbes {
-    /// Asks nobody yet.
+    /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap) -> Self {
         let targets: Arc<Mutex<Vec<MediaTarget>>> = Arc::default();
         let (answers, soon, stop) =
@@ -80,7 +80,7 @@ impl MediaProbes {
         Self { targets, answers, soon, _stop: stop.drop_guard() }
     }
 
-    /// Asks these from now on.
+    /// Replaces the targets.
     pub fn configure(&self, targets: Vec<MediaTarget>) {
         let mut known = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
         if *known != targets {
@@ -89,12 +89,12 @@ impl MediaProbes {
         }
     }
 
-    /// An address has moved: ask again before long.
+    /// Probes again soon, because an address has moved.
     pub fn probe_soon(&self) {
         self.soon.notify_one();
     }
 
-    /// What each answered last.
+    /// Subscribes to the latest result for each target.
     pub fn answers(&self) -> watch::Receiver<MediaAnswers> {
         self.answers.subscribe()
     }
@@ -134,11 +134,11 @@ async fn ask_all(
     }
 }
 
-/// Asks whether an instance can be reached at a port.
+/// Probes whether an instance is reachable at a port.
 pub async fn ask(upstream: &UpstreamName, to: SocketAddr) -> MediaAnswer {
     let mut answer = MediaAnswer::Silent;
     for _ in 0..TRIES {
-        // From another port each time: what a router remembers of the last one may lead to a host that is gone.
+        // Each attempt uses a new source port, because a router's state for the previous port may point to a failed host.
         let asked = timeout(PATIENCE, exchange(upstream, to)).await;
         answer = match asked {
             Ok(Ok(answer)) => answer,
@@ -172,7 +172,7 @@ async fn exchange(upstream: &UpstreamName, to: SocketAddr) -> io::Result<MediaAn
     }
 }
 
-/// Who answered; none if this is no answer to the question.
+/// Returns the instance name in a response; `None` if the datagram is not a response to this request.
 fn read(answer: &[u8], nonce: &str) -> Option<String> {
     let answer = str::from_utf8(answer).ok()?;
     let name = answer.strip_prefix(GREETING)?.strip_prefix(' ')?.strip_prefix(nonce)?.strip_prefix(' ')?;

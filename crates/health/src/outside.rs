@@ -1,4 +1,4 @@
-//! What floating IPs answer from outside: the truth that counts, because it is what clients see.
+//! External probes of floating IPs. Their result is authoritative, because they take the same path as clients.
 
 use crate::exchange::get;
 use http::HeaderValue;
@@ -13,16 +13,16 @@ use twinsite_connector::{Connector, Purpose, Target};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, FloatingIpName, Incarnation, NodeId, Token};
 
-/// While an address is silent, probes come so many times as often.
+/// While an address is silent, probes run this many times faster.
 const SILENCE_FACTOR: u32 = 4;
 /// The shortest pause between probes.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
-/// The shortest pause between looks at the ports beside the one that is asked.
+/// The shortest pause between checks of the other ports.
 const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
-/// Where every node says who it is.
+/// The page at which every node identifies itself.
 const WHO_PATH: &str = "/.well-known/twinsite";
 
-/// What an address answered.
+/// The result of probing a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutsideAnswer {
     /// A node of a cluster answered.
@@ -33,21 +33,21 @@ pub enum OutsideAnswer {
         node: NodeId,
         /// The token under which it answers.
         token: Token,
-        /// Its life.
+        /// The node's incarnation.
         incarnation: Incarnation,
     },
-    /// Nobody did, or nobody who knows of twinsite.
+    /// No response arrived, or the response was not from twinsite.
     Silent {
         /// The silent port. `None`: the whole address.
         port: Option<u16>,
-        /// What happened instead, for people. Equal causes read equal.
+        /// Human-readable cause. Equal causes have equal text.
         detail: String,
     },
 }
 
 impl OutsideAnswer {
-    /// The answer as it counts for this cluster. Another one's node there, whatever it says of itself, is nobody: its
-    /// numbers mean something else.
+    /// Returns the result from the viewpoint of this cluster. A node of another cluster counts as silence,
+    /// because its ID and token have no meaning here.
     #[must_use]
     pub fn for_cluster(&self, ours: &ClusterName) -> Self {
         match self {
@@ -59,7 +59,7 @@ impl OutsideAnswer {
     }
 }
 
-/// All answers, by name.
+/// All probe results, by floating IP.
 pub type OutsideAnswers = Arc<BTreeMap<FloatingIpName, OutsideAnswer>>;
 
 /// Probes floating IPs until dropped.
@@ -85,7 +85,7 @@ struct Running {
 }
 
 impl OutsideProbes {
-    /// Nothing to probe yet.
+    /// Creates the prober, with no targets yet.
     pub fn start(dial: DialMap) -> Self {
         Self {
             connector: Arc::new(Connector::new(dial)),
@@ -94,7 +94,7 @@ impl OutsideProbes {
         }
     }
 
-    /// Probes these from now on.
+    /// Replaces the targets and the timing.
     pub fn configure(
         &self,
         interval: Duration,
@@ -130,12 +130,12 @@ impl OutsideProbes {
         }
     }
 
-    /// What each answered last.
+    /// Subscribes to the latest result for each address.
     pub fn answers(&self) -> watch::Receiver<OutsideAnswers> {
         self.answers.subscribe()
     }
 
-    /// Something happened to this address: look at once.
+    /// Probes this address immediately, because its state has changed.
     pub fn probe_soon(&self, ip: &FloatingIpName) {
         if let Some(probe) = self.running().get(ip) {
             probe.soon.notify_one();
@@ -182,7 +182,7 @@ async fn probe(
     }
 }
 
-/// The first of the other ports that accepts no connection.
+/// Returns a silent result for the first other port that rejects a connection.
 async fn closed_port(connector: &Connector, pace: &Pace) -> Option<OutsideAnswer> {
     for port in &pace.others {
         let target = Target::in_clear(SocketAddr::new(pace.address.ip(), *port).to_string());
@@ -251,7 +251,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whoever answers at the address: a node that says who it is, or nobody of ours.
+        /// Any response body parses to a node identity that round-trips, or to `None`.
         #[test]
         fn fuzz_answer_from_outside(bytes in twinsite_fuzz::mutated(vec![
             br#"{"cluster":"demo","node":"gra-1","node_id":1,"token":"1.7","incarnation":"00000000000000ff"}"#.to_vec(),

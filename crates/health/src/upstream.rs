@@ -13,37 +13,37 @@ use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
 
-/// While an opinion is formed or doubted, probes come so many times as often.
+/// While the status is unknown or in doubt, probes run this many times faster.
 const DOUBT_FACTOR: u32 = 4;
-/// The longest detail that is passed on, in bytes.
+/// Maximum length of a published detail, in bytes.
 const DETAIL_BYTES_MAX: usize = 160;
 
-/// What is probed.
+/// An upstream to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamTarget {
-    /// Its name.
+    /// The upstream's name.
     pub name: UpstreamName,
-    /// The way to it.
+    /// Connection settings.
     pub target: Target,
-    /// Its own probe settings.
+    /// Probe settings specific to this upstream.
     pub overrides: ProbeOverrides,
 }
 
 impl UpstreamTarget {
-    /// The upstream of a specification.
+    /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
         Self { name: spec.name.clone(), target: Target::of(spec), overrides: spec.health.clone() }
     }
 }
 
-/// This node's opinion of an upstream. Receivers are not notified of a change of the times alone.
+/// The health of an upstream as this node sees it. Receivers are not notified if only the times change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Opinion {
-    /// Whether it is well.
+    /// Whether the upstream is healthy.
     pub healthy: bool,
     /// Whether the last `fall` probes could not reach it.
     pub gone: bool,
-    /// Result of the newest probe, for people. Equal causes read equal.
+    /// Human-readable result of the newest probe. Equal causes have equal text.
     pub detail: String,
     /// Time of the newest probe result.
     pub probed_at: Instant,
@@ -51,7 +51,7 @@ pub struct Opinion {
     pub responded_at: Instant,
 }
 
-/// All opinions, by name. An upstream without one has not been probed often enough.
+/// The health status of each upstream. An upstream is absent until it has been probed often enough.
 pub type Opinions = Arc<BTreeMap<UpstreamName, Opinion>>;
 
 /// Probes every upstream until dropped.
@@ -70,7 +70,7 @@ struct Running {
 }
 
 impl UpstreamProbes {
-    /// Nothing to probe yet. `seed` makes the jitter of each node its own.
+    /// Creates the prober, with no targets yet. `seed` gives each node its own jitter.
     pub fn start(dial: DialMap, seed: u64) -> Self {
         Self {
             connector: Arc::new(Connector::new(dial)),
@@ -80,7 +80,7 @@ impl UpstreamProbes {
         }
     }
 
-    /// Probes these from now on. What did not change goes on undisturbed, and keeps its opinion.
+    /// Replaces the targets. An unchanged target keeps its running probe and its status.
     pub fn configure(&self, health: &HealthSpec, targets: Vec<UpstreamTarget>) {
         let mut running = self.running();
         let wanted: BTreeMap<_, _> =
@@ -121,12 +121,12 @@ impl UpstreamProbes {
         }
     }
 
-    /// What is thought of each.
+    /// Subscribes to the health status of each upstream.
     pub fn opinions(&self) -> watch::Receiver<Opinions> {
         self.opinions.subscribe()
     }
 
-    /// Real traffic failed there: look at once.
+    /// Brings the next probe forward, because a real request to this upstream failed.
     pub fn suspect(&self, name: &UpstreamName) {
         if let Some(probe) = self.running().get(name) {
             probe.suspect.notify_one();
@@ -180,7 +180,7 @@ impl Probe {
         }
     }
 
-    /// Suspicion hurries a probe, but never beyond the pace of doubt, however many requests fail.
+    /// Waits for a reported failure. A minimum pause limits the probe rate, however many requests fail.
     async fn after_suspicion(&self) {
         let least = self.health.interval.0 / DOUBT_FACTOR / 2;
         sleep(least).await;
@@ -193,13 +193,13 @@ impl Probe {
         base.mul_f64(0.9 + 0.2 * self.random.f64())
     }
 
-    /// Publishes the newest result. `changed`: it has changed `healthy`.
+    /// Publishes the newest result. `changed` is true if the result changed `healthy`.
     fn publish(&self, opinion: Opinion, changed: bool) {
         if changed {
             if opinion.healthy {
-                tracing::info!(upstream = %self.name, "answers its probes");
+                tracing::info!(upstream = %self.name, "upstream passes its probes");
             } else {
-                tracing::warn!(upstream = %self.name, detail = %opinion.detail, "fails its probes");
+                tracing::warn!(upstream = %self.name, detail = %opinion.detail, "upstream fails its probes");
             }
             metrics::gauge!("twinsite_upstream_probe_healthy", "upstream" => self.name.to_string())
                 .set(f64::from(u8::from(opinion.healthy)));
@@ -214,7 +214,7 @@ impl Probe {
     }
 }
 
-/// A result in words. One that contradicts the opinion is marked.
+/// Describes a result, and marks it if it contradicts the status.
 fn detail(healthy: bool, outcome: &Result<(), Failure>) -> String {
     let mark = if healthy == outcome.is_ok() { "" } else { "last probe: " };
     let mut detail = match outcome {

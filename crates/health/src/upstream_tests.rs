@@ -1,4 +1,4 @@
-//! Against a server that misbehaves as servers do.
+//! Tests of the probes against a misbehaving server.
 
 use super::*;
 use crate::check::{judge_handshake, judge_response};
@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use twinsite_model::spec::{ProbeKind, UpstreamProtocol};
 
-/// Answers each connection with what `answer` says for its request head; `None` hangs up.
+/// A test server that sends `answer(n)` on its nth connection and records the request heads.
 struct Server {
     address: String,
     heads: Arc<Mutex<Vec<String>>>,
@@ -257,7 +257,8 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
 proptest::proptest! {
     #![proptest_config(twinsite_fuzz::config())]
 
-    /// Whatever an upstream says of itself: no error is a success, and no status that is neither word nor number.
+    /// For any body, an error status code fails the check, and so does a `status` field that is an object, an
+    /// array or null.
     #[test]
     fn fuzz_health_answer(
         body in twinsite_fuzz::mutated(

@@ -1,5 +1,6 @@
-//! One line of JSON for each request, for those who look at what went wrong. It names no room: of paths, which may be names of
-//! rooms, and of queries only a number is written that is the same for the same path.
+//! The access log: one line of JSON per request, for troubleshooting.
+//!
+//! Paths and queries may contain room names, so they are not logged. A hash of the path is logged instead.
 
 use crate::client_address::Origin;
 use crate::facts::scheme_name;
@@ -17,24 +18,24 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::Duration;
 use twinsite_model::{ClusterName, RouteName, UpstreamName};
 
-/// Lines that wait for a slow disk; more are left out, and counted.
+/// Capacity of the queue for a slow disk. Further lines are dropped and counted.
 const LINES_MAX: usize = 8_192;
-/// How long a line may wait to be written.
+/// Idle time after which buffered lines are flushed.
 const FLUSH_EVERY: Duration = Duration::from_millis(200);
-/// How often it is looked whether the file was moved away.
+/// Interval between checks whether the file was rotated.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// What is written of a request.
+/// The log entry of one request.
 #[derive(Debug, Serialize)]
 pub(crate) struct Record {
-    /// When it came, in milliseconds since 1970.
+    /// Arrival time, in milliseconds since 1970.
     time_ms: u64,
     client: IpAddr,
     scheme: &'static str,
     version: &'static str,
     method: String,
     host: String,
-    /// The same for the same path.
+    /// Hash of the path.
     path_key: String,
     route: RouteName,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,7 +90,7 @@ pub(crate) struct AccessLog {
 }
 
 impl AccessLog {
-    /// Opens the file, and starts what writes to it. It ends when the last clone is dropped.
+    /// Opens the file and starts the writer thread. The thread ends when the last clone is dropped.
     pub(crate) fn start(path: &Path) -> io::Result<Self> {
         let file = Destination::open(path)?;
         let (lines, inbox) = sync_channel(LINES_MAX);
@@ -97,7 +98,7 @@ impl AccessLog {
         Ok(Self { lines, left_out: Arc::default() })
     }
 
-    /// Writes a line, unless too many wait already: a slow disk must not slow requests down.
+    /// Queues a line, or drops it if the queue is full, so that a slow disk never delays requests.
     pub(crate) fn write(&self, record: &Record) {
         let Ok(mut line) = serde_json::to_vec(record) else { return };
         line.push(b'\n');
@@ -108,7 +109,7 @@ impl AccessLog {
     }
 }
 
-/// A file that somebody may move away (`logrotate` does), after which a new one is begun.
+/// The log file. It is reopened after it has been moved, for example by `logrotate`.
 struct Destination {
     path: PathBuf,
     file: BufWriter<File>,
@@ -130,14 +131,14 @@ impl Destination {
                 Ok(line) => self.file.write_all(&line),
                 Err(RecvTimeoutError::Timeout) => self.file.flush(),
                 Err(RecvTimeoutError::Disconnected) => {
-                    drop(self.file.flush()); // nobody is left who could be told
+                    drop(self.file.flush()); // no caller is left to report an error to
                     return;
                 }
             };
             if let Err(error) = &written
                 && !complained
             {
-                tracing::warn!(path = %self.path.display(), %error, "the access log cannot be written; requests go on");
+                tracing::warn!(path = %self.path.display(), %error, "access log write failed; requests are not affected");
             }
             complained = written.is_err();
             if looked.elapsed() >= LOOK_EVERY {
@@ -151,7 +152,7 @@ impl Destination {
         if std::fs::metadata(&self.path).is_ok_and(|there| there.ino() == self.inode) {
             return;
         }
-        drop(self.file.flush()); // to the old one, as far as it goes
+        drop(self.file.flush()); // best effort, to the old file
         if let Ok(new) = Self::open(&self.path) {
             *self = new;
         }

@@ -1,4 +1,5 @@
-//! Who is let in: as many connections as the node allows and has descriptors for. Some of the others are told so.
+//! Admission control: limits connections by the configured maximum and the available descriptors. Some
+//! rejected clients get an overload response.
 
 use crate::descriptors::Descriptors;
 use std::io;
@@ -7,23 +8,23 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Seconds between two warnings of the same kind: what is said once for each connection only fills the disk.
+/// Seconds between two warnings of the same kind, because one per connection would fill the disk.
 const WARN_EVERY: u64 = 30;
 
-/// What is open on the node, against what may be.
+/// The node's counts of open connections and streams, and their limits.
 pub(crate) struct Admission {
     descriptors: Descriptors,
     connections: AtomicU32,
     goodbyes: AtomicU32,
-    /// Requests of HTTP/2 in flight: a connection may have many, each with an upstream's connection of its own.
+    /// HTTP/2 requests in flight. One connection may carry many, and each needs its own upstream connection.
     streams: AtomicU32,
-    /// The most connections, as it was when the last one came.
+    /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
     full: Seldom,
     exhausted: Seldom,
 }
 
-/// Counts one of something while it lives.
+/// Holds one unit of an admission counter until dropped.
 pub(crate) struct Taken {
     admission: Arc<Admission>,
     what: What,
@@ -36,13 +37,13 @@ enum What {
     Stream,
 }
 
-/// A connection's place among those of its core, and of the node.
+/// Counts one connection against its core and the node until dropped.
 pub(crate) struct Seat {
     core: Arc<AtomicU32>,
     taken: Taken,
 }
 
-/// Why clients are sent away: `proxy.connections_max`, or too few descriptors.
+/// Reasons for rejecting clients: `proxy.connections_max`, or too few descriptors.
 const BY_SPECIFICATION: &str = "connections_max";
 const BY_DESCRIPTORS: &str = "descriptors";
 
@@ -52,7 +53,7 @@ fn refusals(why: &'static str) -> metrics::Counter {
 
 impl Admission {
     pub(crate) fn new(descriptors: Descriptors) -> Arc<Self> {
-        // Prometheus sees no rise in a number that was not there before.
+        // Start at zero, because Prometheus sees no increase in a series that has just appeared.
         for why in [BY_SPECIFICATION, BY_DESCRIPTORS] {
             refusals(why).increment(0);
         }
@@ -67,8 +68,10 @@ impl Admission {
         })
     }
 
-    /// A place for a new connection, of which the specification allows `allowed`. If all are taken, one to say so, if
-    /// the client can be `told`. None if it is to be closed without a word.
+    /// Acquires a permit for a new connection. `allowed` is the limit from the specification.
+    ///
+    /// If the node is full, the permit is only for an overload response, provided that the last argument
+    /// allows one. `None` means that the connection must be closed without a response.
     pub(crate) fn seat(
         self: &Arc<Self>,
         core: &Arc<AtomicU32>,
@@ -88,12 +91,12 @@ impl Admission {
         Some(Seat { core: Arc::clone(core), taken })
     }
 
-    /// A place for a request of HTTP/2: there may be as many as connections.
+    /// Acquires a permit for an HTTP/2 request. The limit equals the connection limit.
     pub(crate) fn stream(self: &Arc<Self>) -> Option<Taken> {
         self.take(What::Stream, self.max.load(Ordering::Relaxed))
     }
 
-    /// Whether there is hardly a place left: then nobody keeps one without need.
+    /// Whether the node is nearly full. Idle connections are then closed.
     pub(crate) fn is_crowded(&self) -> bool {
         let max = self.max.load(Ordering::Relaxed);
         self.connections.load(Ordering::Relaxed) > max - max / 8
@@ -123,15 +126,15 @@ impl Admission {
         if by_specification {
             tracing::warn!(
                 open,
-                "the node is full: new clients are sent away; if its upstreams can take more, raise proxy.connections_max"
+                "the node is full: rejecting new clients; if the upstreams can take more, raise proxy.connections_max"
             );
         } else {
             let advice = self.descriptors.shortage(allowed).unwrap_or_default();
-            tracing::warn!(open, advice, "no descriptors left for clients: new ones are sent away");
+            tracing::warn!(open, advice, "no descriptors left for clients: rejecting new connections");
         }
     }
 
-    /// A connection could not even be accepted.
+    /// Counts and logs a failed `accept`.
     pub(crate) fn cannot_accept(&self, error: &io::Error) {
         metrics::counter!("twinsite_accept_failures_total", "at" => "proxy").increment(1);
         if self.exhausted.is_time() {
@@ -141,7 +144,7 @@ impl Admission {
 }
 
 impl Seat {
-    /// Whether it is there only to say that there is no other.
+    /// Whether this permit is only for an overload response.
     pub(crate) fn is_to_say_goodbye(&self) -> bool {
         self.taken.what == What::Goodbye
     }
@@ -159,10 +162,10 @@ impl Drop for Taken {
     }
 }
 
-/// When it is time to say something again.
+/// Limits the rate of a warning.
 struct Seldom {
     born: Instant,
-    /// Seconds since birth.
+    /// Earliest time of the next warning, in seconds since `born`.
     next: AtomicU64,
 }
 

@@ -1,13 +1,13 @@
-//! The right to answer at a floating IP.
+//! The lease check for traffic at a floating IP.
 
 use twinsite_model::{FloatingIpName, Token};
 
-/// Asked before every byte is read from or written to a client of a floating IP. One that was lost never comes back.
+/// Checks the lease before every read from and write to a client of a floating IP. A lost lease is never regained.
 pub trait Authority: Send + Sync + 'static {
     /// The address.
     fn ip(&self) -> &FloatingIpName;
-    /// The token under which it is held.
+    /// The token of the lease.
     fn token(&self) -> Token;
-    /// Whether it is still held, by the clock that counts through suspend.
+    /// Whether the lease is still held, by a clock that keeps running during suspend.
     fn holds(&self) -> bool;
 }

@@ -1,4 +1,4 @@
-//! Which upstream a request goes to.
+//! Load balancing: chooses the upstream for a request.
 
 use crate::table::{Route, RoutingTable, Upstream};
 use http::HeaderValue;
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use twinsite_model::spec::Balance;
 use twinsite_model::{FloatingIpName, RoomKey, UpstreamName, rendezvous};
 
-/// What this core remembers from one request to the next.
+/// The round-robin counter of one core.
 #[derive(Debug, Default)]
 pub(crate) struct Turns {
     round_robin: Cell<u32>,
@@ -19,8 +19,9 @@ impl Turns {
     }
 }
 
-/// The best upstream for a request that belongs to no room, leaving out those that were tried in vain. One that this node has
-/// left out for its failures is taken only if there is no other. `client` is the client's address as text.
+/// Chooses an upstream for a request without a room, skipping those already `tried`.
+///
+/// An upstream that this node has ejected is chosen only if no other is left. `client` is the client's address as text.
 pub(crate) fn choose<'a>(
     table: &'a RoutingTable,
     route: &'a Route,
@@ -48,7 +49,7 @@ fn one_of<'a>(
     client: &HeaderValue,
     turns: &Turns,
 ) -> Option<&'a Upstream> {
-    // Nearly always all are alike, and nothing needs to be weighed.
+    // Fast path: usually all weights are equal and no upstream is in slow start.
     let alike = !route.is_uneven && left.clone().all(|upstream| upstream.load.warmth.share().is_none());
     match route.balance {
         Balance::First => left.clone().next(),
@@ -60,7 +61,7 @@ fn one_of<'a>(
         }
         Balance::RoundRobin => by_weighted_turn(left, turns.next()),
         Balance::LeastConn => {
-            // The fewest for its weight: fractions compared without dividing.
+            // The fewest connections relative to weight. Cross-multiplication avoids a division.
             left.min_by(|one, other| {
                 let burden = |upstream: &Upstream| f64::from(upstream.load.open.load(Ordering::Relaxed) + 1);
                 let of = |one: &Upstream, other: &Upstream| burden(one) * share(other);
@@ -70,12 +71,12 @@ fn one_of<'a>(
     }
 }
 
-/// How much an upstream is to get: its weight, less while it is getting warm.
+/// Returns the effective weight of an upstream, which is reduced during slow start.
 fn share(upstream: &Upstream) -> f64 {
     f64::from(upstream.weight) * upstream.load.warmth.share().unwrap_or(1.0)
 }
 
-/// The place that a new room should get. The same on every node, whatever the client.
+/// Chooses the upstream for a new room. The result is the same on every node and for every client.
 pub(crate) fn place_of_room<'a>(
     table: &'a RoutingTable,
     route: &'a Route,
@@ -85,7 +86,7 @@ pub(crate) fn place_of_room<'a>(
     let tier = table.tiers(route, ip).next()?;
     let upstreams = tier.iter().map(|index| &table.upstreams[*index]);
     if route.is_uneven {
-        // Without a look at how warm each is: that differs from node to node.
+        // Ignores slow start, because its state differs from node to node.
         return rendezvous::choose_weighted(upstreams, |upstream| weighed(upstream), &room.0);
     }
     by_hash(upstreams, &room.0)
@@ -95,14 +96,15 @@ fn by_hash<'a>(candidates: impl Iterator<Item = &'a Upstream>, key: &[u8]) -> Op
     rendezvous::choose(candidates, |upstream| &*upstream.target.address, key)
 }
 
-/// By weight; of one that is getting warm only as large a part of those that it would get. Who has come to it stays.
+/// Hashes by weight. An upstream in slow start gets only a growing fraction of its keys, and a key that has
+/// reached it stays there.
 fn by_weighted_hash<'a>(
     candidates: impl Iterator<Item = &'a Upstream> + Clone,
     key: &[u8],
 ) -> Option<&'a Upstream> {
     let warm = candidates.clone().filter(|upstream| {
         let Some(share) = upstream.load.warmth.share() else { return true };
-        // Another number than the one that chooses, or those who score high would come first.
+        // Use a hash independent of the choosing hash, or high-scoring keys would be admitted first.
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share
     });
@@ -114,7 +116,7 @@ fn weighed(upstream: &Upstream) -> (&str, u32) {
     (&upstream.target.address, upstream.weight)
 }
 
-/// Turns in proportion to the shares: multiples of the golden ratio fall evenly over any division (Weyl's sequence).
+/// Weighted round robin. Multiples of the golden ratio spread evenly over any partition (Weyl sequence).
 fn by_weighted_turn<'a>(
     candidates: impl Iterator<Item = &'a Upstream> + Clone,
     turn: u32,

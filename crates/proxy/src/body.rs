@@ -1,4 +1,4 @@
-//! The body of an answer on its way to a client, and what is counted when it is over.
+//! The response body that is sent to a client, and the statistics recorded when it ends.
 
 use crate::access_log::{AccessLog, Record};
 use crate::compress::Encoder;
@@ -24,21 +24,21 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What is counted of a request once it is over.
+/// The data that is recorded when a request ends.
 pub(crate) struct Counting {
     pub(crate) tally: Arc<Tally>,
     pub(crate) core: usize,
     pub(crate) began: Instant,
     pub(crate) status: u16,
-    /// What is uploaded, if anything is.
+    /// Progress of the request body, if there is one.
     pub(crate) upload: Option<Upload>,
     pub(crate) bytes_out: u64,
-    /// What is written of it, and where, if anything is.
+    /// The access log entry and its log, if logging is on.
     pub(crate) logged: Option<Box<(Record, AccessLog)>>,
 }
 
 impl Counting {
-    /// It is over.
+    /// Records the finished request.
     fn count(self, now: Instant) {
         let bytes_in = self.upload.as_ref().map_or(0, Upload::bytes);
         let duration = now.saturating_duration_since(self.began);
@@ -53,7 +53,7 @@ impl Counting {
     }
 }
 
-/// Lives as long as an answer does.
+/// Guards and counters that live as long as the response.
 pub(crate) struct Attached {
     /// None before a route is found.
     pub(crate) counting: Option<Counting>,
@@ -62,7 +62,7 @@ pub(crate) struct Attached {
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
     pub(crate) waiting: Arc<crate::client_io::Waiting>,
-    /// With HTTP/2, how long its client may take nothing.
+    /// With HTTP/2, the timeout for a client that stops reading.
     pub(crate) stream: Option<Rc<StreamPatience>>,
 }
 
@@ -70,7 +70,7 @@ impl Drop for Attached {
     fn drop(&mut self) {
         let now = Instant::now();
         self.waiting.idle(now);
-        // Said, because both are there only to be dropped: first the upstream, then the request that waited for it.
+        // Both fields are only guards. Drop them explicitly: first the upstream, then the request that waited for it.
         drop(self.upstream.take());
         drop(self.request.take());
         if let Some(counting) = self.counting.take() {
@@ -79,18 +79,18 @@ impl Drop for Attached {
     }
 }
 
-/// An answer on its way to a client.
+/// The body of a response to a client.
 pub(crate) struct AnswerBody {
     source: Source,
     encoding: Option<Box<Encoding>>,
     attached: Attached,
 }
 
-/// An answer that is compressed as it goes.
+/// State of streaming compression.
 struct Encoding {
-    /// None when all of the body has gone out.
+    /// `None` once the whole body has been sent.
     encoder: Option<Encoder>,
-    /// What comes after it.
+    /// Trailers to send after the body.
     trailers: Option<Frame<Bytes>>,
 }
 
@@ -99,11 +99,11 @@ enum Source {
     Upstream { from: From, silence: Silence },
 }
 
-/// Where the body of an upstream's answer comes from.
+/// The source of an upstream's response body.
 pub(crate) enum From {
-    /// A connection that is this request's until all has come; none when it was given back.
+    /// A connection that this request holds until the body ends; `None` once it is back in the pool.
     Http1(Option<(Box<Http1>, Returning)>),
-    /// A stream, and its place among those of its connection.
+    /// An HTTP/2 body, and the guard that counts its stream on the connection.
     Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] Stream),
 }
 
@@ -116,7 +116,7 @@ impl From {
         }
     }
 
-    /// Gives its connection back when all has come.
+    /// Returns the connection to the pool once the body has ended.
     fn give_back_at_end(&mut self) {
         if let Self::Http1(held) = self
             && held.as_mut().is_some_and(|(connection, _)| connection.has_ended())
@@ -149,7 +149,7 @@ impl AnswerBody {
         Self { source: Source::Own(Full::new(bytes)), encoding: None, attached }
     }
 
-    /// Of an upstream, which may be silent for so long.
+    /// Wraps an upstream's body. `silence` is its idle timeout.
     pub(crate) fn upstream(mut from: From, silence: Duration, attached: Attached) -> Self {
         from.give_back_at_end();
         let silence = Silence::new(silence);
@@ -157,18 +157,18 @@ impl AnswerBody {
     }
 }
 
-/// Why an answer was cut off.
+/// The error that aborted a response.
 type AnswerError = Box<dyn StdError + Send + Sync>;
 
 impl AnswerBody {
-    /// What the answer is, for whoever counts it.
+    /// Records the response status for the statistics.
     pub(crate) fn answered(&mut self, status: StatusCode) {
         if let Some(counting) = &mut self.attached.counting {
             counting.status = status.as_u16();
         }
     }
 
-    /// The same, compressed.
+    /// Compresses this body with `encoder`.
     pub(crate) fn through(mut self, encoder: Encoder) -> Self {
         self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None }));
         self
@@ -192,8 +192,8 @@ impl AnswerBody {
         }
     }
 
-    /// What the source gives, compressed. What it gives goes out when it has no more for the moment, so that nobody waits
-    /// for what is there.
+    /// Polls the source and compresses its data. Flushes when the source is pending, so that the client never
+    /// waits for data that has already arrived.
     fn poll_encoded(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
         loop {
             let is_over = self.encoding.as_ref().is_none_or(|encoding| encoding.encoder.is_none());

@@ -1,4 +1,4 @@
-//! Whose request it is, behind proxies whose word counts.
+//! Determines the client address of a request behind trusted proxies.
 
 use crate::headers::{FORWARDED_FOR, FORWARDED_PROTO};
 use http::header::{HeaderMap, HeaderValue};
@@ -10,16 +10,16 @@ use twinsite_model::spec::{Cidr, Scheme};
 pub(crate) struct Origin {
     /// The client.
     pub(crate) client: IpAddr,
-    /// The port at which its connection came in here.
+    /// The local port of the connection.
     pub(crate) port: u16,
-    /// Whether a trusted proxy brought it, so that what it says of scheme, host and port counts too.
+    /// Whether a trusted proxy sent the request. Its forwarded scheme, host and port are then trusted too.
     pub(crate) is_trusted: bool,
-    /// How the client came: here, or to the trusted proxy.
+    /// The scheme that the client used, towards this node or towards the trusted proxy.
     pub(crate) scheme: Scheme,
 }
 
 impl Origin {
-    /// Of a request on this connection, which came in at this port and in this way.
+    /// Determines the origin of a request from its headers and its connection's peer address, port and scheme.
     pub(crate) fn of(
         connection: IpAddr,
         port: u16,
@@ -41,9 +41,11 @@ impl Origin {
     }
 }
 
-/// The client's address: that of the connection, unless a trusted proxy made it; then, from the right, the first that
-/// `X-Forwarded-For` names and that is no trusted proxy itself. Whatever is further to the left anybody may have written. A
-/// name that is no address ends the search: what a trusted proxy does not know nobody knows.
+/// Returns the client address: the connection's peer, unless that is a trusted proxy.
+///
+/// Behind a trusted proxy, the client is the rightmost `X-Forwarded-For` entry that is not itself a trusted
+/// proxy. Entries further left can be forged. An entry that is not an address ends the search, because no
+/// entry beyond it can be verified.
 fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
     let mut client = connection;
     let is_trusted = |address: IpAddr| trusted.iter().any(|prefix| prefix.contains(address));
@@ -60,7 +62,8 @@ fn client(connection: IpAddr, headers: &HeaderMap, trusted: &[Cidr]) -> IpAddr {
     client
 }
 
-/// An address, with a port or without: `192.0.2.1`, `192.0.2.1:4711`, `2001:db8::1`, `[2001:db8::1]`, `[2001:db8::1]:4711`.
+/// Parses an address with an optional port: `192.0.2.1`, `192.0.2.1:4711`, `2001:db8::1`, `[2001:db8::1]`,
+/// `[2001:db8::1]:4711`.
 fn address(word: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(word).ok()?.trim_matches([' ', '\t']);
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
@@ -142,7 +145,7 @@ mod tests {
     }
 
     proptest! {
-        /// Whatever a client writes before it, the proxy's own word decides.
+        /// The entry from the trusted proxy wins over any text that the client put before it.
         #[test]
         fn a_client_cannot_choose_its_address(written in "[ -~]{0,40}") {
             let line = format!("{written}, 198.51.100.1");
@@ -153,7 +156,7 @@ mod tests {
     proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whoever is taken for the client was named by somebody trusted: all whom the line names after it are.
+        /// The chosen client was named by a trusted proxy: all entries to its right are trusted.
         #[test]
         fn fuzz_forwarded_for(line in twinsite_fuzz::mutated(
             ["203.0.113.9, 198.51.100.1:80, 10.0.0.2", "[2001:db8:2::7]:443,10.0.0.3", "unknown, 10.0.0.2, 10.0.0.3"]

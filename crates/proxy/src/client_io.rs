@@ -1,4 +1,4 @@
-//! A client's connection, on which nothing is read or written without the right to.
+//! A client connection that reads and writes only while the lease is held.
 
 use crate::group::{Closing, Group, Phase};
 use std::io;
@@ -11,29 +11,28 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
-/// What a connection waits for, and since when; shared between its reader and its watchdog.
+/// The timeout state of a connection, shared between its reader and its watchdog.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     born: Instant,
-    /// How long a head may take, and how long nothing may be asked.
+    /// Timeout for a request head. `idle` is the timeout between requests.
     head: Duration,
     idle: Duration,
-    /// Milliseconds since birth, shifted by two, with the kind below.
+    /// Start of the current state in milliseconds since `born`, shifted left by two. The low two bits hold the state.
     since: AtomicU64,
-    /// Requests under way: with HTTP/2 several.
+    /// Requests in flight; HTTP/2 allows several.
     requests: AtomicU32,
-    /// Whether a head can only be told from the rest by looking into frames, as with HTTP/2: then what comes is no sign of
-    /// one, and a connection without requests has the time of an idle one.
+    /// Whether the protocol is HTTP/2, where incoming bytes need not start a request head. A connection
+    /// without requests then keeps the idle timeout.
     is_framed: AtomicBool,
-    /// Since when the client takes nothing of what is to be written, in milliseconds since birth; [`FLOWING`] if it
-    /// does.
+    /// Time at which writes began to block, in milliseconds since `born`; [`FLOWING`] if they do not block.
     stalled_since: AtomicU64,
-    /// How long it may take nothing, in milliseconds: as its request's route says, at least `stall_min`.
+    /// How long writes may block, in milliseconds. The request's route sets it, and it is at least `stall_min`.
     stall: AtomicU64,
     stall_min: Duration,
 }
 
-/// So much is put together before it is written: the kernel takes one piece with less effort than several.
+/// Vectored writes up to this size are coalesced, because one buffer is cheaper for the kernel than several.
 const SMALL: usize = 1024;
 
 const KIND_HEAD: u64 = 0;
@@ -60,43 +59,43 @@ impl Waiting {
         self.since.store((at.as_millis() as u64) << 2 | kind, Ordering::Relaxed);
     }
 
-    /// A request has come in whole.
+    /// Records that a complete request head has arrived.
     pub(crate) fn busy(&self, at: Instant) {
         self.requests.fetch_add(1, Ordering::Relaxed);
         self.set(KIND_BUSY, at.saturating_duration_since(self.born));
     }
 
-    /// An answer has gone out.
+    /// Records that a response has been sent.
     pub(crate) fn idle(&self, at: Instant) {
         if self.requests.fetch_sub(1, Ordering::Relaxed) == 1 {
             self.set(KIND_IDLE, at.saturating_duration_since(self.born));
         }
     }
 
-    /// HTTP/2 is spoken from here on.
+    /// Records that the connection uses HTTP/2.
     pub(crate) fn set_framed(&self) {
         self.is_framed.store(true, Ordering::Relaxed);
     }
 
-    /// `at` is only asked if it matters: a tunnel reads all the time.
+    /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
     fn bytes_came(&self, at: impl FnOnce() -> Duration) {
         if self.is_idle() && !self.is_framed.load(Ordering::Relaxed) {
             self.set(KIND_HEAD, at());
         }
     }
 
-    /// Whether nothing has come since the last answer.
+    /// Whether no bytes have arrived since the last response.
     pub(crate) fn is_idle(&self) -> bool {
         self.since.load(Ordering::Relaxed) & 3 == KIND_IDLE
     }
 
-    /// Whether that was so long ago.
+    /// Whether the connection has been idle for at least `time`.
     pub(crate) fn is_idle_for(&self, time: Duration) -> bool {
         let since = self.since.load(Ordering::Relaxed);
         since & 3 == KIND_IDLE && self.born.elapsed() >= Duration::from_millis(since >> 2) + time
     }
 
-    /// How long the client may take nothing of the answer.
+    /// Sets how long writes of the response may block.
     pub(crate) fn set_stall(&self, limit: Duration) {
         self.stall.store(limit.as_millis() as u64, Ordering::Relaxed);
     }
@@ -113,19 +112,19 @@ impl Waiting {
         self.stalled_since.load(Ordering::Relaxed) != FLOWING
     }
 
-    /// Whether the client has had its time.
+    /// Whether a timeout has expired.
     pub(crate) fn is_over(&self) -> bool {
         self.over_at().is_some_and(|over| self.born.elapsed() >= over)
     }
 
-    /// When to look whether it has: no later than what is waited for now ends, or anything that begins meanwhile.
+    /// Returns the time of the next check: the current deadline, or the earliest deadline that could be set meanwhile.
     pub(crate) fn look_at(&self) -> Instant {
         let now = self.born.elapsed();
         let soonest = now + self.head.min(self.idle).min(self.stall_min);
         self.born + self.over_at().map_or(soonest, |over| over.min(soonest))
     }
 
-    /// When the client has had its time, counted from birth.
+    /// Returns the current deadline, measured from `born`.
     fn over_at(&self) -> Option<Duration> {
         let since = self.since.load(Ordering::Relaxed);
         let asked = Duration::from_millis(since >> 2);
@@ -144,7 +143,7 @@ impl Waiting {
     }
 }
 
-/// The connection.
+/// A client's TCP stream with its lease check and timeout state.
 pub(crate) struct ClientIo {
     stream: TcpStream,
     group: Arc<Group>,
@@ -152,7 +151,7 @@ pub(crate) struct ClientIo {
 }
 
 impl ClientIo {
-    /// A new connection, and how long a head may take, nothing may be asked, and at least nothing may be taken.
+    /// Wraps a new connection, given its head timeout, idle timeout and shortest write timeout.
     pub(crate) fn new(
         stream: TcpStream,
         group: Arc<Group>,
@@ -172,12 +171,11 @@ impl ClientIo {
 }
 
 impl Drop for ClientIo {
-    /// What the kernel still holds of earlier writes must not go out when the right to answer is gone, and is not kept
-    /// for a client that takes nothing.
+    /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
     fn drop(&mut self) {
         let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(Closing::Involuntary);
         if silenced || self.waiting.is_stalled() {
-            drop(self.stream.set_zero_linger()); // a socket that refuses this is broken already
+            drop(self.stream.set_zero_linger()); // fails only if the socket is already broken
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Answers made smaller for clients that can take it (RFC 9110 sections 8.4 and 12.5.3).
+//! Response compression for clients that accept it (RFC 9110 sections 8.4 and 12.5.3).
 
 use bytes::Bytes;
 use flate2::write::GzEncoder;
@@ -8,41 +8,41 @@ use http::{Method, StatusCode};
 use std::io::{self, Write};
 use twinsite_model::spec::Compression;
 
-/// A shorter answer would hardly become smaller.
+/// Minimum body size. Compression saves little on shorter bodies.
 const BYTES_MIN: u64 = 512;
-/// Compressed bytes that go out at once, if more is there to be compressed.
+/// Amount of compressed output that is sent without waiting for a flush.
 const CHUNK: usize = 16 * 1024;
-/// Between the quickest and the best of each; zstd's is its own default.
+/// A compromise between speed and ratio. The zstd level is its default.
 const GZIP_LEVEL: u32 = 5;
 const ZSTD_LEVEL: i32 = 3;
 
-/// What is known of a request, for when its answer is there.
+/// The client's encoding preference, kept until the response arrives.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Wish {
-    /// None if the client wants it as it is.
+    /// `None` if the client wants no compression.
     encoding: Option<Compression>,
     is_head: bool,
 }
 
 impl Wish {
-    /// What a client takes, of what a route offers, the preferred first.
+    /// Negotiates an encoding. `offered` lists the route's encodings, the preferred one first.
     pub(crate) fn of(method: &Method, headers: &HeaderMap, offered: &[Compression]) -> Self {
         Self { encoding: accepted(headers, offered), is_head: method == Method::HEAD }
     }
 
-    /// Makes the head that of a compressed answer, and gives what compresses its body; none if it stays as it is.
+    /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays uncompressed.
     pub(crate) fn grant(self, head: &mut Parts, length: Option<u64>) -> io::Result<Option<Encoder>> {
         if !may_be_compressed(head, length) {
             return Ok(None);
         }
-        // Also where this client gets it as it is: a cache must not give the one for the other.
+        // Uncompressed responses need `Vary` too, so that a cache does not mix up the two forms.
         head.headers.append(header::VARY, HeaderValue::from_static("accept-encoding"));
         let Some(encoding) = self.encoding.filter(|_| !self.is_head) else { return Ok(None) };
         let encoder = Encoder::new(encoding)?;
         let headers = &mut head.headers;
         headers.insert(header::CONTENT_ENCODING, HeaderValue::from_static(name(encoding)));
         headers.remove(header::CONTENT_LENGTH);
-        // Parts of it would be parts of something else.
+        // Byte ranges would refer to the uncompressed body.
         headers.remove(header::ACCEPT_RANGES);
         weaken_etag(headers);
         Ok(Some(encoder))
@@ -56,8 +56,8 @@ const fn name(encoding: Compression) -> &'static str {
     }
 }
 
-/// The encoding that a client likes most; of those that it likes alike, the first that is offered. None if it likes the plain
-/// text more.
+/// Returns the encoding with the highest quality value; ties go to the first offered. Returns `None` if the
+/// client prefers `identity`.
 fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression> {
     let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
     let wishes: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(wish).collect();
@@ -68,13 +68,13 @@ fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression>
         .iter()
         .filter_map(|encoding| Some((*encoding, of(name(*encoding)).or(any)?)))
         .filter(|(_, quality)| *quality > 0.0)
-        // The last of equal ones is the greatest: the first that is offered shall be.
+        // `max_by` returns the last maximum, so reverse the order to prefer the first offered.
         .rev()
         .max_by(|(_, one), (_, other)| one.total_cmp(other))?;
     (best.1 >= of("identity").unwrap_or(0.0)).then_some(best.0)
 }
 
-/// `gzip;q=0.8`: a name, and how much it is liked, from 0 to 1.
+/// Parses an item such as `gzip;q=0.8` into its name and a quality from 0 to 1.
 fn wish(item: &str) -> Option<(&str, f64)> {
     let mut parts = item.split(';');
     let name = parts.next()?.trim();
@@ -86,7 +86,7 @@ fn wish(item: &str) -> Option<(&str, f64)> {
     (!name.is_empty()).then_some((name, quality))
 }
 
-/// Whether an answer may be compressed: a whole text that nobody has compressed, and that nobody forbids to change.
+/// Whether a response may be compressed: complete, textual, not yet encoded, and without `no-transform`.
 fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
     let headers = &head.headers;
     let text = |name| headers.get(name).and_then(|value: &HeaderValue| value.to_str().ok());
@@ -101,7 +101,7 @@ fn may_be_compressed(head: &Parts, length: Option<u64>) -> bool {
     is_whole && has_body && is_plain && may_change && text(header::CONTENT_TYPE).is_some_and(is_text)
 }
 
-/// Types that become smaller. Streams of events are none: each has to go out at once.
+/// Whether a content type compresses well. Event streams are excluded, because each event must be sent immediately.
 fn is_text(content_type: &str) -> bool {
     let kind = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     match kind.split_once('/') {
@@ -125,7 +125,7 @@ fn is_text(content_type: &str) -> bool {
     }
 }
 
-/// Two texts of the same meaning and other bytes are weakly the same (RFC 9110 section 8.8.1).
+/// Makes the `ETag` weak, because the compressed body has the same meaning but different bytes (RFC 9110 section 8.8.1).
 fn weaken_etag(headers: &mut HeaderMap) {
     let Some(strong) = headers.get(header::ETAG).filter(|etag| !etag.as_bytes().starts_with(b"W/")) else {
         return;
@@ -135,10 +135,10 @@ fn weaken_etag(headers: &mut HeaderMap) {
     }
 }
 
-/// Compresses what is written to it.
+/// A streaming compressor.
 pub(crate) struct Encoder {
     kind: Kind,
-    /// Whether something was written that was not flushed.
+    /// Whether there is input that has not been flushed.
     holds: bool,
 }
 
@@ -153,7 +153,7 @@ impl Encoder {
             Compression::Gzip => Kind::Gzip(GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL))),
             Compression::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), ZSTD_LEVEL)?;
-                // Browsers refuse more than 8 MiB (RFC 9659).
+                // Browsers reject windows above 8 MiB (RFC 9659).
                 encoder.window_log(21)?;
                 Kind::Zstd(Box::new(encoder))
             }
@@ -161,7 +161,7 @@ impl Encoder {
         Ok(Self { kind, holds: false })
     }
 
-    /// Takes bytes in; those that are to go out at once, if there are enough.
+    /// Compresses bytes, and returns the output once a full chunk is ready.
     pub(crate) fn write(&mut self, bytes: &[u8]) -> io::Result<Option<Bytes>> {
         match &mut self.kind {
             Kind::Gzip(encoder) => encoder.write_all(bytes)?,
@@ -171,7 +171,7 @@ impl Encoder {
         Ok((self.ready().len() >= CHUNK).then(|| self.take()))
     }
 
-    /// Everything that was taken in, when nothing more is there for a while; none if all of it went out.
+    /// Flushes and returns all pending output, if there is any. Called when the source pauses.
     pub(crate) fn flush(&mut self) -> io::Result<Option<Bytes>> {
         if !std::mem::take(&mut self.holds) {
             return Ok(None);
@@ -183,7 +183,7 @@ impl Encoder {
         Ok(Some(self.take()).filter(|bytes| !bytes.is_empty()))
     }
 
-    /// The rest, with its end.
+    /// Ends the stream and returns the remaining output.
     pub(crate) fn finish(self) -> io::Result<Bytes> {
         let rest = match self.kind {
             Kind::Gzip(encoder) => encoder.finish()?,
@@ -343,7 +343,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever is asked for: only what was, and the same where nothing else is offered.
+        /// For any `Accept-Encoding`, the chosen encoding was requested, and is also chosen if it is the only offer.
         #[test]
         fn fuzz_accept_encoding(bytes in twinsite_fuzz::mutated(
             ["gzip, deflate, br, zstd", "gzip;q=0.5, zstd;q=0.4, identity; q=0.1", "*;q=0.3,zstd;Q=0"].map(Vec::from).into()

@@ -24,7 +24,7 @@ use tokio::sync::watch;
 use tokio::time::{sleep_until, timeout};
 use twinsite_model::spec::Scheme;
 
-/// How long a connection may ask for nothing while there is hardly a place left.
+/// Idle timeout while the node is nearly full.
 const IDLE_WHEN_CROWDED: Duration = Duration::from_secs(1);
 
 /// Serves a connection until it ends or becomes a tunnel.
@@ -40,24 +40,24 @@ pub(crate) async fn serve(
         return;
     }
     let place = Rc::new(place);
-    // The socket is gone when this returns, so that nothing counts as closed that is still open.
+    // The socket is closed when this returns, so that an open socket never counts as closed.
     converse(core, stream, scheme, group, &place).await;
     drop(place);
 }
 
 async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<Group>, place: &Rc<Place>) {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
-    drop(stream.set_nodelay(true)); // only a matter of speed
+    drop(stream.set_nodelay(true)); // affects only latency
     let table = core.table();
     let (limits, stall_min) = (table.limits.clone(), table.silence_min);
-    drop(table); // a connection outlives it
+    drop(table); // a connection must not keep an old table alive
     let (head_timeout, idle_timeout) = (limits.head_timeout.0, limits.keep_alive_timeout.0);
     let io = ClientIo::new(stream, Arc::clone(&group), head_timeout, idle_timeout, stall_min);
     let waiting = Arc::clone(&io.waiting);
     let mut phases = group.phases();
-    phases.mark_changed(); // one that was set before this subscription counts too
+    phases.mark_changed(); // also see a phase that was set before subscribing
     let tls = (scheme == Scheme::Https).then_some(&*core.tls);
-    // On the heap: what a handshake needs is not kept for as long as the connection.
+    // Boxed, so that the handshake state is not kept for the life of the connection.
     let greeting = Box::pin(greet(io, peer, &limits.proxy_protocol_from, tls));
     let greeted = tokio::select! {
         biased;
@@ -67,7 +67,7 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     let Greeted { edge, client, is_http2 } = match greeted {
         Ok(Ok(greeted)) => greeted,
         Ok(Err(error)) => {
-            tracing::debug!(%peer, %error, "a connection ended before HTTP");
+            tracing::debug!(%peer, %error, "connection closed before HTTP began");
             return;
         }
         Err(_too_late) => return,
@@ -86,7 +86,7 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     });
     let admission = Arc::clone(&core.admission);
     if is_http2 {
-        // Begun only in the task of its stream, which has its own patience.
+        // The request starts only in the task of its stream, which has its own timeout.
         let service =
             service_fn(move |request| answer_seated(Rc::clone(&core), Rc::clone(&context), request));
         waiting.set_framed();
@@ -110,7 +110,7 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     } else {
         let service = service_fn(move |request| answer(&core, &context, request));
         let connection = http1::Builder::new()
-            // The watchdog knows a slow head from an idle connection, and needs no timer for each request.
+            // The watchdog distinguishes a slow head from an idle connection, and needs no timer per request.
             .header_read_timeout(None)
             .max_buf_size((limits.head_bytes_max as usize).max(8 * 1024))
             .serve_connection(TokioIo::new(edge), service)
@@ -127,25 +127,24 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     }
 }
 
-/// When a connection is asked to leave.
+/// When a connection is shut down gracefully.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leaves {
-    /// At once when its group is to run empty: HTTP/2 has a word for it that crosses with no request (GOAWAY, RFC 9113
-    /// section 6.8).
+    /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section 6.8).
     WhenDraining,
-    /// Only at the end. While draining, each answer tells its client to come again on a new connection. An idle one is
-    /// left: closing it could cross with a request that is already on its way.
+    /// Only when its group closes. During a drain, each response asks the client to reconnect. An idle
+    /// connection stays open, because closing it could race with a request in transit.
     WhenClosed,
 }
 
-/// What may happen to a connection beside what is said on it.
+/// An event other than traffic on the connection.
 enum Event {
     Phase(Phase),
-    /// It is time to see whether its client has had its time.
+    /// The timeouts are due to be checked.
     Look,
 }
 
-/// Lets a connection go on until it ends, has to, or has had its time. `leave` asks it to end in good order.
+/// Drives a connection until it ends, its group closes, or it times out. `leave` starts a graceful shutdown.
 async fn drive<C: Future>(
     connection: C,
     leave: impl Fn(Pin<&mut C>),
@@ -166,7 +165,7 @@ async fn drive<C: Future>(
             });
             tokio::select! {
                 biased;
-                _ = connection.as_mut() => break, // what went wrong, the client knows
+                _ = connection.as_mut() => break, // the client already knows of any error
                 event = seldom(event) => event,
             }
         };
@@ -178,7 +177,7 @@ async fn drive<C: Future>(
                 }
             }
             Event::Phase(Phase::Closed(Closing::Planned)) => {
-                // A new connection is left to bring its request: hyper would close it at once.
+                // Let a new connection send its first request. hyper would close it immediately.
                 if leaves == Leaves::WhenDraining || waiting.is_idle() {
                     leave(connection.as_mut());
                 }
@@ -187,7 +186,7 @@ async fn drive<C: Future>(
             }
             Event::Phase(Phase::Closed(Closing::Involuntary)) => break,
             Event::Look => {
-                // Where others wait for a place, nobody keeps one for what he may ask later.
+                // When the node is nearly full, close idle connections to make room for new clients.
                 if waiting.is_over() || (admission.is_crowded() && waiting.is_idle_for(IDLE_WHEN_CROWDED)) {
                     if leaves == Leaves::WhenDraining {
                         leave(connection.as_mut());
@@ -200,7 +199,7 @@ async fn drive<C: Future>(
     }
 }
 
-/// Lets a connection end in good order, for a moment, and as long as anything may be said.
+/// Gives a connection a short time to end gracefully, unless it is cut off first.
 async fn say_last_bytes<C: Future>(connection: Pin<&mut C>, phases: &mut watch::Receiver<Phase>) {
     tokio::select! {
         biased;

@@ -1,4 +1,4 @@
-//! State that requests share: of their core and of their connection.
+//! State that requests share, per core and per connection.
 
 use crate::access_log::AccessLog;
 use crate::admission::{Admission, Seat};
@@ -25,7 +25,7 @@ use tokio::sync::broadcast;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{HealthSpec, Scheme};
 
-/// What requests on one core share.
+/// State shared by all requests on one core.
 pub(crate) struct Core {
     pub(crate) options: Arc<ProxyOptions>,
     pub(crate) number: usize,
@@ -45,21 +45,21 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    /// The table in force.
+    /// Returns the current routing table.
     pub(crate) fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(self.table.borrow_mut().load())
     }
 
-    /// Counts an answer.
+    /// Counts a response by its status class.
     pub(crate) fn count(&self, status: StatusCode) {
         let class = usize::from(status.as_u16() / 100).clamp(1, 5) - 1;
         self.answers[class].increment(1);
     }
 
-    /// A request could not be answered by this upstream.
+    /// Records a failed request to this upstream, which may eject it.
     pub(crate) fn failed(&self, upstream: &Upstream, health: &HealthSpec) {
         if upstream.load.strikes.strike(health) {
-            tracing::warn!(upstream = %upstream.name, "left out for a while: its requests fail here");
+            tracing::warn!(upstream = %upstream.name, "upstream left out temporarily (ejected): its requests fail on this node");
             metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
                 .increment(1);
         }
@@ -72,10 +72,10 @@ impl Core {
     }
 }
 
-/// What is known of a connection.
+/// State shared by all requests on one connection.
 pub(crate) struct Context {
     pub(crate) client: SocketAddr,
-    /// Its address as headers have it.
+    /// The client's address as a header value.
     pub(crate) address: HeaderValue,
     pub(crate) port: u16,
     pub(crate) scheme: Scheme,
@@ -85,9 +85,10 @@ pub(crate) struct Context {
     pub(crate) place: Rc<Place>,
 }
 
-/// What a client's socket takes up as long as it is open, as a tunnel too: dropped only after it.
+/// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the socket.
 pub(crate) struct Place {
-    /// None at a node's own addresses. The first to go: whoever sees that nothing is left finds it noted.
+    /// `None` at a node's own addresses. Dropped first, so that the close is already recorded when the
+    /// group's count reaches zero.
     pub(crate) _open: Option<OpenConnection>,
     pub(crate) _counted: Counted,
     pub(crate) seat: Seat,

@@ -1,4 +1,4 @@
-//! Which core a new connection goes to.
+//! Assigns new connections to cores.
 
 use crate::admission::Seat;
 use crate::group::{Counted, Group};
@@ -9,15 +9,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tokio::sync::mpsc;
 use twinsite_model::spec::Scheme;
 
-/// So many more connections than the least busy core has, beside an eighth of those, are no reason to move one: it costs the
-/// kernel a little.
+/// A core may exceed the least busy core by an eighth plus this many connections before new ones are moved.
+/// Moving one has a small kernel cost.
 const UNEVEN: u32 = 2;
 
-/// A core, for whoever has a connection for it.
+/// A handle for passing connections to a core.
 pub(crate) struct CoreHandle {
     pub(crate) number: usize,
     given: mpsc::UnboundedSender<Given>,
-    /// Its connections.
+    /// Number of connections on the core.
     pub(crate) taken: Arc<AtomicU32>,
 }
 
@@ -26,7 +26,7 @@ impl CoreHandle {
         self.taken.load(Ordering::Relaxed)
     }
 
-    /// Gives it a connection.
+    /// Passes a connection to the core.
     pub(crate) fn give(&self, given: Given) {
         // A core ends only with the process.
         let _ended = self.given.send(given);
@@ -38,7 +38,7 @@ impl CoreHandle {
 pub(crate) struct Cores(Arc<[CoreHandle]>);
 
 impl Cores {
-    /// So many, and what each is given.
+    /// Creates `count` handles and the receiver for each core.
     pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<Given>>) {
         let core = |number| {
             let (given, receiver) = mpsc::unbounded_channel();
@@ -52,13 +52,15 @@ impl Cores {
         self.0.len()
     }
 
-    /// The one with the fewest connections.
+    /// Returns the core with the fewest connections.
     pub(crate) fn least_busy(&self) -> Option<&CoreHandle> {
         self.0.iter().min_by_key(|core| core.load())
     }
 
-    /// For a connection that the kernel has given to this core: that one, or another if the spread is uneven. The kernel goes by a
-    /// hash of addresses and ports, and few clients, who stay for hours, may all meet on one core.
+    /// Chooses the core for a connection that the kernel gave to `core`: the same one, unless it is much
+    /// busier than another.
+    ///
+    /// The kernel hashes addresses and ports, so a few clients that stay for hours may all land on one core.
     pub(crate) fn for_newcomer_at(&self, core: usize) -> Option<&CoreHandle> {
         let (here, least) = (self.0.get(core)?, self.least_busy()?);
         let enough = least.load() + least.load() / 8 + UNEVEN;
@@ -66,7 +68,7 @@ impl Cores {
     }
 }
 
-/// A connection given to a core.
+/// An accepted connection that is passed to a core.
 pub(crate) struct Given {
     pub(crate) stream: TcpStream,
     pub(crate) scheme: Scheme,

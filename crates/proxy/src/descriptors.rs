@@ -1,37 +1,39 @@
-//! Descriptors: how many the process may have, and which of them are not for clients. Whoever renews the lease, asks the
-//! other nodes, looks after upstreams or answers an operator needs new ones too, most of all when there are too many clients.
+//! The file descriptor budget, with a reserve that clients cannot use.
+//!
+//! Lease renewals, peer requests, health checks and operator requests also need descriptors, especially when
+//! there are too many clients.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::os::fd::AsRawFd;
 
-/// Those that clients never get; where there are few, a quarter of all.
+/// Number of descriptors that clients never get. With a low limit, the reserve is a quarter of it.
 const RESERVED_MAX: u32 = 1_024;
-/// What a connection takes while it is asked anything, or is a tunnel: itself, and one to an upstream. Those that are kept for the
-/// next request are few, and nobody is let in for whom there is none left.
+/// Descriptors per active connection or tunnel: its own, and one to an upstream. Pooled idle connections are
+/// ignored, because they are few and admission also checks for a free descriptor.
 const OF_CONNECTION: u32 = 2;
 
-/// The descriptors of this process.
+/// The descriptor limit of this process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Descriptors {
     max: u32,
 }
 
 impl Descriptors {
-    /// Takes as many as the system allows.
+    /// Raises the soft limit to the hard limit.
     pub fn raise() -> Self {
         let limit = getrlimit(Resource::Nofile);
-        // Always allowed; and if not, there are as many as before.
+        // This needs no privilege. If it fails anyway, the old limit stays.
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }).ok();
         Self::now()
     }
 
-    /// As many as there are.
+    /// Reads the current limit.
     pub fn now() -> Self {
         let max = getrlimit(Resource::Nofile).current.and_then(|max| u32::try_from(max).ok());
         Self { max: max.unwrap_or(u32::MAX) }
     }
 
-    /// How many there may be.
+    /// Returns the limit.
     pub const fn max(self) -> u32 {
         self.max
     }
@@ -45,17 +47,17 @@ impl Descriptors {
         self.max - self.reserved()
     }
 
-    /// Clients at a time who are only told that there is no room: each takes about as long as it needs to hear that.
+    /// Maximum number of concurrent overload responses. Each holds its descriptor only until the client has read it.
     pub(crate) const fn goodbyes_max(self) -> u32 {
         self.reserved() / 4
     }
 
-    /// For how many connections of clients they are enough.
+    /// Returns the number of client connections that the limit supports.
     pub const fn connections_max(self) -> u32 {
         self.for_clients() / OF_CONNECTION
     }
 
-    /// What an operator should know who allows so many connections. None if there are enough.
+    /// Returns advice for the operator if the limit is too low for `connections_max`.
     pub fn shortage(self, connections_max: u32) -> Option<String> {
         let enough_for = self.connections_max();
         let needed = connections_max.saturating_mul(OF_CONNECTION).saturating_add(RESERVED_MAX);
@@ -68,8 +70,8 @@ impl Descriptors {
         })
     }
 
-    /// Whether a new connection leaves the others theirs. The kernel gives the lowest number that is free, so its own number
-    /// says how many are in use, and nobody needs to count.
+    /// Whether a new connection leaves the reserve intact. The kernel assigns the lowest free number, so the
+    /// new descriptor shows how many are in use without counting.
     pub(crate) fn are_left_after(self, new: &impl AsRawFd) -> bool {
         u32::try_from(new.as_raw_fd()).is_ok_and(|number| number < self.for_clients())
     }

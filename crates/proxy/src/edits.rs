@@ -1,10 +1,10 @@
-//! Changes of headers as a route wants them: worked out once for each table, but for what each request says.
+//! The header edits of a route. They are prepared once per table, except for values that depend on the request.
 
 use crate::facts::Facts;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use twinsite_model::spec::{self, HeaderEdits, Template};
 
-/// What a route changes of the headers in one direction.
+/// A route's header edits for one direction.
 #[derive(Debug, Default)]
 pub(crate) struct Edits {
     remove: Vec<HeaderName>,
@@ -16,7 +16,7 @@ pub(crate) struct Edits {
 enum Value {
     /// The same for all requests.
     Fixed(HeaderValue),
-    /// With something of the request in it.
+    /// A template that uses parts of the request.
     Of(Template),
 }
 
@@ -32,7 +32,7 @@ impl Edits {
         }
     }
 
-    /// What one request says, which need not be there any more when headers are changed.
+    /// Evaluates the templates in advance, because the request may be gone when the edits are applied.
     pub(crate) fn values(&self, facts: &Facts<'_>) -> Values {
         let both = self.set.iter().chain(&self.add);
         let values = both.filter_map(|(_, value)| match value {
@@ -42,7 +42,7 @@ impl Edits {
         Values(values.collect())
     }
 
-    /// Changes headers, with what the request said.
+    /// Applies the edits, using the values evaluated from the request.
     pub(crate) fn apply(&self, values: Values, headers: &mut HeaderMap) {
         for name in &self.remove {
             headers.remove(name);
@@ -53,7 +53,7 @@ impl Edits {
             Value::Of(_) => values.next().flatten(),
         };
         for (name, of) in &self.set {
-            // What says nothing must not let through what somebody else has said.
+            // An empty value removes the header, so that a value from the sender does not pass through.
             match value(of) {
                 Some(value) => drop(headers.insert(name, value)),
                 None => drop(headers.remove(name)),
@@ -67,7 +67,7 @@ impl Edits {
     }
 }
 
-/// A name that the specification allows is one.
+/// Converts a header name. Every name that the specification allows is valid.
 fn name(header: &spec::HeaderName) -> Option<HeaderName> {
     HeaderName::from_bytes(header.as_str().as_bytes()).ok()
 }
@@ -82,7 +82,7 @@ impl Value {
     }
 }
 
-/// What a request says for the values that are not fixed, in their order; none for what is empty or cannot be a header's value.
+/// The evaluated templates, in order. `None` for an empty or invalid header value.
 #[derive(Debug)]
 pub(crate) struct Values(Vec<Option<HeaderValue>>);
 

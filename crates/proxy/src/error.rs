@@ -4,15 +4,15 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// Why a proxy cannot start.
+/// Reasons for which the proxy cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// An address of its own cannot be listened on.
+    /// Listening on one of the node's own addresses failed.
     #[error("cannot listen on {address}: {source}; {}", remedy(*.address, .source))]
     Bind {
         /// The address.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The access log cannot be written.
@@ -20,7 +20,7 @@ pub enum ProxyError {
     AccessLog {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// A thread cannot be started.
@@ -28,7 +28,7 @@ pub enum ProxyError {
     Thread(#[from] io::Error),
 }
 
-/// What to do about an address that cannot be listened on.
+/// Returns advice for a failed bind.
 fn remedy(address: SocketAddr, source: &io::Error) -> String {
     match source.kind() {
         io::ErrorKind::AddrInUse => {

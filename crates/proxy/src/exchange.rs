@@ -1,4 +1,4 @@
-//! What a request has to do with upstreams: which one is asked, on which connection, and what becomes of its answer.
+//! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the response.
 
 use crate::balance::choose;
 use crate::body::{AnswerBody, Attached, From};
@@ -25,32 +25,32 @@ use tokio::time::{Instant, sleep_until};
 use twinsite_connector::Purpose;
 use twinsite_model::{RoomKey, UpstreamName};
 
-/// Upstreams that one request tries at most.
+/// Maximum number of upstreams that one request tries.
 const ATTEMPTS_MAX: usize = 3;
-/// Time that a request waits for its room to move when the room's upstream is unreachable. It covers the verdict with default
-/// probes. After an error, a Socket.IO client would back off for up to three seconds.
+/// Time that a request waits for its room to move if the room's upstream is unreachable. It covers the
+/// verdict with default probes. After an error, a Socket.IO client would back off for up to three seconds.
 const VERDICT_WAIT: Duration = Duration::from_millis(1_500);
 
-/// A request, as upstreams are asked it.
+/// A request as it is sent to upstreams.
 pub(crate) struct Asked {
     pub(crate) method: Method,
     pub(crate) target: PathAndQuery,
     pub(crate) headers: Passed,
-    /// None if it has none, or it is on its way.
+    /// `None` if there is no body, or if it is being sent.
     pub(crate) body: Option<RequestBody>,
     pub(crate) has_body: bool,
-    /// Set if it wants to become a WebSocket.
+    /// Set for a WebSocket upgrade.
     pub(crate) client: Option<OnUpgrade>,
     pub(crate) room: Option<RoomKey>,
     pub(crate) affinity: Option<Box<Affinity>>,
-    /// The client's address, as headers have it.
+    /// The client's address as a header value.
     pub(crate) address: HeaderValue,
 }
 
-/// A request on its way to an upstream and back. In one place on the heap, where it stays while it waits.
+/// The state of a proxied request. It is boxed once, so that it does not move while the request waits.
 pub(crate) struct Exchange {
     pub(crate) table: Arc<RoutingTable>,
-    /// Its route's place in the table.
+    /// Index of the route in the table.
     pub(crate) route: usize,
     pub(crate) asked: Asked,
     pub(crate) began: Instant,
@@ -58,29 +58,29 @@ pub(crate) struct Exchange {
     pub(crate) finish: Finish,
 }
 
-/// An upstream's answer, as it came.
+/// An upstream's response, as received.
 struct Answered {
     response: Response<()>,
     from: From,
 }
 
-/// What became of an upstream's answer.
+/// The outcome of handling an upstream's response.
 enum Taken {
-    /// It is the client's.
+    /// The response goes to the client.
     Answered(Answered),
-    /// A tunnel to where its room is no more.
+    /// The tunnel reached an upstream that no longer hosts its room.
     RoomMoved(RoomKey),
 }
 
-/// Why an attempt brought no answer.
+/// Reasons for which an attempt gets no response.
 enum Failed {
-    /// Another upstream can be tried: nothing was sent, or the request may be repeated.
+    /// Another upstream can be tried, because the request was not sent or is repeatable.
     Unreached,
-    /// It may have been acted upon.
+    /// The upstream may have acted on the request.
     Lost(Problem),
     /// The upstream of the room was given up while the request waited.
     GivenUp,
-    /// The client's own doing.
+    /// The client caused the failure.
     Client(Problem),
 }
 
@@ -104,7 +104,7 @@ impl Exchange {
         finish.finish(&table, response)
     }
 
-    /// The table in force, if a failed request can follow its room away from a lost upstream.
+    /// Returns the current table if a failed request can follow its room away from a lost upstream.
     fn table_for_retry(&self) -> Option<Arc<RoutingTable>> {
         let is_given_up =
             self.attached.upstream.as_ref().is_some_and(|opened| *opened.load.given_up.borrow());
@@ -123,13 +123,13 @@ impl Exchange {
         };
         core.retries.deposit(table.limits.retry_percent, self.began);
         let mut tried: Vec<UpstreamName> = Vec::new();
-        // Finding the room's place is not the upstream's time.
+        // The room lookup does not count towards the upstream's time.
         let mut asked_at = if fixed.is_some() { Instant::now() } else { self.began };
         while tried.len() < ATTEMPTS_MAX {
             let next = if let Some(fixed) = fixed.take() {
                 fixed
             } else if self.asked.room.is_some() {
-                // A room is in one place: another upstream would be another room.
+                // A room lives on one upstream. Trying another would split it.
                 return Err(Problem::RoomUnavailable);
             } else {
                 let none = if tried.is_empty() { Problem::NoUpstream } else { Problem::Unreachable };
@@ -187,7 +187,7 @@ impl Exchange {
         Err(Problem::Unreachable)
     }
 
-    /// Where the room lives; a new one, or one whose place is no use any more, is given a place.
+    /// Returns the room's upstream. Assigns one if the room is new or its upstream is no longer usable.
     async fn upstream_of_room<'a>(
         &self,
         table: &'a RoutingTable,
@@ -223,7 +223,8 @@ impl Exchange {
         }
     }
 
-    /// One upstream: on a kept connection if there is one, and once more on a new one if the kept one was closed.
+    /// Tries one upstream. Uses a pooled connection if there is one, and retries on a new connection if the
+    /// pooled one was closed.
     async fn attempt(
         &mut self,
         route: &Route,
@@ -243,11 +244,11 @@ impl Exchange {
             let Connection { sender, reused } = match connection {
                 Ok(connection) => connection,
                 Err(error) => {
-                    tracing::debug!(upstream = %upstream.name, %error, "not connected");
+                    tracing::debug!(upstream = %upstream.name, %error, "upstream connection failed");
                     return Err(Failed::Unreached);
                 }
             };
-            // Nor is a connection that had to be made.
+            // The time to connect does not count towards the upstream's time either.
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
                 Sender::Http1(connection) => self.ask(connection, route, upstream, asked_at).await,
@@ -264,13 +265,13 @@ impl Exchange {
                         return Err(Failed::Unreached);
                     }
                 }
-                // Its upstream may have closed a kept connection at the same moment.
+                // The upstream may have closed the pooled connection at the same moment.
                 Unanswered::Lost(_) if reused && self.is_repeatable() => {}
                 Unanswered::Body(error) => return Err(Failed::Client(fault_of_body(&error))),
                 Unanswered::Unfinished => return Err(Failed::Client(Problem::Unfinished)),
                 Unanswered::Late(_) => return Err(Failed::Lost(Problem::Late)),
                 error @ (Unanswered::Lost(_) | Unanswered::Malformed(_)) => {
-                    tracing::debug!(upstream = %upstream.name, %error, "no answer");
+                    tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
                     pool.failed(&upstream.target);
                     // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
                     // retried, because a request that crashes its upstream would crash the next one too.
@@ -288,7 +289,7 @@ impl Exchange {
         }
     }
 
-    /// Whether doing it twice is doing it once (RFC 9110 section 9.2.2), and nothing of it was consumed.
+    /// Whether the request is idempotent (RFC 9110 section 9.2.2) and has no body that an attempt could consume.
     fn is_repeatable(&self) -> bool {
         self.asked.method.is_idempotent() && !self.asked.has_body
     }
@@ -333,14 +334,15 @@ impl Exchange {
         if let Some(unsent) = error.take_message() {
             return Err(Unanswered::Unsent(self.asked.has_body.then(|| unsent.into_body())));
         }
-        // A fault of the client's body comes back as a reset of the stream.
+        // An error in the client's body surfaces as a stream reset.
         if upload.is_at_fault() {
             return Err(Unanswered::Unfinished);
         }
         Err(Unanswered::Lost(io::Error::other(error.into_error())))
     }
 
-    /// With its host in `:authority`, and nothing about a connection (RFC 9113 sections 8.2.2 and 8.3.1).
+    /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
+    /// 8.2.2 and 8.3.1).
     fn for_http2(&mut self) -> Request<RequestBody> {
         let mut request = Request::new(self.asked.body.take().unwrap_or_else(RequestBody::none));
         *request.method_mut() = self.asked.method.clone();
@@ -351,7 +353,7 @@ impl Exchange {
         let authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
         let mut parts = Parts::default();
         parts.scheme = Some(Scheme::HTTP);
-        // Nobody's host is nobody's upstream's: HTTP/2 cannot leave it out.
+        // HTTP/2 needs an authority, so a request without a host gets a placeholder.
         parts.authority = Some(authority.unwrap_or_else(|| Authority::from_static("localhost")));
         parts.path_and_query = Some(self.asked.target.clone());
         *request.uri_mut() = Uri::from_parts(parts).unwrap_or_default();
@@ -359,10 +361,10 @@ impl Exchange {
         request
     }
 
-    /// Takes an upstream's answer, and starts the tunnel if it is one.
+    /// Handles an upstream's response, and starts the tunnel if the response is an upgrade.
     ///
-    /// A handshake may take so long that its room has moved meanwhile: nobody shall be where the others are not, not
-    /// even for the moment after which the tunnel would be ended, so the handshake is made anew where the room is.
+    /// The room may have moved during a slow handshake. The handshake is then repeated at the new upstream,
+    /// so that the client is never apart from its room, even briefly.
     fn take(
         &mut self,
         route: &Route,
@@ -385,7 +387,7 @@ impl Exchange {
             return Err(Problem::BadAnswer);
         };
         let client = self.asked.client.take().ok_or(Problem::BadAnswer)?;
-        // Noted before the look, so that no move falls between the two.
+        // Register the tunnel before checking the room, so that no move is missed between the two.
         let tunnel = Tunnel::new(core, context, upstream, self.asked.room, route.tunnel_idle_timeout);
         if let Some(room) = self.asked.room
             && !self.asked.has_body
@@ -400,7 +402,7 @@ impl Exchange {
     }
 }
 
-/// Why the client's own body ended the request.
+/// Maps an error in the client's body to a request error.
 const fn fault_of_body(error: &BodyError) -> Problem {
     match error {
         BodyError::TooLarge(_) => Problem::TooLarge,

@@ -1,4 +1,4 @@
-//! What a request says, where a route asks for it.
+//! The request properties that routes match on and templates use.
 
 use crate::client_address::Origin;
 use crate::host::Host;
@@ -9,7 +9,7 @@ use std::fmt::Write;
 use std::net::IpAddr;
 use twinsite_model::spec::{MatchSpec, Scheme, Template, Variable};
 
-/// One request, before anything of it is changed.
+/// A request before any edits.
 pub(crate) struct Facts<'a> {
     pub(crate) host: &'a Host,
     pub(crate) method: &'a Method,
@@ -17,12 +17,12 @@ pub(crate) struct Facts<'a> {
     pub(crate) headers: &'a HeaderMap,
     pub(crate) origin: Origin,
     pub(crate) connection: IpAddr,
-    /// Made when somebody asks for it, and then the same for all.
+    /// The request ID, generated on first use.
     pub(crate) id: OnceCell<String>,
 }
 
 impl Facts<'_> {
-    /// Whether the request looks like this.
+    /// Whether the request matches these conditions.
     pub(crate) fn suit(&self, wanted: &MatchSpec) -> bool {
         let method =
             || wanted.methods.is_empty() || wanted.methods.iter().any(|one| one == self.method.as_str());
@@ -41,12 +41,13 @@ impl Facts<'_> {
         method() && scheme() && headers() && query()
     }
 
-    /// The text with what the request says in it.
+    /// Renders a template with the values of this request.
     pub(crate) fn text(&self, template: &Template) -> String {
         template.render(|variable, text| self.write(variable, text))
     }
 
-    /// The same as a header's value; none if it is empty, or could not be one: a request may say anything.
+    /// Renders a template as a header value. Returns `None` if the result is empty or invalid, because a
+    /// request can contain any bytes.
     pub(crate) fn header_value(&self, template: &Template) -> Option<HeaderValue> {
         let text = self.text(template);
         if text.is_empty() { None } else { HeaderValue::try_from(text).ok() }
@@ -90,7 +91,7 @@ pub(crate) mod tests {
     use super::*;
     use http::Request;
 
-    /// Does something with the facts of a request that is written as it comes.
+    /// Parses a request from its wire form and passes its properties to `look`.
     pub(crate) fn with_facts(text: &str, look: impl FnOnce(&Facts<'_>)) {
         let mut lines = text.lines();
         let mut first = lines.next().unwrap().split(' ');

@@ -12,19 +12,19 @@ use http_body::Body;
 use hyper::body::Incoming;
 use std::rc::Rc;
 
-/// An answer in words.
+/// Builds the plain-text response for an error.
 pub(crate) fn refused(problem: &Problem, attached: Attached) -> Response<AnswerBody> {
     problem.answer().map(|bytes| AnswerBody::own(bytes, attached))
 }
 
-/// What is done with every answer before it goes out.
+/// The final processing of every response before it is sent.
 pub(crate) struct Finish {
     pub(crate) core: Rc<Core>,
     pub(crate) context: Rc<Context>,
     pub(crate) is_http2: bool,
-    /// The client wants to know who answered.
+    /// Whether the client requested the trace headers.
     pub(crate) is_traced: bool,
-    /// What the route at this place changes of its headers.
+    /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
     pub(crate) wish: Option<Wish>,
 }
@@ -63,7 +63,7 @@ impl Finish {
         }
         self.core.count(status);
         if self.is_http2 {
-            // There a connection says so by itself.
+            // HTTP/2 signals closing at the connection level.
             response.headers_mut().remove(header::CONNECTION);
         } else if (self.context.group.is_leaving() || self.core.admission.is_crowded()) && !switches {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -84,7 +84,7 @@ pub(crate) fn compressed(response: Response<AnswerBody>, wish: Wish) -> Response
         Ok(Some(encoder)) => body.through(encoder),
         Ok(None) => body,
         Err(error) => {
-            tracing::warn!(%error, "an answer cannot be compressed");
+            tracing::warn!(%error, "cannot compress an answer; sending it uncompressed");
             body
         }
     };

@@ -1,4 +1,4 @@
-//! One request: which route it takes, and what its client gets. What an upstream has to do with it is in `exchange.rs`.
+//! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
 
 use crate::access_log::Record;
 use crate::body::{AnswerBody, Attached, Counting};
@@ -27,19 +27,19 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The right to answer has ended: nothing may be said.
+/// The lease has ended, so no response may be sent.
 #[derive(Debug, thiserror::Error)]
-#[error("the right to answer here has ended")]
+#[error("the lease for this address has ended")]
 pub(crate) struct Silenced;
 
-/// How far a request has come without waiting for anybody.
+/// The result of the synchronous part of a request: a response, or an exchange to run.
 enum Begun {
     Answered(Box<Response<AnswerBody>>),
     Asks(Box<Exchange>),
 }
 
-/// Answers one request. What can be done at once is done here and now, so that the future that hyper is given, and moves, is as
-/// small as what waits.
+/// Handles one request. All synchronous work happens before the future is created, so that the future that
+/// hyper moves stays small.
 pub(crate) fn answer(
     core: &Rc<Core>,
     context: &Rc<Context>,
@@ -83,18 +83,18 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
     Begun::Answered(Box::new(finish.finish(&table, response)))
 }
 
-/// What a route makes of a request.
+/// The result of routing a request.
 #[allow(
     clippy::large_enum_variant,
     reason = "it is taken apart at once, and a box would be one more for each request"
 )]
 enum Routed {
     Answered(Response<Bytes>),
-    /// An upstream of the route at this place is to be asked.
+    /// Forward the request to an upstream of the route at this index.
     Asks(usize, Asked),
 }
 
-/// What is needed to find the route of a request.
+/// The context for routing a request.
 struct Routing<'a> {
     core: &'a Core,
     context: &'a Context,
@@ -171,7 +171,7 @@ impl Routing<'_> {
         ))
     }
 
-    /// Sets how long things may take, and refuses what is too large. The client's address as headers have it.
+    /// Sets the route's timeouts and rejects an oversized body. Returns the client's address as a header value.
     fn prepare(
         &self,
         route: &Route,
@@ -187,7 +187,7 @@ impl Routing<'_> {
         if max > 0 && request.body().size_hint().lower() > max {
             return Err(Problem::TooLarge);
         }
-        // Nearly always the client is the connection's, which has it written.
+        // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();
         Ok(if is_connection { self.context.address.clone() } else { headers::address(origin.client) })
     }

@@ -1,22 +1,22 @@
-//! Where WebSocket frames end (RFC 6455 section 5.2): a close can be put in only between two of them.
+//! Tracks WebSocket frame boundaries (RFC 6455 section 5.2), because a close frame can be inserted only between frames.
 
 /// The close frame of a server that goes away: status 1001 (RFC 6455 section 7.4.1).
 pub(crate) const GOING_AWAY: [u8; 4] = [0x88, 0x02, 0x03, 0xe9];
-/// The close frame of a service that is about to be back elsewhere: status 1012, "Service Restart" (IANA's registry of
+/// The close frame of a service that restarts elsewhere: status 1012, "Service Restart" (IANA's registry of
 /// WebSocket close codes).
 pub(crate) const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
-/// Follows a stream of frames without looking into them.
+/// Follows a stream of frames without inspecting their payloads.
 #[derive(Debug, Default)]
 pub(crate) struct FrameBoundary {
-    /// What is known of the head being read.
+    /// The bytes of the frame header read so far.
     head: [u8; 14],
     head_read: usize,
     payload_left: u64,
 }
 
 impl FrameBoundary {
-    /// Takes the bytes that follow.
+    /// Consumes the next bytes of the stream.
     pub(crate) fn take(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             if self.payload_left > 0 {
@@ -41,7 +41,7 @@ impl FrameBoundary {
         self.head_read == 0 && self.payload_left == 0
     }
 
-    /// How long the head is, as far as can be told: at most 14 bytes.
+    /// Returns the header length that the bytes read so far imply: at most 14 bytes.
     fn head_length(&self) -> usize {
         if self.head_read < 2 {
             return 2;
@@ -123,7 +123,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever comes, in one piece or byte by byte: the same boundary.
+        /// Any input gives the same boundary, whether it arrives whole or byte by byte.
         #[test]
         fn fuzz_websocket_frames(bytes in twinsite_fuzz::mutated(
             [(0, false), (5, true), (200, false), (70_000, true)].map(|(length, masked)| frame(length, masked)).into()

@@ -1,4 +1,4 @@
-//! What a client hears for whom there is no room: to come again in a moment, at next to no cost.
+//! The overload response: a very cheap 503 that asks a rejected client to retry shortly.
 
 use crate::client_io::ClientIo;
 use crate::group::{Group, is_closed};
@@ -9,32 +9,32 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// How long that may take, whatever the client does.
+/// Time limit for the whole exchange, regardless of the client's behaviour.
 const WITHIN: Duration = Duration::from_secs(1);
-/// Without a body, so that it is right after `HEAD` too.
+/// Has no body, so that it is also valid for `HEAD`.
 const FULL: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
-/// Says so and closes the connection.
+/// Sends the overload response and closes the connection.
 pub(crate) async fn say_goodbye(stream: TcpStream, group: Arc<Group>) {
     let mut phases = group.phases();
     let mut io = ClientIo::new(stream, group, WITHIN, WITHIN, WITHIN);
     tokio::select! {
         biased;
         () = is_closed(&mut phases) => {}
-        _ = timeout(WITHIN, answer(&mut io)) => {} // who does not listen need not be told
+        _ = timeout(WITHIN, answer(&mut io)) => {} // give up on a client that does not read
     }
 }
 
 async fn answer(io: &mut ClientIo) -> io::Result<()> {
     let mut heard = [0; 512];
-    // An answer that comes before its request is none.
+    // Wait for the request, because a response that precedes it is invalid.
     if io.read(&mut heard).await? == 0 {
         return Ok(());
     }
     io.write_all(FULL).await?;
     io.shutdown().await?;
-    // The kernel resets a connection that is closed with something unread, and its client may lose the answer.
+    // Drain the input. Closing with unread data resets the connection, and the client may lose the response.
     while io.read(&mut heard).await? > 0 {}
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What comes before HTTP on a connection: whose it is, if a load balancer made it, and the TLS handshake.
+//! The steps before HTTP on a connection: the PROXY protocol header from a load balancer, and the TLS handshake.
 
 use crate::client_io::ClientIo;
 use crate::edge::Edge;
@@ -12,13 +12,13 @@ use twinsite_model::spec::Cidr;
 /// A connection on which HTTP can begin.
 pub(crate) struct Greeted {
     pub(crate) edge: Edge,
-    /// The client, as far as it is known: of the load balancer's own connections, the balancer.
+    /// The client's address. For a load balancer's own connections, the balancer's address.
     pub(crate) client: SocketAddr,
-    /// Whether HTTP/2 was agreed on.
+    /// Whether HTTP/2 was negotiated.
     pub(crate) is_http2: bool,
 }
 
-/// Why it cannot. The connection is closed.
+/// Reasons for which the handshake fails. The connection is then closed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GreetingError {
     #[error(transparent)]
@@ -27,7 +27,7 @@ pub(crate) enum GreetingError {
     Tls(io::Error),
 }
 
-/// Reads what load balancers say first, and shakes hands where TLS is spoken.
+/// Reads the PROXY protocol header if the peer is a load balancer, then runs the TLS handshake if `tls` is set.
 pub(crate) async fn greet(
     mut io: ClientIo,
     peer: SocketAddr,

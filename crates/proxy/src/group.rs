@@ -10,49 +10,49 @@ use tokio::time::sleep;
 /// How connections are closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Closing {
-    /// A move: clients are told to come again.
+    /// A planned move. Clients are asked to reconnect.
     Planned,
-    /// The right to answer is lost or about to be: nothing more is said.
+    /// The lease is lost or about to be lost. No more bytes are sent.
     Involuntary,
 }
 
-/// What is open.
+/// Counts of open connections, requests and tunnels.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
     /// Client connections, tunnels included.
     pub connections: u32,
-    /// Requests in flight, to the last byte of the answer.
+    /// Requests in flight, until the last byte of the response.
     pub requests: u32,
-    /// Tunnels: what became a WebSocket.
+    /// WebSocket tunnels.
     pub tunnels: u32,
-    /// Those of them that began while everything was being drained. They stay until all is closed: to be sent away again
-    /// and again helps nobody.
+    /// Tunnels that opened during a drain. They stay until the group closes, so that their clients are not
+    /// disconnected repeatedly.
     pub late_tunnels: u32,
 }
 
-/// How far a group is.
+/// The lifecycle phase of a group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// Serves.
+    /// Serving normally.
     Open,
-    /// Finishes what runs; the tunnels that there are end one after the other within this time.
+    /// Finishing running requests. Existing tunnels are closed one by one over this time.
     Draining(Duration),
-    /// Ends now.
+    /// Closing now.
     Closed(Closing),
 }
 
 /// A group of connections.
 pub(crate) struct Group {
-    /// The right to answer; none at a node's own addresses.
+    /// The lease check; `None` at a node's own addresses.
     pub(crate) authority: Option<Arc<dyn Authority>>,
     phase: watch::Sender<Phase>,
-    /// Whether answers should tell clients to connect anew. Beside the phase, because reading that takes a lock.
+    /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the phase takes a lock.
     leaving: AtomicBool,
     connections: AtomicU32,
     requests: AtomicU32,
     tunnels: AtomicU32,
     late_tunnels: AtomicU32,
-    /// Told whenever something ends while the group is being closed.
+    /// Notified when the last connection ends.
     ended: tokio::sync::Notify,
 }
 
@@ -70,7 +70,7 @@ impl Group {
         })
     }
 
-    /// Whether anything may still be said.
+    /// Whether traffic is still allowed.
     pub(crate) fn holds(&self) -> bool {
         self.authority.as_ref().is_none_or(|authority| authority.holds())
     }
@@ -88,7 +88,7 @@ impl Group {
         *self.phase.borrow()
     }
 
-    /// Whether a client should come again on another connection.
+    /// Whether clients should reconnect.
     pub(crate) fn is_leaving(&self) -> bool {
         self.leaving.load(Ordering::Acquire)
     }
@@ -102,7 +102,7 @@ impl Group {
         }
     }
 
-    /// Ends when every connection has.
+    /// Waits until all connections have ended.
     pub(crate) async fn empty(&self) {
         loop {
             let ended = self.ended.notified();
@@ -138,7 +138,7 @@ pub(crate) enum What {
     LateTunnel,
 }
 
-/// Counts something while it lives.
+/// Holds one unit of a group's counter until dropped.
 pub(crate) struct Counted {
     group: Arc<Group>,
     what: What,
@@ -153,8 +153,8 @@ impl Drop for Counted {
     }
 }
 
-/// Ends when a connection that is only about to begin has had its time: in good order a little later, for its request may
-/// be on the way.
+/// Waits until a connection that is still starting must close. A planned close allows a short grace period,
+/// because the request may be in transit.
 pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
     let closed = phases.wait_for(|phase| matches!(phase, Phase::Closed(_))).await.map(|phase| *phase);
     match closed {
@@ -170,12 +170,12 @@ pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
     }
 }
 
-/// Ends when nothing more may be said, not even goodbye.
+/// Waits for an involuntary close, after which not even a close frame may be sent.
 pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
     if phases.wait_for(|phase| *phase == Phase::Closed(Closing::Involuntary)).await.is_err() {
         std::future::pending::<()>().await; // the group outlives its connections
     }
 }
 
-/// How long an answer that is on its way may take when its connection is closed.
+/// Grace period for a response in flight when its connection is closed.
 pub(crate) const LAST_BYTES: Duration = Duration::from_millis(100);

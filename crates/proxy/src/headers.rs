@@ -1,4 +1,4 @@
-//! Headers on their way through (RFC 9110 section 7.6).
+//! Header handling for forwarded messages (RFC 9110 section 7.6).
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use std::net::IpAddr;
@@ -8,31 +8,31 @@ pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwar
 pub(crate) const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 pub(crate) const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
-/// Asks for the two below.
+/// Requests the two headers below.
 pub(crate) const TRACE: HeaderName = HeaderName::from_static("x-twinsite-trace");
-/// Which node answered.
+/// The node that responded.
 pub(crate) const NODE: HeaderName = HeaderName::from_static("x-twinsite-node");
-/// Under which token.
+/// The token of its lease.
 pub(crate) const TOKEN: HeaderName = HeaderName::from_static("x-twinsite-token");
 
-/// Whether the request wants to become a WebSocket.
+/// Whether the request asks for a WebSocket upgrade.
 pub(crate) fn wants_websocket(headers: &HeaderMap) -> bool {
     let upgrades =
         headers.get(header::UPGRADE).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"websocket"));
     upgrades && lists(headers, &header::CONNECTION, "upgrade")
 }
 
-/// Whether one of the header's lines has this word in its list.
+/// Whether any line of the header lists this token.
 pub(crate) fn lists(headers: &HeaderMap, name: &HeaderName, wanted: &str) -> bool {
     headers.get_all(name).iter().flat_map(tokens).any(|token| token.eq_ignore_ascii_case(wanted))
 }
 
-/// The words of a list (RFC 9110 section 5.6.1).
+/// Splits a list into tokens (RFC 9110 section 5.6.1).
 pub(crate) fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {
     value.to_str().unwrap_or_default().split(',').map(str::trim).filter(|token| !token.is_empty())
 }
 
-/// Takes out what concerns one connection only.
+/// Removes hop-by-hop headers.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named = named_in_connection(headers);
     let trailers = lists(headers, &header::TE, "trailers");
@@ -47,7 +47,7 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// What concerns one connection only, whether `Connection` says so or not.
+/// Headers that are hop-by-hop even if `Connection` does not list them.
 const HOP_BY_HOP: [&str; 8] = [
     "connection",
     "keep-alive",
@@ -59,38 +59,38 @@ const HOP_BY_HOP: [&str; 8] = [
     "upgrade",
 ];
 
-/// Whether a header concerns one connection only.
+/// Whether a header is always hop-by-hop.
 pub(crate) fn is_hop_by_hop(name: &str) -> bool {
     HOP_BY_HOP.contains(&name)
 }
 
-/// What else `Connection` names. Nearly always that is nothing.
+/// Returns the further hop-by-hop headers that `Connection` lists. The list is usually empty.
 pub(crate) fn named_in_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     headers.get_all(header::CONNECTION).iter().flat_map(named_in).collect()
 }
 
-/// The same of one line of it.
+/// Returns the further hop-by-hop headers that one `Connection` line lists.
 pub(crate) fn named_in(connection: &HeaderValue) -> impl Iterator<Item = HeaderName> {
-    // The message's own framing and target are not for the sender to take away.
+    // The sender must not be able to remove the message's framing or target.
     let known = ["close", "keep-alive", "upgrade", "host", "content-length"];
     let others =
         tokens(connection).filter(move |token| !known.iter().any(|known| known.eq_ignore_ascii_case(token)));
     others.filter_map(|token| token.parse().ok())
 }
 
-/// About as many bytes as the headers had when they came. hyper's own limit is one of its buffer, which may be full twice.
+/// Estimates the wire size of the headers. hyper limits only its buffer, which may fill twice.
 pub(crate) fn size(headers: &HeaderMap) -> usize {
     // A colon, a space, and the end of the line.
     headers.iter().map(|(name, value)| name.as_str().len() + value.len() + 4).sum()
 }
 
-/// An address as headers have it.
+/// Formats an address as a header value.
 pub(crate) fn address(address: IpAddr) -> HeaderValue {
-    // An address has no byte that a header must not have.
+    // An address is always a valid header value.
     HeaderValue::try_from(address.to_string()).unwrap_or(HeaderValue::from_static("unknown"))
 }
 
-/// Makes the headers those of an answer to a client.
+/// Prepares an upstream's response headers for the client.
 pub(crate) fn prepare_answer(headers: &mut HeaderMap, websocket: bool) {
     let upgrade = headers.get(header::UPGRADE).cloned().filter(|_| websocket);
     strip_hop_by_hop(headers);

@@ -1,4 +1,4 @@
-//! The host that a request is for: one, whatever its lines say, for the route as for the upstream.
+//! Determines a single host for a request, so that the route and the upstream always see the same one.
 
 use http::header::{self, HeaderValue};
 use http::uri::Authority;
@@ -6,15 +6,15 @@ use http::{Request, Version};
 
 /// A request's host.
 pub(crate) struct Host {
-    /// None if it is named empty, or not at all.
+    /// `None` if the host is empty or absent.
     authority: Option<Authority>,
-    /// Whether the `Host` header is as it should be.
+    /// Whether the `Host` header already has the right value.
     is_in_header: bool,
 }
 
 impl Host {
-    /// From the target if it is absolute, else from the `Host` header, of which there must be one (RFC 9112 section
-    /// 3.2). `None` if it cannot be told.
+    /// Takes the host from an absolute target, or else from the single `Host` header (RFC 9112 section 3.2).
+    /// Returns `None` if the host is missing, invalid or ambiguous.
     pub(crate) fn of<B>(request: &Request<B>) -> Option<Self> {
         let mut headers = request.headers().get_all(header::HOST).iter();
         let (named, second) = (headers.next(), headers.next());
@@ -30,7 +30,7 @@ impl Host {
         if let Some(authority) = request.uri().authority() {
             let authority = match authority.as_str().rsplit_once('@') {
                 None => authority.clone(),
-                // What is left must be a host by itself: `[who@2001:db8::1]` has none.
+                // The part after the user info must be a valid host. In `[user@2001:db8::1]` it is not.
                 Some((_who, host)) => Authority::try_from(host).ok()?,
             };
             return Some(Self { authority: Some(authority), is_in_header: false });
@@ -39,11 +39,11 @@ impl Host {
             return Some(Self { authority: None, is_in_header: named.is_some() });
         };
         let authority = Authority::try_from(named.as_bytes()).ok()?;
-        // Who asks does not belong here, and others might read it differently.
+        // User info is not allowed here, and other parsers might read it differently.
         (!authority.as_str().contains('@')).then_some(Self { authority: Some(authority), is_in_header: true })
     }
 
-    /// Of HTTP/2: `:authority`, which a `Host` beside it must not contradict (RFC 9113 section 8.3.1).
+    /// Takes the host from HTTP/2's `:authority`, which a `Host` header must not contradict (RFC 9113 section 8.3.1).
     fn of_pseudo_header(authority: &Authority, named: Option<&HeaderValue>) -> Option<Self> {
         let agree =
             named.is_none_or(|named| named.as_bytes().eq_ignore_ascii_case(authority.as_str().as_bytes()));
@@ -51,19 +51,19 @@ impl Host {
             .then(|| Self { authority: Some(authority.clone()), is_in_header: false })
     }
 
-    /// Its name, without port.
+    /// Returns the host name without the port.
     pub(crate) fn name(&self) -> &str {
         self.authority.as_ref().map_or("", Authority::host)
     }
 
-    /// The same with its port, if one was written.
+    /// Returns the host with its port, if the request has one.
     pub(crate) fn with_port(&self) -> &str {
         self.authority.as_ref().map_or("", Authority::as_str)
     }
 
-    /// What the `Host` header has to say, if it does not.
+    /// Returns the value to set as `Host`, unless the header already has it.
     pub(crate) fn unsaid(&self) -> Option<HeaderValue> {
-        // An authority has no byte that a header must not have.
+        // An authority is always a valid header value.
         let said = || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
         (!self.is_in_header).then(said)
     }
@@ -117,7 +117,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever is named: a route and an upstream see the same host, and nobody finds another one in it.
+        /// For any input, the route and the upstream see the same host, and it cannot be parsed as a different one.
         #[test]
         fn fuzz_host(bytes in twinsite_fuzz::mutated(
             ["meet.example.org:8080", "[2001:db8::1]:80", "who:secret@a", "http://a:81/x?y", ""].map(Vec::from).into()

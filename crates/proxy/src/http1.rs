@@ -1,13 +1,13 @@
-//! HTTP/1.1 with an upstream (RFC 9112), spoken by the task of the request itself.
+//! An HTTP/1.1 client for upstreams (RFC 9112) that runs in the request's own task.
 //!
-//! hyper's client has a task for each connection, to which requests, and from which answers, go through channels. For a small
-//! request that is more work than all that is said on the wire. Here a connection is something that a request holds until its
-//! answer has been read. It is hyper that reads what clients say; upstreams are read by `httparse`, as hyper does it.
+//! hyper's client runs a task per connection and passes requests and responses through channels. For a small
+//! request, that costs more than the protocol itself. Here a request holds its connection until the response
+//! has been read. hyper parses client requests. Upstream responses are parsed with `httparse`, as in hyper.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `head` | reads the head of an answer |
-//! | `framing` | finds the end of its body |
+//! | `head` | parses the response head |
+//! | `framing` | finds the end of the response body |
 //! | `sending` | writes a request, as fast as its client and its upstream allow |
 
 mod framing;
@@ -36,36 +36,36 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::time::Instant;
 use twinsite_connector::Stream;
 
-/// Answers that only say that the answer is to come (RFC 9110 section 15.2). Nobody needs many.
+/// Maximum number of interim responses (RFC 9110 section 15.2). No legitimate upstream sends many.
 const INTERIM_MAX: u32 = 16;
 
 /// A connection to an upstream.
 pub(crate) struct Http1 {
     stream: Stream,
-    /// What came, and was not looked at yet.
+    /// Received bytes that have not been parsed yet.
     read: Bytes,
     sending: Sending,
     framing: Framing,
     /// Whether another request may follow.
     keeps_alive: bool,
-    /// For the head of an answer. Kept from one request to the next, so that it is seldom set.
+    /// Timer for the response head. It is reused across requests, so that it is rarely reset.
     patience: Patience,
-    /// How long it may be the upstream's turn.
+    /// The response timeout.
     limit: Duration,
 }
 
-/// Why there is no answer.
+/// Reasons for which a request gets no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Unanswered {
-    /// Nothing was sent; here is the body.
+    /// The request was not sent. Returns its body.
     #[error("the connection is closed")]
     Unsent(Option<RequestBody>),
-    /// The client's own body ended the request.
+    /// An error in the client's body ended the request.
     #[error("{0}")]
     Body(#[from] crate::upload::BodyError),
     #[error("the rest of the body did not come")]
     Unfinished,
-    #[error("nothing within {0:?}")]
+    #[error("timed out after {0:?}")]
     Late(Duration),
     #[error("{0}")]
     Lost(#[from] io::Error),
@@ -86,15 +86,17 @@ impl Http1 {
         })
     }
 
-    /// Whether its upstream has not closed it meanwhile, nor said anything that nobody asked for. Asks the kernel only if something
-    /// has come.
+    /// Whether the upstream has neither closed the connection nor sent unsolicited data. Makes a system call
+    /// only if the socket is readable.
     pub(crate) fn is_open(&mut self) -> bool {
         let (mut byte, mut nobody) = ([0], Context::from_waker(Waker::noop()));
         Pin::new(&mut self.stream).poll_read(&mut nobody, &mut ReadBuf::new(&mut byte)).is_pending()
     }
 
-    /// Sends a request, and waits for the head of its answer: from `begun` for `limit` at most, while it is the upstream's turn. An
-    /// upload takes its time, as long as it moves.
+    /// Sends a request and waits for the response head.
+    ///
+    /// `limit` counts from `begun`, and only while waiting for the upstream. An upload may take longer as
+    /// long as it makes progress.
     pub(crate) fn ask<'a>(
         &'a mut self,
         asked: &Asked<'_>,
@@ -121,7 +123,7 @@ impl Http1 {
                     (self.framing, self.keeps_alive) = (head.framing, head.keeps_alive);
                     return Poll::Ready(Ok(head.response));
                 }
-                // Whoever does not take all of a request may still have an answer.
+                // An upstream that does not read the whole request may still have responded.
                 match self.sending.poll(cx, &mut self.stream) {
                     Poll::Ready(Err(sending::Fault::Body(error))) => return Poll::Ready(Err(error.into())),
                     Poll::Ready(Err(sending::Fault::Unsent)) => {
@@ -143,7 +145,7 @@ impl Http1 {
         if self.read.is_empty() { Ok(None) } else { head::read(&self.read, asked_for_head) }
     }
 
-    /// Reads more; at the end of the connection that is an error.
+    /// Reads more bytes. End of stream is an error.
     fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let expected = self.framing.left();
         if ready!(read_some(cx, &mut self.stream, &mut self.read, expected))? == 0 {
@@ -152,7 +154,7 @@ impl Http1 {
         Poll::Ready(Ok(()))
     }
 
-    /// The next part of an answer's body; none at its end. What is left of the request goes on being sent meanwhile.
+    /// Polls the next frame of the response body; `None` at its end. Keeps sending the rest of the request meanwhile.
     pub(crate) fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<io::Result<Frame<Bytes>>>> {
         let malformed = |why| io::Error::new(io::ErrorKind::InvalidData, why);
         loop {
@@ -162,7 +164,7 @@ impl Http1 {
                 Piece::End => return Poll::Ready(None),
                 Piece::More => {}
             }
-            // Its fate is the upstream's affair by now, which has answered.
+            // The upstream has already responded, so a send error no longer matters.
             let _sent = self.sending.poll(cx, &mut self.stream);
             match ready!(self.poll_more(cx)) {
                 Ok(()) => {}
@@ -174,12 +176,12 @@ impl Http1 {
         }
     }
 
-    /// Whether all of the answer has come.
+    /// Whether the whole response has arrived.
     pub(crate) fn has_ended(&mut self) -> bool {
         self.framing.is_over(&mut self.read)
     }
 
-    /// How much of it is left, if that is known.
+    /// Returns the number of remaining body bytes, if known.
     pub(crate) const fn left(&self) -> Option<u64> {
         self.framing.left()
     }
@@ -189,7 +191,7 @@ impl Http1 {
         self.keeps_alive && self.framing == Framing::Ended && self.read.is_empty() && self.sending.is_done()
     }
 
-    /// Sends the rest of a request that was answered before its end: some say early that all is well, and go on reading.
+    /// Sends the rest of a request after an early response. Some servers respond with success first and keep reading.
     pub(crate) async fn finish_sending(mut self: Box<Self>) {
         let begun = Instant::now();
         poll_fn(|cx| {
@@ -207,7 +209,7 @@ impl Http1 {
         !self.sending.is_over()
     }
 
-    /// What became of a connection that speaks something else from here on, and what was read ahead of it.
+    /// Returns the stream of an upgraded connection, and the bytes already read from it.
     pub(crate) fn into_parts(self: Box<Self>) -> (Stream, Bytes) {
         (self.stream, self.read)
     }

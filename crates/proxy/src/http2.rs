@@ -1,4 +1,4 @@
-//! HTTP/2 on one connection (RFC 9113): its bounds, and what keeps a client from making work at no cost of its own.
+//! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no cost to themselves.
 
 mod flood;
 mod patient;
@@ -12,16 +12,16 @@ use patient::patiently;
 use std::future::Future;
 use std::time::Duration;
 
-/// Requests that one connection may have at once. Browsers ask for some dozens.
+/// Maximum number of concurrent requests per connection. Browsers use a few dozen.
 pub(crate) const STREAMS_MAX: u32 = 128;
-/// Streams that a client opened and reset before anybody looked at them (CVE-2023-44487).
+/// Limit on streams that a client opened and reset before they were accepted (CVE-2023-44487).
 pub(crate) const RESETS_MAX: usize = 32;
-/// How often a silent client is asked whether it is there, and how long it has for the answer.
+/// Interval of keep-alive pings to a silent client.
 pub(crate) const PING_EVERY: Duration = Duration::from_secs(30);
-/// See [`PING_EVERY`].
+/// Timeout for the response to a ping; see [`PING_EVERY`].
 pub(crate) const PONG_WITHIN: Duration = Duration::from_secs(10);
 
-/// Runs on this core what HTTP/2 runs beside a connection.
+/// Spawns HTTP/2's background tasks on the current core.
 #[derive(Clone)]
 pub(crate) struct OnThisCore;
 
@@ -31,7 +31,7 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for OnThisCore {
     }
 }
 
-/// The same; each request among it with a limit on how long its client may take nothing of the answer.
+/// Spawns HTTP/2's tasks on the current core, each with a timeout for a client that stops reading the response.
 #[derive(Clone)]
 pub(crate) struct PatientlyOnThisCore;
 

@@ -1,4 +1,4 @@
-//! Time of the newest client at each port of a floating IP. Updated for each connection, never for a request.
+//! Time of the newest client at each port of a floating IP. Updated per connection, never per request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use twinsite_model::FloatingIpName;
 
-/// The newest client of each floating IP, without the nodes of the cluster, which look at the address themselves.
+/// The newest client of each floating IP. The cluster's own nodes are excluded, because they probe the address.
 #[derive(Debug, Default)]
 pub(crate) struct LastClients(Mutex<Clients>);
 
@@ -22,7 +22,7 @@ impl LastClients {
         self.clients().nodes = nodes;
     }
 
-    /// Notes a client.
+    /// Records a client connection.
     pub(crate) fn note(&self, ip: &FloatingIpName, port: u16, client: IpAddr) {
         let mut clients = self.clients();
         if clients.nodes.contains(&client.to_canonical()) {
@@ -35,7 +35,7 @@ impl LastClients {
         }
     }
 
-    /// Time since the last client came to each port of a floating IP.
+    /// Returns the time since the last client connected to each port of a floating IP.
     pub(crate) fn ages(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
         self.clients().came.get(ip).into_iter().flatten().map(|(port, at)| (*port, at.elapsed())).collect()
     }

@@ -1,7 +1,8 @@
-//! The data plane: HTTP/1.1 and WebSocket from clients to meeting instances.
+//! The data plane: proxies HTTP and WebSocket traffic from clients to meeting instances.
 //!
-//! One single-threaded runtime for each core, a pool of upstream connections for each, and an immutable routing table
-//! that is swapped whole: the request path takes no lock and waits for no consensus.
+//! Each core has a single-threaded runtime and its own pool of upstream connections. The routing table is
+//! immutable and is replaced as a whole. The request path therefore takes no lock and never waits for
+//! consensus.
 //!
 //! See `OVERVIEW.md`.
 

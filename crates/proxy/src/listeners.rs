@@ -5,15 +5,16 @@ use socket2::{Domain, Protocol, Socket, Type};
 use std::net::{SocketAddr, TcpListener};
 use twinsite_model::spec::Scheme;
 
-/// Connections that the kernel completes ahead of a core.
+/// Length of the accept queue of each listener.
 pub(crate) const BACKLOG: i32 = 1_024;
 
-/// Listeners on the node's own addresses, a set for each core: the kernel spreads connections over them.
+/// Binds one set of listeners per core on the node's own addresses. The kernel spreads connections over them.
 pub(crate) fn listeners(
     own: &[(Scheme, SocketAddr)],
     cores: usize,
 ) -> Result<Vec<Vec<(Scheme, TcpListener)>>, ProxyError> {
-    // Alone first: with `SO_REUSEPORT` from the start, an address that another process of ours holds would be shared.
+    // Bind exclusively first. With `SO_REUSEPORT` from the start, an address held by another twinsite process
+    // would be shared.
     for (_, address) in own {
         drop(listener(*address, false)?);
     }

@@ -1,4 +1,4 @@
-//! The rooms of this node's tunnels. Requests for a known room on a healthy upstream never touch them.
+//! Tracks this node's tunnels by room. Requests for a known room on a healthy upstream never touch this table.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use tokio::sync::Notify;
 use twinsite_model::{RoomKey, UpstreamName};
 
-/// Why a room's tunnels are ended here, so that its people come again.
+/// Reasons for closing a room's tunnels so that its clients reconnect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Leave {
-    /// The room was given another place.
+    /// The room was assigned to another upstream.
     RoomMoved,
-    /// Its instance announces another address for media, and who is in keeps the former one.
+    /// The instance announces a new media address, and connected clients would keep the old one.
     AnnouncedChanged,
 }
 
-/// Tells one tunnel to end, once.
+/// A one-shot signal that closes one tunnel.
 #[derive(Debug, Default)]
 pub(crate) struct Farewell {
     why: OnceLock<Leave>,
@@ -31,7 +31,7 @@ impl Farewell {
         }
     }
 
-    /// Waits for it. Only the tunnel itself may.
+    /// Waits for the signal. Only the tunnel itself may call this.
     pub(crate) async fn heard(&self) -> Leave {
         loop {
             if let Some(why) = self.why.get() {
@@ -42,12 +42,12 @@ impl Farewell {
     }
 }
 
-/// The tunnels that a room had at a moment: those that begin later are not among them.
+/// A snapshot of a room's tunnels. It excludes tunnels that open later.
 #[derive(Debug)]
 pub struct RoomTunnels(Vec<Arc<Farewell>>);
 
 impl RoomTunnels {
-    /// Ends them, by closing what carries them: clients take that for trouble on the way, and come again.
+    /// Closes the tunnels at the transport level. Clients treat that as a network failure and reconnect.
     pub fn end(self) {
         for tunnel in self.0 {
             tunnel.say(Leave::AnnouncedChanged);
@@ -55,7 +55,7 @@ impl RoomTunnels {
     }
 }
 
-/// Every room with its tunnels, so that news of a room looks at its own tunnels only.
+/// Tunnels by room, so that a change to a room visits only its own tunnels.
 #[derive(Debug, Default)]
 pub(crate) struct LiveRooms {
     rooms: Mutex<BTreeMap<RoomKey, BTreeMap<u64, InRoom>>>,
@@ -68,12 +68,12 @@ struct InRoom {
     farewell: Arc<Farewell>,
 }
 
-/// Notes a tunnel's room while it lives.
+/// Registers a tunnel in its room until dropped.
 pub(crate) struct LiveRoom {
     all: Arc<LiveRooms>,
     room: RoomKey,
     number: u64,
-    /// Tells it to end.
+    /// The signal that closes the tunnel.
     pub(crate) farewell: Arc<Farewell>,
 }
 
@@ -101,7 +101,7 @@ impl LiveRooms {
         Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
     }
 
-    /// Ends the room's tunnels to elsewhere.
+    /// Closes the room's tunnels to upstreams other than `to`.
     pub(crate) fn moved(&self, room: RoomKey, to: &UpstreamName) {
         let rooms = self.rooms();
         let tunnels = rooms.get(&room).into_iter().flat_map(BTreeMap::values);
@@ -110,7 +110,7 @@ impl LiveRooms {
         }
     }
 
-    /// The tunnels that lead to an upstream now, room by room.
+    /// Returns the current tunnels to an upstream, grouped by room.
     pub(crate) fn at(&self, upstream: &UpstreamName) -> Vec<RoomTunnels> {
         let rooms = self.rooms();
         let there = rooms.values().map(|tunnels| {

@@ -1,4 +1,4 @@
-//! Answers of the node itself.
+//! Responses that the node generates itself.
 
 use crate::facts::Facts;
 use crate::options::ProxyOptions;
@@ -8,23 +8,23 @@ use http::{HeaderValue, Response, StatusCode, header};
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, Token};
 
-/// Where a node says who it is and under which token it answers.
+/// The page at which a node reports its identity and its token.
 pub(crate) const WHO_PATH: &str = "/.well-known/twinsite";
 
-/// Why a request is not passed on, or not answered by an upstream.
+/// Reasons for which a request is not forwarded or gets no upstream response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
     #[error("the request does not name one host")]
     NoHost,
-    #[error("the request says what no answer can hold")]
+    #[error("no answer can be built from the values in this request")]
     Unanswerable,
     #[error("this method is not proxied")]
     Method,
     #[error("no route for this host and path")]
     NoRoute,
-    #[error("the head is too large")]
+    #[error("the request head is too large")]
     HeadTooLarge,
-    #[error("the body is too large")]
+    #[error("the request body is too large")]
     TooLarge,
     #[error("the rest of the body did not come")]
     Unfinished,
@@ -53,7 +53,7 @@ impl Problem {
             Self::HeadTooLarge => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
             Self::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Self::Unfinished => StatusCode::REQUEST_TIMEOUT,
-            // Not 429: the limit is the node's, and this client need not be who used it up.
+            // Not 429, because the limit is the node's and other clients may have used it up.
             Self::NoUpstream | Self::RoomUnavailable | Self::RoomRefused | Self::TooManyNewRooms => {
                 StatusCode::SERVICE_UNAVAILABLE
             }
@@ -62,7 +62,7 @@ impl Problem {
         }
     }
 
-    /// When trying again makes sense.
+    /// Returns the `Retry-After` delay, if a retry can succeed.
     const fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::NoUpstream
@@ -74,7 +74,7 @@ impl Problem {
         }
     }
 
-    /// Whether what follows on the connection may not be what it seems to be.
+    /// Whether the connection must close, because the framing of its next bytes is unreliable.
     const fn closes(&self) -> bool {
         matches!(self, Self::NoHost | Self::Method | Self::HeadTooLarge | Self::TooLarge | Self::Unfinished)
     }
@@ -94,7 +94,7 @@ impl Problem {
     }
 }
 
-/// What a route answers by itself. None if the request says something that no answer can hold.
+/// Builds a route's direct response. Returns `None` if values from the request make the response invalid.
 pub(crate) fn own(answer: &OwnAnswer, facts: &Facts<'_>) -> Option<Response<Bytes>> {
     let (status, body) = match answer {
         OwnAnswer::Redirect(redirect) => (redirect.status, String::new()),
@@ -109,15 +109,15 @@ pub(crate) fn own(answer: &OwnAnswer, facts: &Facts<'_>) -> Option<Response<Byte
     }
     if has_text {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
-        // It may say what the request said: no browser shall take it for anything else.
+        // The body may reflect request data, so browsers must not sniff another content type.
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     }
     Some(response)
 }
 
-/// Who this is.
+/// Builds the identity page.
 pub(crate) fn who(options: &ProxyOptions, held: Option<(&FloatingIpName, Token)>) -> Response<Bytes> {
-    // Every value is made of letters, digits, dots and dashes, so nothing needs escaping.
+    // All values consist of letters, digits, dots and dashes, so they need no escaping.
     let held = held.map_or_else(
         || "null,\"floating_ip\":null".to_owned(),
         |(ip, token)| format!("\"{token}\",\"floating_ip\":\"{ip}\""),

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 /// Time without any sign of life after which an upstream counts as hung. Socket.IO 4 clients give up after 45 s.
 const SILENCE_MAX: Duration = Duration::from_mins(1);
-/// Resolution of the time of the last byte, in milliseconds. It keeps the cores from writing one cache line for each message.
+/// Resolution of the last-byte time, in milliseconds. It keeps the cores from writing a shared cache line for
+/// every message.
 const RESOLUTION_MS: u64 = 100;
 
 /// This node's probe results for an upstream.
@@ -35,7 +36,7 @@ impl LossDetector {
         }
     }
 
-    /// Decides again. Without probe results the upstream is not lost.
+    /// Re-evaluates the upstream. Without probe results it is not lost.
     pub(crate) fn review(&self, probes: Option<Reachability>) {
         self.review_at(coarse_now(), probes);
     }

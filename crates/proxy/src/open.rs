@@ -1,8 +1,8 @@
-//! The open connections of floating IPs, for whoever tells other nodes of them. Touched when a connection begins or ends,
-//! never by a request.
+//! Tracks the open connections of floating IPs, for replication to other nodes. Updated when a connection
+//! opens or closes, never per request.
 //!
-//! Only what changed is kept, by connection: one that begins and ends between two looks leaves nothing behind, so short
-//! ones cost nobody anything beyond this table.
+//! Only changes are stored. A connection that opens and closes between two polls leaves no entry, so short
+//! connections are never replicated.
 
 use crate::group::{Group, Phase};
 use std::collections::BTreeMap;
@@ -10,10 +10,10 @@ use std::net::{SocketAddr, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use twinsite_model::{FloatingIpName, Token};
 
-/// A client, and the port of the floating IP that it came to.
+/// A client address, and the port of the floating IP that it connected to.
 pub type Ends = (SocketAddr, u16);
 
-/// What became of connections at one floating IP under one token since the last look.
+/// Connection changes since the last poll, for one floating IP and token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Changed {
     /// The address.
@@ -26,11 +26,11 @@ pub struct Changed {
 
 type Changes = BTreeMap<FloatingIpName, BTreeMap<Token, BTreeMap<Ends, bool>>>;
 
-/// What has changed since the last look.
+/// Connection changes since the last poll.
 #[derive(Debug, Default)]
 pub(crate) struct OpenConnections(Mutex<Changes>);
 
-/// Notes a connection while it lives: dropped only after its socket.
+/// Tracks a connection until dropped. It must be dropped after its socket.
 pub(crate) struct OpenConnection {
     all: Arc<OpenConnections>,
     group: Arc<Group>,
@@ -38,16 +38,16 @@ pub(crate) struct OpenConnection {
 }
 
 impl OpenConnections {
-    /// Notes a connection of a group; none that is not a floating IP's.
+    /// Starts tracking a connection. Returns `None` if the group does not belong to a floating IP.
     pub(crate) fn note(self: &Arc<Self>, stream: &TcpStream, group: &Arc<Group>) -> Option<OpenConnection> {
-        // One that has gone away again is nobody's.
+        // A connection that has already closed is not tracked.
         let (client, local) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
         let noted =
             OpenConnection { all: Arc::clone(self), group: Arc::clone(group), ends: (client, local.port()) };
         noted.say(true).then_some(noted)
     }
 
-    /// What has changed since the last look.
+    /// Takes the changes since the last call.
     pub(crate) fn take(&self) -> Vec<Changed> {
         let changes = std::mem::take(&mut *self.changes());
         let of_ip = |(ip, tokens): (FloatingIpName, BTreeMap<Token, _>)| {
@@ -67,7 +67,7 @@ impl OpenConnection {
         let (ip, token) = (authority.ip(), authority.token());
         let mut changes = self.all.changes();
         let connections = changes.entry(ip.clone()).or_default().entry(token).or_default();
-        // What changes back before anybody looked has not changed.
+        // An open and a close between two polls cancel out.
         if connections.get(&self.ends) == Some(&!is_open) {
             connections.remove(&self.ends);
         } else {
@@ -78,9 +78,10 @@ impl OpenConnection {
 }
 
 impl Drop for OpenConnection {
-    /// A client counts as told only where this node could still tell it. When all of them are closed for a move, the last
-    /// words may be lost with nobody left to repeat them, and without the right to answer nothing is said: such a
-    /// connection stays noted, for the next owner.
+    /// Records the close only if this node could still notify the client.
+    ///
+    /// After a close for a move, the final packets may be lost and never retransmitted. Without the lease, no
+    /// packets are sent. Such a connection stays recorded as open for the next owner.
     fn drop(&mut self) {
         if self.group.holds() && !matches!(self.group.phase(), Phase::Closed(_)) {
             self.say(false);
@@ -126,7 +127,7 @@ mod tests {
             Self { listener, all: Arc::default(), authority, group }
         }
 
-        /// A connection that has come in, and its ends.
+        /// Accepts a connection and returns its guard and endpoints.
         fn come(&self) -> (OpenConnection, Ends) {
             let client = TcpStream::connect(self.listener.local_addr().unwrap()).unwrap();
             let (stream, from) = self.listener.accept().unwrap();

@@ -5,25 +5,25 @@ use std::path::PathBuf;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, Incarnation, NodeId, NodeName};
 
-/// How a proxy is set up.
+/// The proxy's start-up settings.
 #[derive(Debug, Clone)]
 pub struct ProxyOptions {
-    /// The node.
+    /// The node's ID.
     pub node: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Its cluster.
+    /// The cluster's name.
     pub cluster: ClusterName,
-    /// This life.
+    /// The node's incarnation.
     pub incarnation: Incarnation,
-    /// Threads.
+    /// Number of worker threads.
     pub cores: usize,
-    /// The node's own addresses, served beside the floating ones.
+    /// The node's own HTTP addresses, served in addition to the floating IPs.
     pub own: Vec<SocketAddr>,
-    /// The same by TLS.
+    /// The node's own HTTPS addresses.
     pub own_tls: Vec<SocketAddr>,
-    /// Where a line is written for each request, if it is.
+    /// Path of the access log, if it is enabled.
     pub access_log: Option<PathBuf>,
-    /// Translations of addresses.
+    /// Address translations for upstream connections.
     pub dial: DialMap,
 }

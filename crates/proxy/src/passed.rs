@@ -1,5 +1,7 @@
-//! What an upstream is told of a request's headers. They are put together as they are written, without changing what came:
-//! a request may have to be told again, to another upstream.
+//! The request headers that are sent to an upstream.
+//!
+//! They are generated while being written and the originals stay unchanged, because a request may be retried
+//! on another upstream.
 
 use crate::client_address::Origin;
 use crate::edits::{Edits, Values};
@@ -10,34 +12,34 @@ use crate::headers::{
 use http::Version;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 
-/// A request's headers on their way to an upstream. How long its body is, is not among them: that is for whoever sends it.
+/// The headers for an upstream request. The body length is excluded, because the sender of the body sets it.
 pub(crate) enum Passed {
-    /// As they came, and what this node has to say of them.
+    /// The original headers, and the forwarding information to add.
     AsTheyCame(HeaderMap, Told),
-    /// With what a route changes of them: worked out before.
+    /// The final headers, computed in advance because the route edits them.
     Edited(HeaderMap),
 }
 
-/// What this node says of a request. What a client says about itself and its way here is not believed; a trusted proxy is, of
-/// the scheme, host and port that the client used.
+/// The values for the forwarding headers. A client's own forwarding headers are ignored. A trusted proxy may
+/// supply the scheme, host and port that the client used.
 pub(crate) struct Told {
     pub(crate) origin: Origin,
-    /// The client's address, as headers have it.
+    /// The client's address as a header value.
     pub(crate) address: HeaderValue,
-    /// The host, where the header does not say it as it should.
+    /// Replacement for a missing or incorrect `Host` header.
     pub(crate) host: Option<HeaderValue>,
-    /// By which HTTP it came.
+    /// The client's HTTP version.
     pub(crate) version: Version,
-    /// Whether it wants to become a WebSocket.
+    /// Whether the request is a WebSocket upgrade.
     pub(crate) websocket: bool,
 }
 
-/// Where a header of a request comes from.
+/// Classifies a request header by its source.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Whose {
-    /// The client's, for the upstream.
+    /// An end-to-end header from the client, forwarded unchanged.
     Clients,
-    /// Of one connection, or what only this node can say.
+    /// A hop-by-hop header, or one that only this node may set.
     Ours,
     Host,
     ForwardedHost,
@@ -61,7 +63,7 @@ fn whose(name: &HeaderName) -> Whose {
 }
 
 impl Passed {
-    /// With what the route changes.
+    /// Builds the headers and applies the route's edits.
     pub(crate) fn new(headers: HeaderMap, told: Told, edits: Option<(&Edits, Values)>) -> Self {
         let as_they_came = Self::AsTheyCame(headers, told);
         let Some((edits, values)) = edits else { return as_they_came };
@@ -70,7 +72,7 @@ impl Passed {
         Self::Edited(edited)
     }
 
-    /// All of them as a map.
+    /// Collects the headers into a map.
     pub(crate) fn to_map(&self) -> HeaderMap {
         let mut map = HeaderMap::new();
         self.each(|name, value| {
@@ -79,7 +81,7 @@ impl Passed {
         map
     }
 
-    /// Gives all of them, one after the other.
+    /// Calls `give` for each header in order.
     pub(crate) fn each(&self, mut give: impl FnMut(&HeaderName, &HeaderValue)) {
         match self {
             Self::AsTheyCame(headers, told) => told.each(headers, &mut give),
@@ -101,7 +103,7 @@ impl Told {
         if let Some(host) = host {
             give(&header::HOST, host);
         }
-        // A trusted proxy's word counts where it is one, and makes sense.
+        // A trusted proxy's value is used only if it is single and valid.
         let (mut forwarded_host, mut forwarded_port) = (None, None);
         let (mut takes_trailers, mut cookies) = (false, 0);
         for (name, value) in headers {
@@ -148,7 +150,7 @@ impl Told {
         give(&header::VIA, &HeaderValue::from_static(via));
     }
 
-    /// The port at which the client's connection came in, as headers have it.
+    /// Returns the local port of the client's connection as a header value.
     fn port(&self) -> HeaderValue {
         match self.origin.port {
             80 => HeaderValue::from_static("80"),
@@ -158,10 +160,10 @@ impl Told {
     }
 }
 
-/// HTTP/2 may bring each cookie in a line of its own, and HTTP/1.1 knows one line (RFC 9113 section 8.2.3).
+/// Joins cookie lines. HTTP/2 may send each cookie separately, but HTTP/1.1 allows only one line (RFC 9113 section 8.2.3).
 fn joined_cookies(headers: &HeaderMap) -> HeaderValue {
     let crumbs: Vec<_> = headers.get_all(header::COOKIE).iter().map(HeaderValue::as_bytes).collect();
-    // Values, and a separator that is one.
+    // Valid values joined by a valid separator are always valid.
     HeaderValue::from_bytes(&crumbs.join(&b"; "[..])).unwrap_or(HeaderValue::from_static(""))
 }
 

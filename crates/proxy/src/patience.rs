@@ -1,4 +1,4 @@
-//! Waits whose ends are put off again and again.
+//! Timers for deadlines that are postponed often.
 
 use rustix::time::{ClockId, clock_gettime};
 use std::future::Future;
@@ -7,21 +7,21 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// A time since an unknown moment, for what is noted with each message: exact to a few milliseconds, and several times quicker to
-/// read than the exact one (`clock_gettime(2)`, `CLOCK_MONOTONIC_COARSE`).
+/// Reads a coarse monotonic clock, for per-message timestamps. It is accurate to a few milliseconds and
+/// several times faster than the exact clock (`clock_gettime(2)`, `CLOCK_MONOTONIC_COARSE`).
 pub(crate) fn coarse_now() -> Duration {
     let now = clock_gettime(ClockId::MonotonicCoarse);
     Duration::new(now.tv_sec.unsigned_abs(), u32::try_from(now.tv_nsec).unwrap_or_default())
 }
 
-/// Its timer is left to run out, and set anew then: setting one costs more than most requests wait for.
+/// A timer that moves to a later deadline only after it has fired, because a reset costs more than most requests wait.
 #[derive(Debug, Default)]
 pub(crate) struct Patience {
     timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl Patience {
-    /// Ready when that time has come.
+    /// Ready once the deadline has passed.
     pub(crate) fn poll_until(&mut self, cx: &mut Context<'_>, over: Instant) -> Poll<()> {
         let timer = self.timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
         if timer.deadline() > over {
@@ -37,7 +37,7 @@ impl Patience {
     }
 }
 
-/// How long somebody may say nothing.
+/// An idle timeout.
 #[derive(Debug)]
 pub(crate) struct Silence {
     limit: Duration,
@@ -54,12 +54,12 @@ impl Silence {
         self.limit
     }
 
-    /// Something came.
+    /// Restarts the timeout, because data arrived.
     pub(crate) const fn broken(&mut self) {
         self.since = None;
     }
 
-    /// Ready when nothing has come for too long.
+    /// Ready once no data has arrived for the whole limit.
     pub(crate) fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let since = *self.since.get_or_insert_with(Instant::now);
         self.patience.poll_until(cx, since + self.limit)

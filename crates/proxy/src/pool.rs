@@ -1,4 +1,4 @@
-//! Connections of one core to upstreams, kept for the next request.
+//! One core's pool of upstream connections.
 
 use crate::http1::Http1;
 use crate::http2::OnThisCore;
@@ -15,14 +15,15 @@ use tokio::time::{Instant, timeout};
 use twinsite_connector::{ConnectError as NotConnected, Connector, Purpose, Spoken, Target};
 use twinsite_model::dial::DialMap;
 
-/// Idle connections older than this are not used: most servers close after five seconds (Node's default) or more, and a
-/// request that meets a close is lost.
+/// Idle connections older than this are not reused. Most servers close after five seconds (Node's default) or
+/// more, and a request that races with the close is lost.
 const IDLE_MAX: Duration = Duration::from_secs(4);
-/// Requests on one HTTP/2 connection before another one is made. Servers allow a hundred or more (RFC 9113 section 6.5.2).
+/// Number of requests on one HTTP/2 connection before another is opened. Servers allow 100 or more (RFC 9113
+/// section 6.5.2).
 const STREAMS_MAX: u32 = 100;
 /// How long an HTTP/2 connection without requests is kept.
 const LINE_IDLE_MAX: Duration = Duration::from_secs(60);
-/// How often a silent HTTP/2 upstream with requests is asked whether it is there, and how long it has for the answer.
+/// Interval of keep-alive pings to a silent HTTP/2 upstream with open requests. `PONG_WITHIN` is their timeout.
 const PING_EVERY: Duration = Duration::from_secs(5);
 const PONG_WITHIN: Duration = Duration::from_secs(5);
 
@@ -31,7 +32,7 @@ pub(crate) struct Pool {
     connector: Connector,
     idle: RefCell<BTreeMap<Arc<Target>, Vec<Idle>>>,
     lines: RefCell<BTreeMap<Arc<Target>, Vec<Line>>>,
-    /// Held while an HTTP/2 connection is made.
+    /// Held while an HTTP/2 connection is being opened.
     making: RefCell<BTreeMap<Arc<Target>, Rc<Mutex<()>>>>,
 }
 
@@ -52,7 +53,7 @@ struct Streams {
     idle_since: Cell<Option<Instant>>,
 }
 
-/// A request's place on an HTTP/2 connection.
+/// Counts a request on an HTTP/2 connection until dropped.
 pub(crate) struct Stream(Rc<Streams>);
 
 impl Stream {
@@ -69,15 +70,15 @@ impl Drop for Stream {
     }
 }
 
-/// What a request is sent with.
+/// The connection on which a request is sent.
 pub(crate) enum Sender {
-    /// The connection is this request's until its answer has been read.
+    /// Exclusive to this request until its response has been read.
     Http1(Box<Http1>),
-    /// It is shared.
+    /// Shared with other requests.
     Http2(Shared),
 }
 
-/// A part of an HTTP/2 connection.
+/// One request's share of an HTTP/2 connection.
 pub(crate) struct Shared {
     pub(crate) sender: http2::SendRequest<RequestBody>,
     pub(crate) stream: Stream,
@@ -92,18 +93,18 @@ impl Shared {
 /// A connection to an upstream, for one request.
 pub(crate) struct Connection {
     pub(crate) sender: Sender,
-    /// Whether it has served before: then a failure may only mean that the upstream closed it meanwhile.
+    /// Whether the connection came from the pool. A failure may then only mean that the upstream has closed it.
     pub(crate) reused: bool,
 }
 
-/// Gives a connection back when its answer has been read.
+/// Returns a connection to the pool once its response has been read.
 pub(crate) struct Returning {
     pool: Rc<Pool>,
     target: Arc<Target>,
     max: usize,
 }
 
-/// Why there is no connection.
+/// Reasons for which no connection is available.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectError {
     #[error(transparent)]
@@ -119,7 +120,7 @@ impl Pool {
         Rc::new(Self { connector, idle, lines, making })
     }
 
-    /// A connection that was kept, or a new one.
+    /// Returns a pooled connection, or opens a new one.
     pub(crate) async fn connection(
         &self,
         target: &Arc<Target>,
@@ -129,17 +130,17 @@ impl Pool {
         if let Some(sender) = self.kept(target, now) {
             return Ok(Connection { sender, reused: true });
         }
-        // On the heap, and only when it is needed: within each request's own state it would be moved with every request.
+        // Boxed only when needed. Inline, this state would be moved with every request.
         Box::pin(self.make(target, within)).await
     }
 
     async fn make(&self, target: &Arc<Target>, within: Duration) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
-            // One is made for all that wait for it.
+            // One connection is opened for all waiting requests.
             let making = Rc::clone(self.making.borrow_mut().entry(Arc::clone(target)).or_default());
             let begun = Instant::now();
             let late = |_| NotConnected::Late(within);
-            // Where nobody takes connections, each would wait for all before it otherwise.
+            // Without this timeout, each request would wait for all earlier attempts to an unresponsive upstream.
             let _turn = timeout(within, making.lock()).await.map_err(late)?;
             if let Some(sender) = self.kept(target, Instant::now()) {
                 return Ok(Connection { sender, reused: true });
@@ -150,7 +151,7 @@ impl Pool {
         self.fresh(target, Purpose::Requests, within).await
     }
 
-    /// A new connection.
+    /// Opens a new connection.
     pub(crate) async fn fresh(
         &self,
         target: &Arc<Target>,
@@ -178,7 +179,7 @@ impl Pool {
         Ok(Connection { sender, reused: false })
     }
 
-    /// A request failed there. What is spoken may have changed.
+    /// Invalidates the cached protocol of a target after a failed request.
     pub(crate) fn failed(&self, target: &Target) {
         if !target.protocol.is_default() {
             self.connector.doubt(target);
@@ -208,7 +209,7 @@ impl Pool {
         Returning { pool: Rc::clone(self), target, max: max as usize }
     }
 
-    /// Closes what has been idle for too long.
+    /// Closes connections that have been idle for too long.
     pub(crate) fn sweep(&self) {
         self.idle.borrow_mut().retain(|_, kept| {
             kept.retain_mut(|entry| entry.since.elapsed() < IDLE_MAX && entry.connection.is_open());
@@ -227,7 +228,7 @@ impl Pool {
 }
 
 impl Returning {
-    /// Keeps the connection for another request, if there can be one.
+    /// Returns the connection to the pool if it is reusable.
     pub(crate) fn give_back(self, connection: Box<Http1>) {
         if connection.is_sending() {
             tokio::task::spawn_local(connection.finish_sending());

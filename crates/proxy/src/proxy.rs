@@ -34,7 +34,7 @@ use tokio_util::task::TaskTracker;
 use twinsite_model::spec::Scheme;
 use twinsite_model::{FloatingIpName, RoomKey, Token, UpstreamName};
 
-/// Failures that wait for a slow listener.
+/// Number of failure reports that are buffered for a slow subscriber.
 const FAILURES_KEPT: usize = 256;
 
 /// The proxy. Clones share it.
@@ -57,7 +57,7 @@ struct Inner {
     upstreams: Tallies,
     connections: Arc<OpenConnections>,
     clients: LastClients,
-    /// The listeners at the node's own addresses, those of all cores, until they are to be closed.
+    /// Handles to all cores' listeners at the node's own addresses, kept until shutdown.
     doors: Mutex<Vec<TcpListener>>,
     no_more: CancellationToken,
     /// The listeners at the node's own addresses that are still open.
@@ -65,17 +65,17 @@ struct Inner {
     stop: CancellationToken,
 }
 
-/// What came in at floating IPs.
+/// Connection state of the floating IPs.
 #[derive(Default)]
 struct Floating {
     /// Connections by their address; the group of an earlier token is replaced.
     groups: BTreeMap<FloatingIpName, Arc<Group>>,
-    /// The addresses that are to run empty, and how soon their tunnels end, whether anything has come in there or not.
+    /// The draining addresses, with the time within which their tunnels close. Includes addresses without connections.
     drains: BTreeMap<FloatingIpName, Duration>,
 }
 
 impl Proxy {
-    /// Starts threads and listeners. Nothing is routed before a table is published.
+    /// Starts the threads and listeners. No request is routed until a table is published.
     pub fn start(options: ProxyOptions, rooms: Arc<dyn Rooms>) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
         let of = |addresses: &[SocketAddr], scheme| {
@@ -123,7 +123,7 @@ impl Proxy {
             };
             std::thread::Builder::new().name(format!("proxy-{number}")).spawn(move || {
                 if let Err(error) = worker::run(start) {
-                    tracing::error!(%error, "a core of the proxy ended");
+                    tracing::error!(%error, "proxy worker thread failed");
                 }
             })?;
         }
@@ -151,8 +151,8 @@ impl Proxy {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Puts a table in force. Tunnels to upstreams that are given up are ended, so that their clients come again and meet
-    /// the others of their rooms.
+    /// Activates a table. Closes the tunnels to upstreams that are given up, so that their clients reconnect
+    /// and rejoin their rooms.
     pub fn publish(&self, mut table: RoutingTable) {
         self.inner.tls.follow(&table);
         let mut loads = self.inner.table.loads.lock().unwrap_or_else(PoisonError::into_inner);
@@ -207,38 +207,40 @@ impl Proxy {
         self.inner.floating.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The rooms that have tunnels here, and where they lead; once for each tunnel.
+    /// Returns the room and upstream of every tunnel on this node.
     pub fn live_rooms(&self) -> Vec<(RoomKey, UpstreamName)> {
         self.inner.live.all()
     }
 
-    /// A room is at this upstream: its tunnels to others are ended, so that everybody meets there.
+    /// Closes a room's tunnels to upstreams other than `to`, so that all its members meet there.
     pub fn room_moved(&self, room: RoomKey, to: &UpstreamName) {
         self.inner.live.moved(room, to);
     }
 
-    /// The tunnels that lead to an upstream now, room by room: to end them where its rooms must be entered anew.
+    /// Returns the current tunnels to an upstream by room, so that the caller can make their clients rejoin.
     pub fn rooms_at(&self, upstream: &UpstreamName) -> Vec<RoomTunnels> {
         self.inner.live.at(upstream)
     }
 
-    /// What became of connections at floating IPs since the last look. A connection stays open here that ended when its
-    /// client could not, or could not for sure, be told: the next owner may have to.
+    /// Takes the connection changes at floating IPs since the last call.
+    ///
+    /// A closed connection stays listed as open if its client may not have been notified, because the next
+    /// owner may have to notify it.
     pub fn changed_connections(&self) -> Vec<Changed> {
         self.inner.connections.take()
     }
 
-    /// Names the addresses of the cluster's nodes, which are no clients.
+    /// Sets the addresses of the cluster's nodes, which do not count as clients.
     pub fn set_nodes(&self, nodes: BTreeSet<IpAddr>) {
         self.inner.clients.set_nodes(nodes);
     }
 
-    /// Time since a client last came to each port of a floating IP.
+    /// Returns the time since a client last connected to each port of a floating IP.
     pub fn last_clients(&self, ip: &FloatingIpName) -> BTreeMap<u16, Duration> {
         self.inner.clients.ages(ip)
     }
 
-    /// The floating IPs that something came in at, and the token under which it may be answered.
+    /// Returns the floating IPs that have received connections and are still held, with their tokens.
     pub fn served(&self) -> Vec<(FloatingIpName, Token)> {
         let floating = self.floating();
         let held = floating.groups.iter().filter_map(|(ip, group)| {
@@ -248,12 +250,12 @@ impl Proxy {
         held.collect()
     }
 
-    /// What this node has of the certificates that the specification names.
+    /// Returns this node's state of the certificates in the specification.
     pub fn certificates(&self) -> Arc<CertificatesState> {
         self.inner.tls.certificates()
     }
 
-    /// Upstreams that real requests failed at, as it happens.
+    /// Subscribes to the names of upstreams at which client requests fail.
     pub fn upstream_failures(&self) -> broadcast::Receiver<UpstreamName> {
         self.inner.failures.subscribe()
     }

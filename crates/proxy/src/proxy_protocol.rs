@@ -1,5 +1,7 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer in front says whose connection it is (the specification is
-//! `doc/proxy-protocol.txt` of `HAProxy`). Only from whom it is expected, and there always.
+//! The PROXY protocol, versions 1 and 2, by which a load balancer passes on the client address
+//! (`doc/proxy-protocol.txt` of `HAProxy`).
+//!
+//! The header is accepted only from the configured load balancers, and is mandatory for them.
 
 use ppp::{HeaderResult, v1, v2};
 use std::io;
@@ -8,33 +10,34 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 /// The shortest header of either version: `PROXY UNKNOWN\r\n`.
 const SHORTEST: usize = 15;
-/// The longest of version 1 (section 2.1).
+/// The longest version 1 header (section 2.1).
 const V1_BYTES_MAX: usize = 107;
-/// What a header of version 2 begins with (section 2.2), and how long its fixed part is.
+/// The signature of a version 2 header (section 2.2), and the length of its fixed part.
 const V2_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 const V2_FIXED: usize = 16;
-/// The longest of version 2 that is read: addresses have 36 bytes, the rest are extensions that nobody needs here.
+/// The longest version 2 header that is read. Addresses take 36 bytes, and the rest are extensions that twinsite ignores.
 const V2_BYTES_MAX: usize = 4 * 1024;
 
-/// Why a connection has no usable header. It is closed: to go on would take its client for another.
+/// Reasons for which a connection has no usable header. The connection is closed, because its client would be
+/// misidentified.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProxyProtocolError {
-    /// It ended, or broke.
+    /// The connection ended or failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// Something else began.
+    /// The connection starts with other data.
     #[error("no PROXY header")]
     Missing,
-    /// It is wrong.
+    /// The header is malformed.
     #[error("a damaged PROXY header")]
     Damaged,
-    /// More than is read.
+    /// The header exceeds the size limit.
     #[error("a PROXY header of more than {0} bytes")]
     TooLong(usize),
 }
 
-/// Reads the header, and nothing beyond it: whose connection it is. None if it is the balancer's own, as for its probes, or
-/// if the balancer does not know.
+/// Reads exactly the header and returns the client address. Returns `None` for the balancer's own
+/// connections, such as probes, and for unknown clients.
 pub(crate) async fn read(
     stream: &mut (impl AsyncRead + Unpin),
 ) -> Result<Option<SocketAddr>, ProxyProtocolError> {
@@ -50,7 +53,7 @@ pub(crate) async fn read(
         header.resize(length, 0);
         stream.read_exact(&mut header[V2_FIXED..]).await?;
     } else if header.starts_with(b"PROXY ") {
-        // A byte at a time, for what follows the line is not ours; it comes once for each connection.
+        // Read byte by byte, so that the data after the line stays unread. This happens once per connection.
         while !header.ends_with(b"\r\n") {
             if header.len() == V1_BYTES_MAX {
                 return Err(ProxyProtocolError::TooLong(V1_BYTES_MAX));
@@ -137,7 +140,7 @@ mod tests {
         #[test]
         fn anything_may_come(bytes in prop::collection::vec(any::<u8>(), 0..300), begin in 0_usize..3) {
             let begins: [&[u8]; 3] = [b"", b"PROXY ", V2_SIGNATURE];
-            // Whatever it says, it says it.
+            // Any result is fine, as long as there is no panic.
             drop(run(&[begins[begin], &bytes].concat()));
         }
     }
@@ -145,7 +148,7 @@ mod tests {
     proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever comes: no more is read than a header may be long, and what was read says the same by itself.
+        /// For any input, at most a header's maximum length is read, and those bytes alone parse to the same result.
         #[test]
         fn fuzz_proxy_protocol(bytes in twinsite_fuzz::mutated(vec![
             b"PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\nGET /".to_vec(),
@@ -155,7 +158,7 @@ mod tests {
             v2(0x21, 0x21, &[7; 36]),
         ])) {
             let whole = |mut bytes: &[u8]| {
-                // There is nothing to wait for.
+                // Reading from a slice never waits.
                 let found = read(&mut bytes).now_or_never().unwrap();
                 (found.ok(), bytes.len())
             };

@@ -1,4 +1,4 @@
-//! Reading into one buffer of the core: what is idle most of the time has none of its own.
+//! Reads through one buffer per core, so that mostly idle connections need no buffer of their own.
 
 use bytes::{Bytes, BytesMut};
 use std::cell::RefCell;
@@ -8,16 +8,16 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
-/// What is read at a time, in bytes.
+/// Maximum number of bytes per read.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
-/// From here on bytes are read to where they stay, and not copied there.
+/// From this expected size on, bytes are read directly into their final buffer to avoid a copy.
 const LARGE: u64 = 8 * 1024;
 
 thread_local! {
     static READ_INTO: RefCell<Box<[u8]>> = RefCell::new(vec![0; READ_BYTES].into_boxed_slice());
 }
 
-/// Reads once, and shows what came; nothing at the end.
+/// Reads once and passes the bytes to `then`. The slice is empty at end of stream.
 pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     cx: &mut Context<'_>,
     reader: &mut R,
@@ -30,8 +30,8 @@ pub(crate) fn read_and<R: AsyncRead + Unpin, T>(
     })
 }
 
-/// Reads once, behind what was read already. `expected` is how much is to come, if that is known. How much came: nothing at the
-/// end.
+/// Reads once and appends to `read`. Returns the number of bytes, which is zero at end of stream. `expected`
+/// is the remaining length, if known.
 pub(crate) fn read_some<R: AsyncRead + Unpin>(
     cx: &mut Context<'_>,
     reader: &mut R,

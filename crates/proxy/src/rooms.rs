@@ -1,32 +1,32 @@
-//! Where rooms are: asked of whoever keeps their places.
+//! The interface to the store that assigns rooms to upstreams.
 
 use std::pin::Pin;
 use twinsite_model::{RoomKey, UpstreamName};
 
-/// No place can be given to a new room now.
+/// Reasons for which a new room cannot be placed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RoomRefused {
     /// It is unknown whether a quorum exists.
     #[error("no new rooms while it is unknown whether a quorum exists")]
     QuorumUnknown,
-    /// Too many were created lately.
-    #[error("too many new rooms lately")]
+    /// Too many rooms were created recently.
+    #[error("too many new rooms were created recently")]
     TooManyNew,
 }
 
-/// The keeper of places.
+/// The store of room assignments.
 pub trait Rooms: Send + Sync + 'static {
-    /// The place of a room, if it is known at once.
+    /// Returns the upstream of a room, if it is known without waiting.
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName>;
 
-    /// The last known place of a room, even if it needs confirmation. Does not count as use of the room.
+    /// Returns the last known upstream of a room, even if it needs confirmation. Does not count as use of the room.
     fn last_known(&self, room: RoomKey) -> Option<UpstreamName>;
 
     /// Asks the other nodes for [`Proxy::upstream_in_use`](crate::Proxy::upstream_in_use), for a bounded time.
     fn find_at_peers(&self, key: RoomKey) -> Pin<Box<dyn Future<Output = Option<UpstreamName>> + Send + '_>>;
 
-    /// Gives a room a place: `proposal`, unless it has one already. `replace` is a place that is no use any more. May
-    /// wait for a store, for a bounded time.
+    /// Assigns `proposal` to a room unless it already has an upstream. `replace` is an upstream that is no
+    /// longer usable. May wait for a store, for a bounded time.
     fn place<'a>(
         &'a self,
         room: RoomKey,

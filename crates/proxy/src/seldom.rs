@@ -1,4 +1,4 @@
-//! What happens seldom, beside what happens all the time.
+//! Waits cheaply for a rare event next to a busy one.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,14 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker};
 
-/// A future that is only polled when it has woken its task itself. `select!` asks all it waits for whenever one of them has
-/// something, and for changes and timers that means a lock, or several, at each turn of a connection.
+/// A future that is polled only after it has woken the task itself.
+///
+/// `select!` polls all its branches whenever one of them wakes the task. For watch channels and timers, that
+/// takes one or more locks on every poll of a connection.
 pub(crate) struct Seldom<F> {
     future: F,
     bell: Option<(Arc<Bell>, Waker)>,
 }
 
-/// Wakes the task, and leaves a sign of who did.
+/// A waker that sets a flag and then wakes the task.
 struct Bell {
     rang: AtomicBool,
     task: Waker,
@@ -30,7 +32,7 @@ impl Wake for Bell {
     }
 }
 
-/// Waits for this without asking for it each time.
+/// Wraps a future so that it is polled only after it wakes the task.
 pub(crate) const fn seldom<F: Future + Unpin>(future: F) -> Seldom<F> {
     Seldom { future, bell: None }
 }
@@ -41,7 +43,7 @@ impl<F: Future + Unpin> Future for Seldom<F> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<F::Output> {
         let this = &mut *self;
         let known = this.bell.take_if(|(bell, _)| !bell.task.will_wake(cx.waker()));
-        drop(known); // of another task than the one that asks now
+        drop(known); // it belongs to another task
         if let Some((bell, _)) = &this.bell
             && !bell.rang.load(Ordering::Relaxed)
         {
@@ -51,7 +53,7 @@ impl<F: Future + Unpin> Future for Seldom<F> {
             let bell = Arc::new(Bell { rang: AtomicBool::new(false), task: cx.waker().clone() });
             (Arc::clone(&bell), bell.into())
         });
-        // Before the look, so that no ring after it is missed.
+        // Clear the flag before polling, so that no later wake-up is missed.
         bell.rang.swap(false, Ordering::Acquire);
         Pin::new(&mut this.future).poll(&mut Context::from_waker(waker))
     }
@@ -65,7 +67,7 @@ mod tests {
     use std::time::Duration;
     use tokio::sync::Notify;
 
-    /// What wakes a task of a runtime is known again, which is not said of what wakes `block_on`.
+    /// Runs in a spawned task, because `will_wake` recognises a task's waker but need not recognise that of `block_on`.
     #[tokio::test]
     async fn it_is_asked_only_when_it_has_something_to_say() {
         let tasks = tokio::task::LocalSet::new();

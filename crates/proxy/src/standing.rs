@@ -1,23 +1,23 @@
-//! How an upstream stands with this node, beside the cluster's verdict: left out for its failures, or getting warm.
+//! This node's own state of an upstream, in addition to the cluster's verdict: ejection after failures, and slow start.
 
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_model::spec::HealthSpec;
 
-/// Ejections double up to so many times the first.
+/// The ejection time doubles each time, up to this multiple of the first.
 const EJECT_FACTOR_MAX: u32 = 10;
-/// What an upstream gets at least while it is getting warm.
+/// Minimum fraction of its share that an upstream gets during slow start.
 const SHARE_MIN: f64 = 0.05;
 
 static BORN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// Milliseconds since this program first asked; never zero.
+/// Returns the milliseconds since the first call; never zero.
 fn now() -> u64 {
     u64::try_from(BORN.elapsed().as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
 
-/// Failures in a row, and what follows from them (`health.eject_after`).
+/// Ejects an upstream after consecutive failures (`health.eject_after`).
 #[derive(Debug, Default)]
 pub(crate) struct Strikes {
     failures: AtomicU32,
@@ -26,7 +26,7 @@ pub(crate) struct Strikes {
 }
 
 impl Strikes {
-    /// A request failed there. Whether the upstream is left out from now on.
+    /// Records a failed request. Returns whether this failure ejects the upstream.
     pub(crate) fn strike(&self, health: &HealthSpec) -> bool {
         if health.eject_after == 0 {
             return false;
@@ -43,9 +43,9 @@ impl Strikes {
         true
     }
 
-    /// It answered.
+    /// Records a response from the upstream.
     pub(crate) fn answered(&self) {
-        // Read first: a line that nobody writes is every core's.
+        // Read before writing, so that the cache line stays shared between cores.
         if self.failures.load(Ordering::Relaxed) != 0 {
             self.failures.store(0, Ordering::Relaxed);
         }
@@ -60,7 +60,7 @@ impl Strikes {
     }
 }
 
-/// Since when an upstream is getting warm, and until when (`health.slow_start`).
+/// The start and length of an upstream's slow start (`health.slow_start`).
 #[derive(Debug, Default)]
 pub(crate) struct Warmth {
     since: AtomicU64,
@@ -68,13 +68,13 @@ pub(crate) struct Warmth {
 }
 
 impl Warmth {
-    /// It is healthy again.
+    /// Starts the slow start, because the upstream is healthy again.
     pub(crate) fn begin(&self, lasts: Duration) {
         self.lasts.store(u64::try_from(lasts.as_millis()).unwrap_or(u64::MAX / 2), Ordering::Relaxed);
         self.since.store(now(), Ordering::Relaxed);
     }
 
-    /// The part of its share that it gets, as long as it is less than all.
+    /// Returns the fraction of its share that the upstream gets; `None` outside slow start.
     pub(crate) fn share(&self) -> Option<f64> {
         let (since, lasts) = (self.since.load(Ordering::Relaxed), self.lasts.load(Ordering::Relaxed));
         if since == 0 || lasts == 0 {

@@ -1,4 +1,4 @@
-//! The routing table: what every request needs to know, worked out once for each change of the replicated state.
+//! The routing table: all data that requests need, computed once per change of the replicated state.
 
 use crate::edits::Edits;
 use crate::facts::Facts;
@@ -32,15 +32,15 @@ pub struct RoutingTable {
     pub(crate) unhealthy: Vec<usize>,
     pub(crate) limits: ProxySpec,
     pub(crate) health: HealthSpec,
-    /// The shortest silence that any route allows a body.
+    /// The shortest body idle timeout of any route.
     pub(crate) silence_min: Duration,
-    /// For each floating IP the sites in their order; requests at a node's own addresses use the first one's.
+    /// The site preference of each floating IP. Requests at a node's own addresses use that of the first floating IP.
     site_orders: BTreeMap<FloatingIpName, Vec<SiteName>>,
     default_order: Vec<SiteName>,
-    /// The ports of floating IPs that speak TLS.
+    /// The TLS ports of each floating IP.
     tls_ports: BTreeMap<FloatingIpName, Vec<u16>>,
     pub(crate) certificates: Vec<CertificateSpec>,
-    /// What the keys of TLS session tickets are made of, the newest first.
+    /// The secrets from which TLS ticket keys are derived, newest first.
     pub(crate) ticket_secrets: Vec<TicketSecret>,
 }
 
@@ -57,21 +57,21 @@ pub(crate) struct Upstream {
     pub(crate) tally: Arc<Tally>,
 }
 
-/// What this node has open to an upstream. Outlives tables.
+/// This node's counters and state for an upstream. They outlive tables.
 #[derive(Debug)]
 pub(crate) struct UpstreamLoad {
-    /// Requests in flight and tunnels: what `least_conn` counts.
+    /// Requests in flight plus tunnels. `least_conn` uses this count.
     pub(crate) open: AtomicU32,
-    /// Tunnels alone.
+    /// Number of tunnels.
     pub(crate) tunnels: AtomicU32,
     /// Whether the upstream is given up, and tunnels to it must end.
     pub(crate) given_up: watch::Sender<bool>,
     pub(crate) loss: LossDetector,
-    /// What this node makes of its failures.
+    /// Ejection state on this node.
     pub(crate) strikes: Strikes,
-    /// Whether it is getting warm.
+    /// Slow start state.
     pub(crate) warmth: Warmth,
-    /// Whether it was unhealthy in the table before this one.
+    /// Whether the upstream was unhealthy in the previous table.
     pub(crate) was_unhealthy: AtomicBool,
 }
 
@@ -89,7 +89,7 @@ impl Default for UpstreamLoad {
     }
 }
 
-/// Counts one request or tunnel while it lives.
+/// Counts one request or tunnel until dropped.
 #[derive(Debug)]
 pub(crate) struct Opened {
     pub(crate) load: Arc<UpstreamLoad>,
@@ -97,7 +97,7 @@ pub(crate) struct Opened {
 }
 
 impl UpstreamLoad {
-    /// A table comes into force that says this of the upstream.
+    /// Applies the verdict from a new table. A recovered upstream begins its slow start.
     pub(crate) fn judged(&self, verdict: Verdict, slow_start: Duration) {
         let was_unhealthy = self.was_unhealthy.swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
         if was_unhealthy && verdict != Verdict::Unhealthy {
@@ -133,18 +133,18 @@ impl Drop for Opened {
     }
 }
 
-/// One route with its upstreams, sorted by what may be asked of them.
+/// A route with its upstreams, grouped by verdict and site.
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,
     pub(crate) tally: Arc<Tally>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
-    /// What else a request must look like; none if that is nothing.
+    /// Conditions other than host and path, if there are any.
     matches: Option<MatchSpec>,
-    /// What it answers by itself.
+    /// The direct response, if the route has one.
     pub(crate) own_answer: Option<OwnAnswer>,
-    /// What it changes of requests and answers.
+    /// Header edits for requests and for responses.
     pub(crate) request_edits: Option<Edits>,
     pub(crate) response_edits: Option<Edits>,
     pub(crate) compress: Vec<Compression>,
@@ -159,11 +159,11 @@ pub(crate) struct Route {
     pub(crate) tunnel_idle_timeout: Duration,
     /// Indices into [`RoutingTable::upstreams`].
     members: BTreeSet<usize>,
-    /// The same, by verdict and site.
+    /// The same indices, by verdict and site.
     by_verdict: BTreeMap<Verdict, BTreeMap<SiteName, Vec<usize>>>,
 }
 
-/// What a route answers without asking anybody.
+/// A response that a route produces without an upstream.
 #[derive(Debug)]
 pub(crate) enum OwnAnswer {
     Redirect(RedirectSpec),
@@ -174,7 +174,7 @@ pub(crate) enum OwnAnswer {
 enum HostPattern {
     Any,
     Exact(String),
-    /// Any name below; held with its leading dot.
+    /// Any subdomain; stored with its leading dot.
     Below(String),
 }
 
@@ -185,7 +185,7 @@ enum PathPattern {
 }
 
 impl RoutingTable {
-    /// Works the table out.
+    /// Builds the table from the replicated state.
     pub fn build(state: &State) -> Self {
         let Some(spec) = &state.spec else { return Self::empty() };
         let upstreams: Vec<Upstream> = spec
@@ -198,7 +198,7 @@ impl RoutingTable {
                 weight: upstream.weight,
                 verdict: state.verdict(&upstream.name),
                 load: Arc::default(),
-                tally: Arc::new(Tally::new(0)), // until it is published
+                tally: Arc::new(Tally::new(0)), // replaced on publication
             })
             .collect();
         let index: BTreeMap<UpstreamName, usize> =
@@ -232,7 +232,7 @@ impl RoutingTable {
         }
     }
 
-    /// Before there is a specification: nothing is routed.
+    /// Returns a table without routes, for use before there is a specification.
     pub(crate) fn empty() -> Self {
         Self {
             routes: Vec::new(),
@@ -251,18 +251,18 @@ impl RoutingTable {
         }
     }
 
-    /// Whether upstreams are left out for their failures at all.
+    /// Whether ejection is enabled.
     pub(crate) const fn ejects(&self) -> bool {
         self.health.eject_after > 0
     }
 
-    /// What is spoken at a port of a floating IP.
+    /// Returns the scheme of a port of a floating IP.
     pub(crate) fn scheme_at(&self, ip: &FloatingIpName, port: u16) -> Scheme {
         let is_tls = self.tls_ports.get(ip).is_some_and(|ports| ports.contains(&port));
         if is_tls { Scheme::Https } else { Scheme::Http }
     }
 
-    /// The first route that a request looks like, by its place among them.
+    /// Returns the index of the first route that matches a request.
     pub(crate) fn route(&self, facts: &Facts<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
         self.routes.iter().position(|route| {
@@ -299,9 +299,11 @@ impl RoutingTable {
         upstream.load.is_lost() && !routes.any(|route| Self::keeps_rooms(route, upstream))
     }
 
-    /// The groups of upstreams to try, the best first: the healthy ones site after site, then those of which nothing is
-    /// known, then draining ones. If nothing else is left, the unhealthy ones: when all look bad it is more likely that
-    /// this node or the probe is at fault, and refusing everything helps nobody.
+    /// Returns the groups of upstreams to try, best first: healthy ones site by site, then unknown ones, then
+    /// draining ones.
+    ///
+    /// Unhealthy upstreams are used only if the route has no others. In that case this node or the probe is
+    /// more likely at fault, and rejecting every request would not help.
     pub(crate) fn tiers<'a>(
         &'a self,
         route: &'a Route,
@@ -342,7 +344,7 @@ impl Route {
         }
         Self {
             name: spec.name.clone(),
-            tally: Arc::new(Tally::new(0)), // until it is published
+            tally: Arc::new(Tally::new(0)), // replaced on publication
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
             path: PathPattern::new(&spec.path),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
@@ -422,7 +424,7 @@ impl PathPattern {
     }
 }
 
-/// The routing table in force, and what outlives it.
+/// The current routing table, and the upstream state that outlives it.
 pub(crate) struct Published {
     pub(crate) table: Arc<ArcSwap<RoutingTable>>,
     pub(crate) loads: Mutex<BTreeMap<UpstreamName, Arc<UpstreamLoad>>>,
@@ -451,7 +453,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever is written, and whatever is asked for: the host that a person would say it is.
+        /// For any pattern and host, matching agrees with a simple reference implementation.
         #[test]
         fn fuzz_host_patterns(bytes in twinsite_fuzz::mutated(
             ["*.example.org/a.Example.org", "Meet.example.org/meet.example.org", "*/x", "*é/aÉ"].map(Vec::from).into()

@@ -1,20 +1,21 @@
-//! What is counted of each request, by route and by upstream: kept by each core for itself, and added up when somebody asks.
-//! A core writes its own numbers only, so that counting is a plain addition, and no line of memory goes from core to core.
+//! Request statistics by route and by upstream. Each core has its own counters, which are summed when read.
+//!
+//! A core writes only its own counters, so counting is a plain addition and no cache line moves between cores.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// The upper ends of the buckets of durations, in microseconds; one more is for what takes longer.
+/// Upper bounds of the duration buckets, in microseconds. One extra bucket holds longer durations.
 const BUCKETS: [u64; 12] =
     [500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
-/// The same as Prometheus has them, in seconds.
+/// The bucket bounds as Prometheus labels, in seconds.
 const BUCKET_NAMES: [&str; BUCKETS.len() + 1] =
     ["0.0005", "0.001", "0.0025", "0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "1", "2.5", "10", "+Inf"];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
-/// One core's numbers.
+/// One core's counters.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Slot {
@@ -25,27 +26,27 @@ struct Slot {
     bytes_out: AtomicU64,
 }
 
-/// Adds where nobody else does.
+/// Adds to a counter that has only one writer.
 fn add(number: &AtomicU64, more: u64) {
     number.store(number.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
 }
 
-/// The numbers of one route, or one upstream.
+/// The statistics of one route or upstream.
 #[derive(Debug)]
 pub(crate) struct Tally {
     cores: Box<[Slot]>,
 }
 
-/// What is to be counted of one request.
+/// The measurements of one request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Counts {
-    /// The answer's status.
+    /// The response status.
     pub(crate) status: u16,
-    /// From the request's head to the answer's last byte, or to its head for an upstream.
+    /// Time from the request head to the last response byte. For an upstream, to the response head.
     pub(crate) duration: Duration,
-    /// Of the body of the request.
+    /// Size of the request body.
     pub(crate) bytes_in: u64,
-    /// Of the body of the answer.
+    /// Size of the response body.
     pub(crate) bytes_out: u64,
 }
 
@@ -54,10 +55,10 @@ impl Tally {
         Self { cores: (0..cores).map(|_| Slot::default()).collect() }
     }
 
-    /// Counts a request, on the core with this number only.
+    /// Counts a request. Only the core with this number may call this.
     pub(crate) fn count(&self, core: usize, counts: Counts) {
         let Some(slot) = self.cores.get(core) else { return };
-        // Without an answer it was the client who went away, or may not be told any more.
+        // No response means that the client left or the lease ended.
         let status = if counts.status == 0 { 499 } else { counts.status };
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         add(&slot.answers[class], 1);
@@ -72,12 +73,12 @@ impl Tally {
         self.cores.iter().map(|slot| of(slot).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
     }
 
-    /// Answers by the first digit of their status.
+    /// Returns the response counts by status class.
     fn answers(&self) -> [u64; CLASSES.len()] {
         std::array::from_fn(|class| self.sum(|slot| &slot.answers[class]))
     }
 
-    /// How many took no longer than each bucket's end.
+    /// Returns the cumulative count of each duration bucket.
     fn durations(&self) -> [u64; BUCKETS.len() + 1] {
         let mut sum = 0;
         std::array::from_fn(|bucket| {
@@ -87,19 +88,19 @@ impl Tally {
     }
 }
 
-/// All tallies of one kind, by name. They outlive tables.
+/// The statistics of all routes or all upstreams, by name. They outlive tables.
 #[derive(Debug, Default)]
 pub(crate) struct Tallies(Mutex<BTreeMap<String, Arc<Tally>>>);
 
 impl Tallies {
-    /// That of this name.
+    /// Returns the statistics for a name, creating them if needed.
     pub(crate) fn of(&self, name: &str, cores: usize) -> Arc<Tally> {
         let mut all = self.all();
         let tally = all.entry(name.to_owned()).or_insert_with(|| Arc::new(Tally::new(cores)));
         Arc::clone(tally)
     }
 
-    /// Forgets those that have gone: who changes names all day must not be kept count of for ever.
+    /// Drops the statistics of names that no longer exist, so that frequent renaming does not leak memory.
     pub(crate) fn keep(&self, exists: impl Fn(&str) -> bool) {
         self.all().retain(|name, _| exists(name));
     }
@@ -108,7 +109,7 @@ impl Tallies {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// As Prometheus reads it (its text format, version 0.0.4): `kind` is `route` or `upstream`.
+    /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.
     pub(crate) fn render(&self, kind: &str, text: &mut String) {
         let all = self.all().clone();
         let mut family = |name: &str, what: &str, lines: &dyn Fn(&str, &Tally, &mut String)| {

@@ -1,4 +1,4 @@
-//! TLS towards clients: certificates by name, tickets that every node of the cluster understands.
+//! TLS towards clients: certificates by name, and session tickets that every node of the cluster accepts.
 
 mod certificates;
 mod examine;
@@ -20,10 +20,10 @@ use tokio_rustls::TlsAcceptor;
 
 /// HTTP/2, as ALPN names it (RFC 9113 section 3.2).
 pub(crate) const HTTP_2: &[u8] = b"h2";
-/// What a connection speaks after its handshake, the preferred first.
+/// The ALPN protocols, in order of preference.
 const PROTOCOLS: [&[u8]; 2] = [HTTP_2, b"http/1.1"];
 
-/// What all cores need to speak TLS.
+/// The TLS state that all cores share.
 pub(crate) struct Tls {
     acceptor: TlsAcceptor,
     tickets: Tickets,
@@ -31,7 +31,7 @@ pub(crate) struct Tls {
 }
 
 impl Tls {
-    /// TLS 1.3 and 1.2, with what rustls takes for safe. Without certificates, until a table names some.
+    /// Sets up TLS 1.3 and 1.2 with the safe defaults of rustls. There are no certificates until a table names some.
     pub(crate) fn start() -> io::Result<Self> {
         let provider = Arc::new(twinsite_connector::crypto_provider());
         let (resolver, tickets) = (Arc::new(Resolver::default()), Tickets::default());
@@ -39,7 +39,7 @@ impl Tls {
         let builder = builder.with_safe_default_protocol_versions().map_err(io::Error::other)?;
         let mut config = builder.with_no_client_auth().with_cert_resolver(Arc::clone(&resolver) as _);
         config.alpn_protocols = PROTOCOLS.map(<[u8]>::to_vec).to_vec();
-        // Resumption by tickets alone: what one node kept in its memory, another does not know.
+        // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());
         let keeper = Keeper::start(resolver, provider)?;
@@ -50,7 +50,7 @@ impl Tls {
         &self.acceptor
     }
 
-    /// Does what a table says from now on.
+    /// Applies the ticket secrets and certificates of a table.
     pub(crate) fn follow(&self, table: &RoutingTable) {
         self.tickets.set(&table.ticket_secrets);
         self.keeper.want(&table.certificates);

@@ -1,4 +1,5 @@
-//! What became a WebSocket: bytes in both directions, until one side ends, both fall silent, or this node must let go.
+//! WebSocket tunnels. A tunnel copies bytes in both directions until one side closes, both are idle, or this
+//! node must close it.
 
 use crate::context::{Context, Core, Place};
 use crate::edge::Edge;
@@ -26,8 +27,8 @@ use tokio::time::{Instant, sleep_until, timeout};
 use twinsite_connector::Stream;
 use twinsite_model::RoomKey;
 
-/// Reads and writes in one direction before it is the other's turn. Both together stay well below what tokio lets a task
-/// do at a time, so that a stream without a pause hides neither timers nor what this node must do.
+/// Number of reads and writes in one direction before the other gets its turn. Both together stay well below
+/// tokio's task budget, so that a busy stream cannot starve timers or close signals.
 const STEPS_MAX: usize = 8;
 /// How long to wait for the end of a frame before a tunnel is closed in the middle of it.
 const FRAME_PATIENCE: Duration = Duration::from_millis(100);
@@ -37,24 +38,24 @@ const GOODBYE: Duration = Duration::from_millis(50);
 /// Why a tunnel ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
-    /// One side closed, and the other then too.
+    /// Both sides closed in order.
     Closed,
-    /// A side broke off.
+    /// One side failed.
     Broken,
-    /// Nothing came for too long.
+    /// The idle timeout expired.
     Idle,
-    /// The address moves in good order.
+    /// The address moves as planned.
     Moved,
-    /// The right to answer is gone.
+    /// The lease is lost.
     Lost,
     /// The upstream is given up.
     UpstreamLost,
-    /// The room's people must come again.
+    /// The room's clients must reconnect.
     Left(Leave),
 }
 
 impl Ended {
-    /// The close frame that says so, where this node may and must say it.
+    /// Returns the close frame to send for this reason, if any.
     const fn goodbye(self) -> Option<[u8; 4]> {
         match self {
             Self::Moved => Some(SERVICE_RESTART),
@@ -77,22 +78,22 @@ impl Ended {
     }
 }
 
-/// What may happen to a tunnel beside what goes through it.
+/// An event other than traffic on the tunnel.
 enum Event {
     Phase,
     Ended(Ended),
-    /// It may have had its time.
+    /// A deadline may have passed.
     Look,
 }
 
-/// A tunnel about to begin. It counts from now on, so that there is no moment at which nobody knows of it.
+/// A tunnel that is about to start. It is counted from its creation, so that it is never untracked.
 pub(crate) struct Tunnel {
     idle: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
     _place: Rc<Place>,
     _as_open: Counted,
-    /// That it began during a drain.
+    /// Set if the tunnel opened during a drain.
     as_late: Option<Counted>,
     opened: Opened,
     live: Option<LiveRoom>,
@@ -118,7 +119,7 @@ impl Tunnel {
         }
     }
 
-    /// Carries bytes until it ends.
+    /// Copies bytes until the tunnel ends.
     pub(crate) async fn run(mut self, client: OnUpgrade, (upstream, from_upstream): (Stream, Bytes)) {
         let client = tokio::select! {
             biased;
@@ -127,7 +128,7 @@ impl Tunnel {
         };
         let Ok(client) = client else { return };
         let Ok(Parts { io, read_buf: from_client, .. }) = client.downcast::<TokioIo<Edge>>() else {
-            tracing::error!("a WebSocket on an unknown kind of connection");
+            tracing::error!("WebSocket upgrade on an unknown connection type");
             return;
         };
         let mut copy = Copy {
@@ -150,7 +151,7 @@ impl Tunnel {
                 () = copy.say_goodbye(goodbye) => {}
             }
         }
-        drop(copy); // both sockets, before they cease to count
+        drop(copy); // close both sockets before they stop counting
         metrics::counter!("twinsite_tunnels_ended_total", "why" => ended.as_str()).increment(1);
     }
 
@@ -160,10 +161,10 @@ impl Tunnel {
             return ended;
         }
         if self.as_late.is_some() {
-            leave_at = None; // it comes from where it was just sent away, and goes when all go
+            leave_at = None; // this client has just been disconnected; it stays until the group closes
         }
         if *self.given_up.borrow_and_update() {
-            return Ended::UpstreamLost; // while its handshake was on its way
+            return Ended::UpstreamLost; // given up during the handshake
         }
         loop {
             let idle_at = Instant::now() + self.idle.saturating_sub(coarse_now().saturating_sub(copy.active));
@@ -205,8 +206,8 @@ impl Tunnel {
         }
     }
 
-    /// What the group's phase means for this tunnel. Tunnels leave one after the other, not all at once: each comes back
-    /// at the new owner with a handshake.
+    /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times, because each
+    /// causes a handshake at the new owner.
     fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<Ended> {
         match *self.phases.borrow_and_update() {
             Phase::Open => *leave_at = None,
@@ -225,17 +226,17 @@ async fn sent_away(live: Option<&LiveRoom>) -> Leave {
     }
 }
 
-/// Two connections and what is under way between them.
+/// The two connections of a tunnel and the data in transit between them.
 struct Copy {
     client: Edge,
     upstream: Stream,
     to_upstream: Direction,
     to_client: Direction,
-    /// Where the client is in the stream of frames.
+    /// The client's position in the frame stream.
     boundary: FrameBoundary,
-    /// When anything last came, from either side, by [`coarse_now`].
+    /// Time of the last data from either side, by [`coarse_now`].
     active: Duration,
-    /// Nothing more is taken from the upstream once the client is between two frames.
+    /// Stop reading from the upstream once the client is at a frame boundary.
     holding_back: bool,
     /// Which direction has the first turn.
     upwards_first: bool,
@@ -244,7 +245,7 @@ struct Copy {
 }
 
 impl Copy {
-    /// Carries what can be carried; ready when both directions are done.
+    /// Copies as much as possible. Ready when both directions are done.
     fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
         let (mut sent, mut received) = (false, false);
         self.upwards_first = !self.upwards_first;
@@ -283,8 +284,8 @@ impl Copy {
         })
     }
 
-    /// Tells the client to come again, by this close frame between two others, and waits a moment for it to hang up,
-    /// because a reset would overtake the message.
+    /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
+    /// client to close, because a reset would overtake the frame.
     async fn say_goodbye(&mut self, close: [u8; 4]) {
         self.holding_back = true;
         let between = poll_fn(|cx| {
@@ -316,10 +317,10 @@ impl Copy {
 
 /// One direction: from a reader to a writer.
 struct Direction {
-    /// What was read, and the writer did not take yet.
+    /// Bytes that were read and not yet written.
     rest: Bytes,
     read_ended: bool,
-    /// Something was written that TLS may still have.
+    /// Whether TLS may still buffer written bytes.
     unflushed: bool,
     done: bool,
 }
@@ -327,7 +328,7 @@ struct Direction {
 impl Direction {
     /// `first` was read ahead during the handshake.
     fn new(first: Bytes) -> Self {
-        // Nothing of a handshake's buffer still is that buffer, and would keep it for as long as the tunnel.
+        // Even an empty slice of the handshake buffer would keep that buffer alive for the life of the tunnel.
         let rest = if first.is_empty() { Bytes::new() } else { first };
         Self { rest, read_ended: false, unflushed: false, done: false }
     }
@@ -336,7 +337,7 @@ impl Direction {
         self.rest.is_empty()
     }
 
-    /// Carries bytes as far as both sides allow. `wrote` sees what was written, and says whether to go on.
+    /// Copies bytes as far as both sides allow. `wrote` receives the written bytes and returns whether to continue.
     fn poll(
         &mut self,
         cx: &mut Waker<'_>,
@@ -354,7 +355,7 @@ impl Direction {
                 (*moved, self.unflushed) = (true, true);
                 let taken = self.rest.split_to(count);
                 if !wrote(&taken) && self.is_empty() {
-                    return Poll::Pending; // asked for by the caller, who looks itself
+                    return Poll::Pending; // the caller requested the pause and checks the state itself
                 }
                 continue;
             }
@@ -376,7 +377,7 @@ impl Direction {
         Poll::Pending
     }
 
-    /// Writes what was just read, and keeps what is not taken. Whether to go on.
+    /// Writes the bytes just read and buffers the remainder. Returns whether to continue.
     fn pass_on(
         &mut self,
         cx: &mut Waker<'_>,
@@ -402,7 +403,7 @@ impl Direction {
     }
 }
 
-/// Writes a part at least.
+/// Writes at least one byte.
 fn write(
     cx: &mut Waker<'_>,
     writer: &mut (impl AsyncWrite + Unpin),
@@ -420,7 +421,7 @@ mod tests {
     use crate::read_ahead::READ_BYTES;
     use tokio::io::ReadBuf;
 
-    /// Always has something to say, and can always be told something.
+    /// A stream that is always readable and always writable.
     struct Endless;
 
     impl AsyncRead for Endless {

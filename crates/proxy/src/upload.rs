@@ -1,4 +1,4 @@
-//! The body of a request on its way to an upstream: bounded in size, and in silence.
+//! The request body that is sent to an upstream, with a size limit and an idle timeout.
 
 use crate::patience::Silence;
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// Why a body was cut off.
+/// Reasons for which a body is aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error("the body is larger than {0} bytes")]
@@ -22,18 +22,18 @@ pub(crate) enum BodyError {
     Broken(#[from] hyper::Error),
 }
 
-/// Whose turn it is while a request is on its way.
+/// The side that a request in flight is waiting for.
 #[derive(Debug, Clone, Copy)]
 enum Turn {
-    /// More of the body is waited for.
+    /// Waiting for more of the body from the client.
     Clients,
-    /// It has everything that there was, since then.
+    /// Waiting for the upstream, which has had all available data since this time.
     Upstreams(Instant),
-    /// Nobody's: the body was too large, fell silent, or broke off.
+    /// The body was too large, timed out or failed.
     Fault,
 }
 
-/// How far a body has come, for those who wait for the answer, and those who count.
+/// Shared progress of a request body, for the response timeout and the statistics.
 #[derive(Debug, Clone)]
 pub(crate) struct Upload(Rc<Progress>);
 
@@ -44,7 +44,7 @@ struct Progress {
 }
 
 impl Upload {
-    /// Whether the request failed by its own body.
+    /// Whether the request failed because of its own body.
     pub(crate) fn is_at_fault(&self) -> bool {
         matches!(self.0.turn.get(), Turn::Fault)
     }
@@ -53,16 +53,18 @@ impl Upload {
         self.0.bytes.get()
     }
 
-    /// Since when it has been the upstream's turn: from now on at the earliest, while it is the client's.
+    /// Returns the time since which the request has been waiting for the upstream. While it waits for the
+    /// client, returns the current time.
     pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
         match self.0.turn.get() {
-            // Whatever begins meanwhile ends later; a fault ends the request by itself.
+            // The upstream's wait cannot start before now. A failed body ends the request anyway.
             Turn::Clients | Turn::Fault => Instant::now(),
             Turn::Upstreams(since) => since.max(begun),
         }
     }
 
-    /// Ends when it has been the upstream's turn for so long. An upload takes its time, as long as it moves.
+    /// Completes once the request has waited `limit` for the upstream. An upload may take longer as long as
+    /// it makes progress.
     pub(crate) async fn unanswered(&self, limit: Duration) {
         let begun = Instant::now();
         loop {
@@ -75,12 +77,12 @@ impl Upload {
     }
 }
 
-/// A client's body on its way to an upstream.
+/// A client's body as it is forwarded to an upstream.
 #[derive(Debug)]
 pub(crate) struct RequestBody {
-    /// None after its end.
+    /// `None` after the end of the body.
     inner: Option<Incoming>,
-    /// Came, and was not sent.
+    /// Data that was read but not sent.
     returned: Bytes,
     left: u64,
     max: u64,
@@ -89,13 +91,13 @@ pub(crate) struct RequestBody {
 }
 
 impl RequestBody {
-    /// `max` zero means without limit.
+    /// A `max` of zero means no limit.
     pub(crate) fn new(inner: Incoming, max: u64, silence: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
         Self { inner: Some(inner), left, max, silence: Silence::new(silence), ..Self::none() }
     }
 
-    /// That of a request without one.
+    /// Creates an empty body.
     pub(crate) fn none() -> Self {
         let progress = Progress { turn: Cell::new(Turn::Upstreams(Instant::now())), bytes: Cell::new(0) };
         let silence = Silence::new(Duration::ZERO);
@@ -109,7 +111,7 @@ impl RequestBody {
         }
     }
 
-    /// Takes back what came last, to be sent again.
+    /// Puts the last data back, so that a retry can send it.
     pub(crate) fn put_back(&mut self, data: Bytes) {
         self.returned = data;
     }

@@ -1,4 +1,4 @@
-//! The wall clock: for what people compare with other logs, and for certificates, which end by the calendar.
+//! The wall clock, for log timestamps and certificate validity.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 use twinsite_model::WallTime;

@@ -1,4 +1,4 @@
-//! One core: a thread with a runtime of its own, its own listeners, its own upstream connections.
+//! The worker of one core: a thread with its own runtime, listeners and upstream connections.
 
 use crate::access_log::AccessLog;
 use crate::admission::Admission;
@@ -34,12 +34,12 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::Scheme;
 
-/// How often idle upstream connections are looked through.
+/// Interval between sweeps of idle upstream connections.
 const SWEEP_EVERY: Duration = Duration::from_secs(1);
-/// How long a listener rests when the process is out of descriptors.
+/// How long a listener pauses when the process is out of descriptors.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
-/// What a core is started with.
+/// The configuration and shared state of a worker.
 pub(crate) struct Start {
     pub(crate) options: Arc<ProxyOptions>,
     pub(crate) rooms: Arc<dyn Rooms>,
@@ -53,33 +53,35 @@ pub(crate) struct Start {
     pub(crate) given: mpsc::UnboundedReceiver<Given>,
     pub(crate) cores: Cores,
     pub(crate) admission: Arc<Admission>,
-    /// Which core it is.
+    /// Index of the core.
     pub(crate) number: usize,
     pub(crate) access_log: Option<AccessLog>,
-    /// No new connections at the node's own addresses.
+    /// Cancelled to stop accepting at the node's own addresses.
     pub(crate) no_more: CancellationToken,
-    /// Kept until these listeners are closed.
+    /// Held until this core's listeners are closed.
     pub(crate) open: TaskTrackerToken,
-    /// The end.
+    /// Cancelled to stop the worker.
     pub(crate) stop: CancellationToken,
 }
 
-/// How much nicer a core is than the rest of its node; each step is worth about a quarter more time to the others
-/// (`sched(7)`).
+/// Nice value of a worker relative to the rest of the node. Each step gives the other threads about a quarter
+/// more CPU time (`sched(7)`).
 const NICER: i32 = 5;
 
-/// Lets the rest of the node go first where processors are short: the lease, without which nobody is served, must not wait
-/// for the clients. Linux has priorities of threads under the name of those of processes (`setpriority(2)`).
+/// Lowers this thread's priority, so that lease renewal does not wait for client traffic when CPU is short.
+/// Without the lease, no client is served.
+///
+/// On Linux, the process priority calls apply to single threads (`setpriority(2)`).
 fn give_way() {
     let core = Some(gettid());
-    // Where it is not allowed a core is served in its turn, as without this.
+    // If this is not permitted, the worker keeps its normal priority.
     getpriority_process(core).and_then(|nice| setpriority_process(core, nice + NICER)).ok();
 }
 
 /// Runs a core until it is stopped.
 pub(crate) fn run(start: Start) -> io::Result<()> {
     give_way();
-    // With a `LocalSet` each wake of a task would be one of the whole set, and that a write to the kernel.
+    // With a `LocalSet`, waking one task would wake the whole set, which costs a system call.
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
     runtime.block_on(work(start))
 }
@@ -150,7 +152,7 @@ async fn work(start: Start) -> io::Result<()> {
                 tokio::task::spawn_local(async move {
                     match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
                         Ok(stream) => serve(core, stream, scheme, group, place).await,
-                        Err(error) => tracing::warn!(%error, "a connection was lost on its way to its core"),
+                        Err(error) => tracing::warn!(%error, "connection lost on its way to a worker"),
                     }
                 });
             }
@@ -197,12 +199,12 @@ impl Door {
         }
         match stream.into_std() {
             Ok(stream) => core.give(Given { stream, scheme, group, counted, seat, open: None }),
-            Err(error) => tracing::warn!(%error, "a connection was lost on its way to its core"),
+            Err(error) => tracing::warn!(%error, "connection lost on its way to a worker"),
         }
     }
 
-    /// Closes the listener, which resets whom the kernel has let in and nobody has accepted: so those come first, and
-    /// the kernel itself is asked, because the runtime tells only of those that it has heard of.
+    /// Accepts all queued connections, then closes the listener, because closing resets the queue. Calls
+    /// `accept` directly, because tokio may not know of them yet.
     fn close(self) {
         let listener = SockRef::from(&self.listener);
         for _ in 0..BACKLOG {
@@ -219,7 +221,7 @@ impl Door {
     }
 }
 
-/// A client that went away while it waited costs nothing.
+/// Whether the client closed the connection while it was queued. Such an error is harmless.
 fn is_the_clients(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }

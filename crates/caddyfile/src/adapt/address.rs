@@ -5,15 +5,15 @@ use super::notes::{Notes, shown};
 use crate::document::Word;
 use twinsite_model::spec::Scheme;
 
-/// One address: by which scheme, and for which host.
+/// A site address: scheme and host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) scheme: Scheme,
-    /// None for any.
+    /// `None` matches any host.
     pub(super) host: Option<String>,
 }
 
-/// `example.com`, `http://example.com`, `*.example.com`, `:80` and their like.
+/// Parses a site address such as `example.com`, `http://example.com`, `*.example.com` or `:80`.
 pub(super) fn read(word: &Word, notes: &mut Notes) -> Option<Address> {
     let wrong = |what: &str, remedy: &str, notes: &mut Notes| {
         notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)

@@ -1,4 +1,4 @@
-//! What a site answers by itself, and how answers are made smaller: `redir`, `respond`, `encode`.
+//! Direct responses and compression: `redir`, `respond`, `encode`.
 
 use super::line;
 use super::notes::{Notes, shown};
@@ -43,7 +43,7 @@ pub(super) fn redirect(directive: &Directive, arguments: &[Word], notes: &mut No
     Some(RedirectSpec { to: target, status })
 }
 
-/// `respond [<matcher>] [BODY] [STATUS]`, the body perhaps in a block.
+/// `respond [<matcher>] [BODY] [STATUS]`. The body may be in a block.
 pub(super) fn respond(directive: &Directive, arguments: &[Word], notes: &mut Notes) -> Option<RespondSpec> {
     let is_status = |word: &Word| word.text.len() == 3 && word.text.bytes().all(|byte| byte.is_ascii_digit());
     let (mut body, status) = match arguments {
@@ -95,7 +95,7 @@ pub(super) fn encode(
                 }
                 names.push(&one.name);
             }
-            // Where twinsite begins too.
+            // twinsite uses the same threshold.
             "minimum_length" if line::number(one, "minimum_length 512", notes)? == 512 => {}
             "minimum_length" => {
                 let what = "answers are compressed from 512 bytes on, whatever is written here";
@@ -120,7 +120,7 @@ pub(super) fn encode(
     Some(ways)
 }
 
-/// What to write instead of `request_body`, which is one bound for all requests here.
+/// Returns the remedy for `request_body`. twinsite has one body limit for all requests.
 pub(super) fn request_body(directive: &Directive) -> String {
     let lines = directive.block.iter().flatten();
     let mut sizes = lines.filter(|one| one.name.text == "max_size").filter_map(|one| one.arguments.first());

@@ -1,5 +1,4 @@
-//! What is left to find wrong once everything is there: each bound that a specification has and no directive was asked
-//! about.
+//! Final validation: the limits of the specification that were not checked while reading the directives.
 
 use super::Adapted;
 use super::health::Health;
@@ -10,7 +9,7 @@ use super::upstream::Pool;
 use crate::place::Place;
 use twinsite_model::spec::validate::{self, Finding};
 
-/// Where what was made comes from.
+/// Source locations of the generated items.
 pub(super) struct Places<'a> {
     pub(super) routes: &'a [Route],
     pub(super) pool: &'a Pool,
@@ -18,7 +17,7 @@ pub(super) struct Places<'a> {
     pub(super) health: &'a Health,
 }
 
-/// Says what a specification with this in it would be refused for.
+/// Validates the result as a specification and records each finding as an error.
 pub(super) fn check(adapted: &Adapted, places: &Places<'_>, notes: &mut Notes) {
     let Some(spec) = adapted.alone() else { return };
     for finding in validate::check(&spec) {
@@ -29,7 +28,7 @@ pub(super) fn check(adapted: &Adapted, places: &Places<'_>, notes: &mut Notes) {
 }
 
 impl Places<'_> {
-    /// Where a finding comes from; none if it is about what a Caddyfile does not say.
+    /// Returns the source location of a finding; `None` if the finding concerns a setting outside the Caddyfile.
     fn of(&self, finding: &Finding) -> Option<&Place> {
         let first = || self.sites.list.first().map(|site| site.place);
         let (list, index) =

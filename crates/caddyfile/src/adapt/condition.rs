@@ -1,37 +1,37 @@
-//! What a request looks like: all that one route can ask for.
+//! Request conditions that a single route can match on.
 
 use super::host;
 use super::path::Paths;
 use std::collections::BTreeMap;
 use twinsite_model::spec::{MatchSpec, Pattern, Scheme};
 
-/// All of this. What is empty asks for nothing.
+/// A request must satisfy all fields. An empty field matches any request.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Condition {
-    /// One of these.
+    /// The host must be one of these.
     pub(super) hosts: Vec<String>,
     pub(super) paths: Paths,
-    /// One of these.
+    /// The method must be one of these.
     pub(super) methods: Vec<String>,
     pub(super) scheme: Option<Scheme>,
-    /// By their names in lower case.
+    /// Patterns by lower-case header name.
     pub(super) headers: BTreeMap<String, Pattern>,
     pub(super) query: BTreeMap<String, Pattern>,
 }
 
-/// What two conditions are together.
+/// The intersection of two conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Both {
-    /// No request looks like both.
+    /// No request matches both.
     Never,
-    /// One that looks like both.
+    /// The condition that matches exactly the requests that match both.
     Is(Box<Condition>),
-    /// A route cannot say it: two patterns for this header or parameter.
+    /// A route cannot express the intersection, because this header or parameter would need two patterns.
     Unsayable(String),
 }
 
 impl Condition {
-    /// Both together.
+    /// Returns the intersection of two conditions.
     pub(super) fn and(&self, other: &Self) -> Both {
         let Some(hosts) = meet(&self.hosts, &other.hosts, |a, b| host::and(a, b).map(str::to_owned)) else {
             return Both::Never;
@@ -53,7 +53,7 @@ impl Condition {
         }
     }
 
-    /// Whether every request that looks like the other looks like this.
+    /// Whether every request that matches `other` also matches this condition.
     pub(super) fn covers(&self, other: &Self) -> bool {
         let hosts = self.hosts.is_empty()
             || !other.hosts.is_empty()
@@ -72,7 +72,7 @@ impl Condition {
             && all(&self.query, &other.query)
     }
 
-    /// What a route asks for beside host and path.
+    /// Returns the route's match conditions other than host and path.
     pub(super) fn matches(&self) -> MatchSpec {
         MatchSpec {
             methods: self.methods.clone(),
@@ -83,7 +83,7 @@ impl Condition {
     }
 }
 
-/// Those of two lists that are in both, where an empty list is everything; none if nothing is in both.
+/// Intersects two lists, where an empty list matches any value. Returns `None` if they are disjoint.
 fn meet<T: Clone + PartialEq>(one: &[T], other: &[T], and: impl Fn(&T, &T) -> Option<T>) -> Option<Vec<T>> {
     match (one, other) {
         ([], any) | (any, []) => Some(any.to_vec()),
@@ -99,7 +99,7 @@ fn meet<T: Clone + PartialEq>(one: &[T], other: &[T], and: impl Fn(&T, &T) -> Op
     }
 }
 
-/// What each must look like to please both; the name of one of which that cannot be said.
+/// Merges two sets of patterns. On a conflict, returns the key.
 fn patterns(
     one: &BTreeMap<String, Pattern>,
     other: &BTreeMap<String, Pattern>,

@@ -1,4 +1,4 @@
-//! Directives of a site, read into what they do.
+//! Parses the directives of a site into actions.
 
 use super::answer;
 use super::headers::{Changes, Of};
@@ -10,7 +10,7 @@ use crate::document::Directive;
 use crate::place::Place;
 use twinsite_model::spec::{Compression, RedirectSpec, RespondSpec};
 
-/// Directives of one block; each is compared with the others.
+/// Limit on directives per block, because each is compared with all others.
 const BLOCK_MAX: usize = 1_000;
 
 /// One directive.
@@ -22,20 +22,20 @@ pub(super) struct Item<'d> {
     pub(super) what: What<'d>,
 }
 
-/// What it does.
+/// The action of a directive.
 #[derive(Debug)]
 pub(super) enum What<'d> {
-    /// Changes what goes on to whatever is after it.
+    /// Modifies the request or response, then continues with the next directive.
     Change(Change),
-    /// Does what is in its block, and no other block of its kind beside it does anything.
+    /// Runs its block, and excludes its sibling `handle` blocks.
     Handle(Vec<Item<'d>>),
-    /// Does what is in its block.
+    /// Runs its block.
     Route(Vec<Item<'d>>),
-    /// Answers, and nothing after it is done.
+    /// Produces the response. Later directives do not run.
     Answer(Answer),
 }
 
-/// What changes on the way.
+/// A modification of the request or the response.
 #[derive(Debug)]
 pub(super) enum Change {
     Answer(Changes),
@@ -43,7 +43,7 @@ pub(super) enum Change {
     Encode(Vec<Compression>),
 }
 
-/// Who answers.
+/// The handler that produces the response.
 #[derive(Debug)]
 pub(super) enum Answer {
     Redirect(RedirectSpec),
@@ -51,13 +51,13 @@ pub(super) enum Answer {
     Proxy(Box<Rule>),
 }
 
-/// Where a block is.
+/// The kind of block that is being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Level {
-    /// A site's own; `tls` and `log` are read elsewhere.
+    /// The top level of a site; `tls` and `log` are read elsewhere.
     Site,
     Handle,
-    /// Directives stay as they are written.
+    /// Directives keep their written order.
     Route,
 }
 
@@ -129,7 +129,7 @@ fn item<'d>(
     Some(Item { name, place, to, what })
 }
 
-/// A directive of which nothing is left changes nothing, and needs no routes of its own.
+/// Returns `None` if no changes remain, because such a directive needs no routes of its own.
 fn changed<'d>(changes: Changes, of: impl Fn(Changes) -> Change) -> Option<What<'d>> {
     (!changes.is_empty()).then(|| What::Change(of(changes)))
 }

@@ -7,7 +7,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 
-/// The duration that a line has as its only argument, within what twinsite can do.
+/// Parses the only argument of a line as a duration in the `allowed` range.
 pub(super) fn of_line(
     line: &Directive,
     allowed: RangeInclusive<Duration>,
@@ -17,7 +17,7 @@ pub(super) fn of_line(
     of_word(word, allowed, notes)
 }
 
-/// The duration that a word is.
+/// Parses a word as a duration in the `allowed` range.
 pub(super) fn of_word(word: &Word, allowed: RangeInclusive<Duration>, notes: &mut Notes) -> Option<Duration> {
     let Some(duration) = parse(&word.text) else {
         let what = format!("`{}` is not a duration", shown(&word.text));
@@ -44,7 +44,7 @@ fn parse(text: &str) -> Option<Duration> {
         nanos = nanos.checked_add(of_unit(number, unit)?)?;
         rest = after;
     }
-    // An empty text is none.
+    // An empty string is not a duration.
     let nanos = u64::try_from(nanos).ok().filter(|_| !text.is_empty())?;
     Some(Duration::from_nanos(nanos))
 }

@@ -1,4 +1,4 @@
-//! Changes of headers: `header`, `request_header`, `header_up` and `header_down`, and what several are together.
+//! Parses and combines header edits: `header`, `request_header`, `header_up` and `header_down`.
 
 use super::notes::{Notes, shown};
 use super::template;
@@ -8,29 +8,29 @@ use std::collections::BTreeMap;
 use std::mem;
 use twinsite_model::spec::{HeaderEdits, HeaderName, Template};
 
-/// Whose headers.
+/// Selects request headers or response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Of {
     Request,
     Answer,
 }
 
-/// What happens to a header. Caddy does it in this order within one directive.
+/// An operation on a header. Within one directive, Caddy applies them in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum What {
     Add(Template),
     Set(Template),
-    /// It gets the value that twinsite gives it anyway.
+    /// Sets the value that twinsite sets anyway.
     LeftToTwinsite,
     Remove,
 }
 
-/// What one directive changes.
+/// The header edits of one directive.
 #[derive(Debug, Clone)]
 pub(super) struct Changes {
     place: Place,
     list: Vec<(HeaderName, What)>,
-    /// Whether it is done when the answer goes out, and not before there is one.
+    /// Whether the edits apply when the response is sent, not before the handler runs.
     is_deferred: bool,
 }
 
@@ -100,7 +100,7 @@ impl Changes {
         self.list.push((name, what));
     }
 
-    /// The order of [`What`]; what is read line by line needs it once all is read.
+    /// Sorts the edits in the order of [`What`]. A caller that adds them line by line calls this after the last line.
     pub(super) fn put_in_order(&mut self) {
         self.list.sort_by_key(|(_, what)| match what {
             What::Add(_) => 0,
@@ -186,12 +186,12 @@ fn header_name(name: &str, field: &Word, notes: &mut Notes) -> Option<HeaderName
         .ok()
 }
 
-/// Headers in which a proxy tells an upstream who the client is.
+/// Whether a proxy uses this header to identify the client to an upstream.
 fn tells_of_client(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded")
 }
 
-/// Whether twinsite sets this header of a request to this value by itself.
+/// Whether twinsite already sets this request header to this value.
 fn is_ours(name: &str, value: &str) -> bool {
     match name {
         "x-forwarded-for" | "x-real-ip" => matches!(value, "{remote_ip}" | "{client_ip}"),
@@ -202,8 +202,8 @@ fn is_ours(name: &str, value: &str) -> bool {
     }
 }
 
-/// The order in which Caddy changes an answer's headers: what is not deferred from the outside inwards, then the rest from
-/// the inside outwards.
+/// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
+/// from the inside out.
 pub(super) fn in_order_of_answer<'c>(
     changes: impl DoubleEndedIterator<Item = &'c Changes> + Clone,
 ) -> Vec<&'c Changes> {
@@ -211,14 +211,14 @@ pub(super) fn in_order_of_answer<'c>(
     at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
 }
 
-/// What is left of a header that came in, and what it has beside that.
+/// The net effect on one header: whether the incoming value is kept, and the added values.
 #[derive(Debug)]
 struct Outcome<'c> {
     is_kept: bool,
     values: Vec<&'c Template>,
 }
 
-/// All of them, one after the other, as a route says it.
+/// Combines the edits, in order, into the header edits of a route.
 pub(super) fn together<'c>(
     changes: impl IntoIterator<Item = &'c Changes>,
     notes: &mut Notes,

@@ -1,4 +1,4 @@
-//! Timing of health checks. Caddy has one for each `reverse_proxy`; twinsite looks after each upstream once, for all routes.
+//! Timing of health checks. Caddy has one timing per `reverse_proxy`; twinsite probes each upstream once for all routes.
 
 use super::notes::Notes;
 use super::{duration, line};
@@ -7,10 +7,10 @@ use crate::place::Place;
 use std::time::Duration;
 use twinsite_model::spec::{HealthSpec, HumanDuration};
 
-/// An upstream that is found dead later than this is worth a word.
+/// A longer time to detect a dead upstream causes a warning.
 const SLOW: Duration = Duration::from_secs(10);
 
-/// What one `reverse_proxy` says of it, with the place of each line.
+/// The health settings of one `reverse_proxy`, each with its source location.
 #[derive(Debug, Default)]
 pub(super) struct Said {
     interval: Option<(Duration, Place)>,
@@ -22,7 +22,7 @@ pub(super) struct Said {
 }
 
 impl Said {
-    /// Reads a line if it is about health.
+    /// Parses a line if it is a health setting, and returns whether it was.
     pub(super) fn line(&mut self, line: &Directive, notes: &mut Notes) -> bool {
         const MS: Duration = Duration::from_millis(1);
         const HOUR: Duration = Duration::from_secs(3_600);
@@ -59,14 +59,14 @@ fn count(line: &Directive, max: u32, notes: &mut Notes) -> Option<u32> {
     Some(number)
 }
 
-/// What counts for all: what the first says who says it.
+/// The health settings for all upstreams. The first value of each setting wins.
 #[derive(Debug, Default)]
 pub(super) struct Health {
     first: Option<Said>,
 }
 
 impl Health {
-    /// The place of the first word about it.
+    /// Returns the source location of the first setting.
     pub(super) fn place(&self) -> Option<&Place> {
         let said = self.first.as_ref()?;
         let durations = [&said.interval, &said.timeout, &said.eject_for];
@@ -75,7 +75,7 @@ impl Health {
         places.chain(counts.into_iter().flatten().map(|(_, place)| place)).next()
     }
 
-    /// Takes what one `reverse_proxy` says, where no other has said it.
+    /// Merges the settings of one `reverse_proxy`. Earlier values win.
     pub(super) fn add(&mut self, said: Said, notes: &mut Notes) {
         if let (Some((_, place)), None) = (&said.eject_after, &said.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite does, and leaves an upstream out for 5s";
@@ -110,7 +110,7 @@ impl Health {
         }
     }
 
-    /// As twinsite says it. What nobody says is as it is without a Caddyfile.
+    /// Converts the settings to a `HealthSpec`. Unset values keep twinsite's defaults.
     pub(super) fn spec(&self) -> Option<HealthSpec> {
         self.place()?;
         let said = self.first.as_ref()?;
@@ -122,7 +122,7 @@ impl Health {
         spec.rise = count(&said.rise).unwrap_or(spec.rise);
         spec.fall = count(&said.fall).unwrap_or(spec.fall);
         spec.eject_for = duration(&said.eject_for).unwrap_or(spec.eject_for);
-        // Caddy's own number where a duration says that failures count.
+        // Caddy's default is one failure if `fail_duration` enables counting.
         let ejects = said.eject_for.as_ref().map(|_| 1);
         spec.eject_after = count(&said.eject_after).or(ejects).unwrap_or(spec.eject_after);
         Some(spec)

@@ -1,8 +1,8 @@
-//! Hosts as both Caddy and a route can say them: one name, or all below one.
+//! Host patterns that both Caddy and a route support: one name, or all its subdomains.
 
 use twinsite_model::spec::validate::is_host_name;
 
-/// Reads `example.com`, `*.example.com`, `192.0.2.1` or `[2001:db8::1]`. None if it is nothing of that.
+/// Parses `example.com`, `*.example.com`, `192.0.2.1` or `[2001:db8::1]`. Returns `None` for any other form.
 pub(super) fn read(text: &str) -> Option<String> {
     let host = text.to_ascii_lowercase();
     if let Some(inner) = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')) {
@@ -11,7 +11,7 @@ pub(super) fn read(text: &str) -> Option<String> {
     is_host_name(host.strip_prefix("*.").unwrap_or(&host)).then_some(host)
 }
 
-/// The hosts that both stand for; none if there are none.
+/// Intersects two host patterns; `None` if they are disjoint.
 pub(super) fn and<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
     if covers(one, other) {
         Some(other)
@@ -22,7 +22,7 @@ pub(super) fn and<'h>(one: &'h str, other: &'h str) -> Option<&'h str> {
     }
 }
 
-/// Whether all hosts of the other are of this.
+/// Whether `one` matches every host that `other` matches.
 pub(super) fn covers(one: &str, other: &str) -> bool {
     let below = one.strip_prefix('*').is_some_and(|ending| other.ends_with(ending));
     one == other || below

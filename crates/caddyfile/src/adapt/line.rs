@@ -1,9 +1,9 @@
-//! What a line may have: so many arguments, a block or none.
+//! Checks the shape of a line: its number of arguments and whether it has a block.
 
 use super::notes::{Notes, shown};
 use crate::document::{Directive, Word};
 
-/// The only argument of a line without a block. `form` is how it is written rightly.
+/// Returns the only argument of a line without a block. `form` is the correct syntax, for the error message.
 pub(super) fn one<'d>(line: &'d Directive, form: &str, notes: &mut Notes) -> Option<&'d Word> {
     let [argument] = some(line, form, notes)? else { return wrong(line, form, notes) };
     Some(argument)
@@ -17,7 +17,7 @@ pub(super) fn some<'d>(line: &'d Directive, form: &str, notes: &mut Notes) -> Op
     Some(&line.arguments)
 }
 
-/// A line of one word.
+/// Checks that a line has no arguments and no block.
 pub(super) fn alone(line: &Directive, notes: &mut Notes) -> Option<()> {
     if line.arguments.is_empty() && line.block.is_none() {
         return Some(());
@@ -25,13 +25,13 @@ pub(super) fn alone(line: &Directive, notes: &mut Notes) -> Option<()> {
     wrong(line, &line.name.text, notes)
 }
 
-/// Says how a line is written rightly.
+/// Records an error that shows the correct syntax of a line.
 pub(super) fn wrong<T>(line: &Directive, form: &str, notes: &mut Notes) -> Option<T> {
     let what = format!("`{}` has too few words here, too many, or a block", shown(&line.name.text));
     notes.error(&line.name.place, what, format!("write `{form}`"))
 }
 
-/// A whole number.
+/// Parses the only argument as an integer.
 pub(super) fn number(line: &Directive, form: &str, notes: &mut Notes) -> Option<u32> {
     let word = one(line, form, notes)?;
     word.text.parse().ok().or_else(|| {
@@ -40,7 +40,7 @@ pub(super) fn number(line: &Directive, form: &str, notes: &mut Notes) -> Option<
     })
 }
 
-/// Something of a kind that there is none of here.
+/// Records an error for an unsupported word of the given kind.
 pub(super) fn unknown<T>(kind: &str, word: &Word, remedy: &str, notes: &mut Notes) -> Option<T> {
     notes.error(&word.place, format!("the {kind} `{}` is not supported", shown(&word.text)), remedy)
 }

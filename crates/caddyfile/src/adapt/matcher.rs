@@ -1,4 +1,4 @@
-//! Matchers: which requests a directive is for.
+//! Matchers select the requests that a directive applies to.
 
 use super::condition::Condition;
 use super::host;
@@ -10,23 +10,23 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use twinsite_model::spec::{Pattern, Scheme};
 
-/// Of one matcher; each becomes a route of its own.
+/// Limit on alternatives per matcher, because each becomes a route.
 const ALTERNATIVES_MAX: usize = 64;
 
-/// One matcher: a request must look like one of its alternatives.
+/// A matcher. A request must match one of its alternatives.
 #[derive(Debug)]
 pub(super) struct Matcher {
     pub(super) alternatives: Vec<Condition>,
-    /// Its path as it is written, if it has exactly one: by that Caddy sorts directives.
+    /// The path as written, if there is exactly one. Caddy sorts directives by it.
     pub(super) only_path: Option<String>,
-    /// What a route of it can be called.
+    /// Suggested name for the resulting route.
     pub(super) name: String,
 }
 
-/// The named matchers of a block and of those around it. One that is wrong is known, and none.
+/// The named matchers of a block and its enclosing blocks. An invalid matcher maps to `None`.
 pub(super) type Named = BTreeMap<String, Option<Rc<Matcher>>>;
 
-/// Adds what a block defines.
+/// Adds the named matchers that a block defines.
 pub(super) fn define(directives: &[Directive], named: &mut Named, notes: &mut Notes) {
     let mut own: Vec<&str> = Vec::new();
     for definition in directives.iter().filter(|directive| is_definition(directive)) {
@@ -40,17 +40,17 @@ pub(super) fn define(directives: &[Directive], named: &mut Named, notes: &mut No
     }
 }
 
-/// Whether it is `@name ...`.
+/// Whether the directive has the form `@name ...`.
 pub(super) fn is_definition(directive: &Directive) -> bool {
     directive.name.text.starts_with('@')
 }
 
-/// For whom a directive is.
+/// The requests that a directive applies to.
 #[derive(Debug, Clone)]
 pub(super) enum For {
     /// All requests.
     All,
-    /// Some.
+    /// The requests that this matcher selects.
     Some(Rc<Matcher>),
 }
 
@@ -92,11 +92,11 @@ pub(super) fn token<'d>(
     Some((For::All, arguments))
 }
 
-/// What a definition has said so far.
+/// The parts of a matcher definition that have been parsed so far.
 #[derive(Default)]
 struct Said {
     paths: Vec<(String, Paths)>,
-    /// Each with its alternatives.
+    /// Alternative patterns by header name.
     headers: BTreeMap<String, Vec<Pattern>>,
     query: BTreeMap<String, Vec<Pattern>>,
     rest: Condition,
@@ -116,7 +116,7 @@ fn read(definition: &Directive, notes: &mut Notes) -> Option<Matcher> {
             }
         }
         ([name, values @ ..], None) => said.add(name, values, notes),
-        // `not { ... }` and its like.
+        // `not { ... }` and similar matchers.
         ([name, ..], Some(_)) if !is_known(&name.text) => said.add(name, &[], notes),
         _ => {
             let what = format!("the matcher `{}` says nothing, or too much", shown(&definition.name.text));
@@ -248,7 +248,7 @@ impl Said {
         }
     }
 
-    /// Every combination of a path and of patterns; none if there are too many.
+    /// Returns every combination of a path and patterns; `None` if there are too many.
     fn alternatives(self) -> Option<Vec<Condition>> {
         let mut all = vec![self.rest];
         if !self.paths.is_empty() {

@@ -1,4 +1,4 @@
-//! What a Caddyfile says, put into a specification.
+//! Merges a translated Caddyfile into a specification.
 
 use super::Adapted;
 use std::collections::BTreeSet;
@@ -9,8 +9,7 @@ use twinsite_model::spec::{
 use twinsite_model::{ClusterName, Profile};
 
 impl Adapted {
-    /// Replaces upstreams and routes of a specification, and whatever else the Caddyfile says something of. The rest
-    /// stays.
+    /// Replaces the upstreams, the routes and every other setting that the Caddyfile defines. Keeps the rest.
     pub fn put_into(&self, spec: &mut ClusterSpec) {
         spec.upstreams.clone_from(&self.upstreams);
         spec.routes.clone_from(&self.routes);
@@ -28,7 +27,7 @@ impl Adapted {
         }
     }
 
-    /// A specification of nothing else, whose findings about this are those of any other.
+    /// Builds a minimal specification around these settings. Its findings about them hold for any other specification.
     pub(super) fn alone(&self) -> Option<ClusterSpec> {
         let sites: BTreeSet<_> = self.upstreams.iter().map(|upstream| &upstream.site).collect();
         let site = |name| SiteSpec {

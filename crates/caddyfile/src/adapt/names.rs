@@ -1,4 +1,4 @@
-//! Names that a Caddyfile does not give: made of what they stand for, each once.
+//! Generates unique names for items that a Caddyfile leaves unnamed.
 
 use std::collections::BTreeSet;
 use twinsite_model::ids::NAME_LENGTH_MAX;
@@ -8,7 +8,7 @@ use twinsite_model::ids::NAME_LENGTH_MAX;
 pub(super) struct Names(BTreeSet<String>);
 
 impl Names {
-    /// A free name like this text: `/socket.io/*` is `socket-io`. A second one is `socket-io-2`.
+    /// Returns an unused name derived from `like`: `/socket.io/*` gives `socket-io`, and the next time `socket-io-2`.
     pub(super) fn free(&mut self, like: &str, otherwise: &str) -> String {
         let name = plain(like);
         let name = if name.is_empty() { otherwise.to_owned() } else { name };
@@ -23,7 +23,7 @@ impl Names {
     }
 }
 
-/// Letters, digits and single `-` between them.
+/// Reduces a text to letters and digits, separated by single `-`.
 fn plain(text: &str) -> String {
     let mut name = String::new();
     for character in text.chars() {

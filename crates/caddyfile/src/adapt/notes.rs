@@ -1,27 +1,27 @@
-//! What is found out on the way: errors, and what surprises.
+//! Errors and warnings collected during the translation.
 
 use crate::place::Place;
 
-/// Something that twinsite cannot do, or cannot understand.
+/// A setting that is invalid or that twinsite does not support.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {what}; {remedy}")]
 pub struct AdaptError {
-    /// Where it is written.
+    /// Source location.
     pub place: Place,
-    /// What is wrong.
+    /// Description of the problem.
     pub what: String,
-    /// What to do.
+    /// Suggested fix.
     pub remedy: String,
 }
 
-/// Something that is supported, and does not do what one might think.
+/// A warning about a supported setting with surprising behaviour.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Trap {
-    /// Where it is written.
+    /// Source location.
     pub place: Place,
-    /// What surprises.
+    /// Description of the surprising behaviour.
     pub what: String,
-    /// What to do.
+    /// Suggested fix.
     pub remedy: String,
 }
 
@@ -31,7 +31,7 @@ impl std::fmt::Display for Trap {
     }
 }
 
-/// Both, as they are found. The same thing in a snippet that is imported twice is told once.
+/// Collects errors and warnings. Drops duplicates, such as those from a snippet that is imported twice.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pub(super) errors: Vec<AdaptError>,
@@ -39,7 +39,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// Keeps an error. Gives nothing, as what is wrong is.
+    /// Records an error. Always returns `None`, so that the caller can return the result.
     pub(super) fn error<T>(
         &mut self,
         place: &Place,
@@ -60,7 +60,7 @@ impl Notes {
         }
     }
 
-    /// Both file by file, in the order of their places.
+    /// Returns errors and warnings, sorted by file and position.
     pub(super) fn into_parts(mut self) -> (Vec<AdaptError>, Vec<Trap>) {
         let mut files = Vec::new();
         let places = self.errors.iter().map(|error| &error.place);
@@ -77,7 +77,7 @@ impl Notes {
     }
 }
 
-/// What somebody wrote, fit for a message of one line.
+/// Escapes and truncates user input for a one-line message.
 pub(super) fn shown(text: &str) -> String {
     let mut shown: String = text.chars().take(80).flat_map(char::escape_debug).collect();
     if text.chars().nth(80).is_some() {

@@ -6,19 +6,18 @@ use crate::document::{Directive, Word};
 use std::net::IpAddr;
 use twinsite_model::spec::Cidr;
 
-/// Those that say something here.
+/// The global options that affect the translation.
 #[derive(Debug)]
 pub(super) struct Options {
     pub(super) trusted_proxies: Vec<Cidr>,
-    /// Whether clients without TLS are sent to where it is.
+    /// Whether HTTP clients are redirected to HTTPS.
     pub(super) redirects: bool,
 }
 
-/// What Caddy calls `private_ranges`.
+/// Caddy's `private_ranges`.
 const PRIVATE: [&str; 6] =
     ["192.168.0.0/16", "172.16.0.0/12", "10.0.0.0/8", "127.0.0.0/8", "fd00::/8", "::1/128"];
 
-/// Reads them.
 pub(super) fn read(options: &[Directive], notes: &mut Notes) -> Options {
     let mut read = Options { trusted_proxies: Vec::new(), redirects: true };
     for option in options {
@@ -97,7 +96,7 @@ impl Options {
         let place = &one.name.place;
         match one.name.text.as_str() {
             "trusted_proxies" => self.trust(one, notes)?,
-            // twinsite looks from the right always, which is what this asks for.
+            // twinsite always reads the header from the right, as this option requests.
             "trusted_proxies_strict" => line::alone(one, notes)?,
             "protocols" => {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
@@ -173,7 +172,8 @@ impl Options {
         Some(())
     }
 
-    /// Whether it is one. Unlike in cluster.toml, bits of hosts may be set in it, and the length may be missing.
+    /// Adds a trusted range and returns whether it is valid. Unlike in cluster.toml, host bits may be set and
+    /// the prefix length is optional.
     fn trust_range(&mut self, text: &str) -> bool {
         let Some(range) = range(text) else { return false };
         if !self.trusted_proxies.contains(&range) {

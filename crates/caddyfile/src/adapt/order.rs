@@ -1,18 +1,19 @@
-//! The order in which Caddy goes through the directives of a block, which is not the one in which they are written.
+//! The order in which Caddy runs the directives of a block. It differs from the written order.
 
 use super::directive::Item;
 
-/// Directives that may be written here, in Caddy's order.
+/// The supported directives, in Caddy's order.
 const ORDER: [&str; 8] =
     ["header", "redir", "request_header", "encode", "handle", "route", "respond", "reverse_proxy"];
 
-/// Puts the directives of a block in order. Those of one name: the longer path first, then any matcher before none, else
-/// as they are written.
+/// Sorts the directives of a block. Among those of one name, longer paths come first, and a matcher comes
+/// before no matcher. Ties keep the written order.
 pub(super) fn sort(items: &mut [Item<'_>]) {
     items.sort_by_key(|item| ORDER.iter().position(|name| *name == item.name).unwrap_or(ORDER.len()));
     for same in items.chunk_by_mut(|a, b| a.name == b.name) {
-        // `comes_before` does not put everything in one line (a path and a named matcher are equal to it, and not so two
-        // paths), so the outcome depends on the way of sorting. This is Caddy's for lists of usual length.
+        // `comes_before` is not a total order: a named matcher ties with two paths that do not tie with each
+        // other. The result therefore depends on the algorithm. Caddy also uses insertion sort for lists of
+        // usual length.
         for end in 1..same.len() {
             let mut at = end;
             while at > 0 && comes_before(&same[at], &same[at - 1]) {
@@ -28,7 +29,7 @@ fn comes_before(one: &Item<'_>, other: &Item<'_>) -> bool {
         (Some(one), Some(other)) => {
             let (begin, other_begin) = (one.trim_end_matches('*'), other.trim_end_matches('*'));
             if begin == other_begin {
-                // Without `*` it is one path only.
+                // The exact path, without `*`, comes first.
                 one.len() < other.len()
             } else if begin.len() == other_begin.len() {
                 begin < other_begin

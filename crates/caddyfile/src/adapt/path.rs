@@ -1,4 +1,4 @@
-//! Paths as both Caddy and a route can say them: one path, or all that begin so.
+//! Path patterns that both Caddy and a route support: an exact path or a prefix.
 
 use std::fmt;
 use twinsite_model::spec::validate::path_pattern;
@@ -17,7 +17,7 @@ impl Default for Paths {
 }
 
 impl Paths {
-    /// Reads a pattern of Caddy's. Says in a few words why it cannot be one here.
+    /// Parses a Caddy path pattern. The error is a short reason why it is unsupported.
     pub(super) fn new(pattern: &str) -> Result<Self, &'static str> {
         if pattern == "*" {
             return Ok(Self::default());
@@ -27,17 +27,17 @@ impl Paths {
         Ok(Self { begin: open.unwrap_or(pattern).to_owned(), is_open: open.is_some() })
     }
 
-    /// Whether it is every path.
+    /// Whether the pattern matches every path.
     pub(super) fn is_any(&self) -> bool {
         self.is_open && self.begin == "/"
     }
 
-    /// Whether one of these paths begins so.
+    /// Whether the pattern starts with this prefix.
     pub(super) fn begins_with(&self, begin: &str) -> bool {
         self.begin.starts_with(begin)
     }
 
-    /// The paths that are in both; none if there are none.
+    /// Intersects two patterns; `None` if they are disjoint.
     pub(super) fn and(&self, other: &Self) -> Option<Self> {
         if self.covers(other) {
             Some(other.clone())
@@ -48,7 +48,7 @@ impl Paths {
         }
     }
 
-    /// Whether all paths of the other are in this.
+    /// Whether this pattern matches every path that `other` matches.
     pub(super) fn covers(&self, other: &Self) -> bool {
         if self.is_open { other.begin.starts_with(&self.begin) } else { self == other }
     }

@@ -1,4 +1,4 @@
-//! The request of a health check. Each upstream gets that of its own `reverse_proxy`.
+//! The health check request. Each upstream gets the request of its own `reverse_proxy`.
 
 use super::line;
 use super::notes::{Notes, shown};
@@ -7,19 +7,19 @@ use crate::place::Place;
 use twinsite_model::spec::validate::probe_path;
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeOverrides, UpstreamSpec};
 
-/// The meeting service's health page, which is behind its session store.
+/// The meeting service's health page, which depends on its session store.
 const SESSION_PATH: &str = "/health";
 
 /// The probe of one `reverse_proxy`.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Probe {
     overrides: ProbeOverrides,
-    /// Place of its first line; none if it has no line.
+    /// Source location of the first probe setting, if there is one.
     place: Option<Place>,
 }
 
 impl Probe {
-    /// Reads a line if it is about the probe.
+    /// Parses a line if it is a probe setting, and returns whether it was.
     pub(super) fn line(&mut self, line: &Directive, notes: &mut Notes) -> bool {
         match line.name.text.as_str() {
             "health_uri" | "health_path" => self.overrides.path = path(line, notes),
@@ -37,7 +37,7 @@ impl Probe {
         self.overrides.path.is_some() || self.overrides.port.is_some()
     }
 
-    /// Adds the probe of another `reverse_proxy` with the same upstream. The first one counts.
+    /// Merges the probe of another `reverse_proxy` with the same upstream. The first probe wins.
     pub(super) fn merge(&mut self, other: &Self, notes: &mut Notes) {
         match (&self.place, &other.place) {
             (None, _) => self.clone_from(other),

@@ -1,4 +1,4 @@
-//! `reverse_proxy`: upstreams, how one of them is chosen, and how they are spoken to.
+//! `reverse_proxy`: upstreams, load balancing and transport.
 
 use super::headers::{Changes, Of};
 use super::health::{Health, Said};
@@ -11,31 +11,31 @@ use crate::document::{Directive, Word};
 use crate::place::Place;
 use twinsite_model::spec::Balance;
 
-/// What all `reverse_proxy` of a file say together.
+/// The combined settings of all `reverse_proxy` directives of a file.
 #[derive(Debug, Default)]
 pub(super) struct Backends {
     pub(super) pool: Pool,
     pub(super) health: Health,
-    /// How many idle connections are kept, and where that is said.
+    /// The idle connection limit and its source location.
     pub(super) idle: Option<(u32, Place)>,
 }
 
-/// What one `reverse_proxy` does.
+/// The settings of one `reverse_proxy`.
 #[derive(Debug)]
 pub(super) struct Rule {
-    /// By their places in the pool.
+    /// Indices into the pool.
     pub(super) upstreams: Vec<usize>,
     pub(super) balance: Balance,
-    /// Where it says how an upstream is chosen; the directive's own if it does not.
+    /// Location of `lb_policy`, or of the directive if it has no policy.
     pub(super) balance_place: Place,
     pub(super) up: Changes,
     pub(super) down: Changes,
     pub(super) transport: Transport,
-    /// Whether Caddy looks whether its upstreams are well.
+    /// Whether Caddy runs active health checks on these upstreams.
     pub(super) is_probed: bool,
 }
 
-/// What has been read of one so far.
+/// A partly parsed `reverse_proxy`.
 struct Reading<'d> {
     to: Vec<&'d Word>,
     balance: Option<(Balance, &'d Place)>,
@@ -95,12 +95,12 @@ pub(super) fn read(
     if let Some(weights) = weights {
         weigh(weights, &upstreams, &mut backends.pool, notes);
     }
-    // Caddy takes any by chance if it is not told.
+    // Caddy's default policy is `random`.
     let (balance, balance_place) = balance.unwrap_or((Balance::RoundRobin, place));
     Some(Rule { upstreams, balance, balance_place: balance_place.clone(), up, down, transport, is_probed })
 }
 
-/// Puts upstreams into the pool; gives their places there.
+/// Adds upstreams to the pool and returns their indices.
 fn upstreams(
     to: &[&Word],
     transport: &Transport,

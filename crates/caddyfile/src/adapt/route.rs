@@ -1,4 +1,4 @@
-//! One route: what a request looks like, what is changed of it, and who answers.
+//! Builds one route from its conditions, header edits and handler.
 
 use super::directive::Answer;
 use super::headers;
@@ -15,19 +15,19 @@ use twinsite_model::spec::{
 };
 use twinsite_model::{RouteName, UpstreamName};
 
-/// The parameter by which multiparty-meeting names the room.
+/// The query parameter in which multiparty-meeting passes the room.
 const ROOM: &str = "roomId";
-/// Where Socket.IO is.
+/// Path prefix of Socket.IO.
 const SOCKET_IO: &str = "/socket.io/";
 
-/// A route, and where the answer of it is written.
+/// A route and the source location of its handler.
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) spec: RouteSpec,
     pub(super) place: Place,
 }
 
-/// What sends clients from HTTP to HTTPS.
+/// Builds the route that redirects HTTP to HTTPS.
 pub(super) fn to_https(hosts: &[String], place: &Place, names: &mut Names) -> Option<Route> {
     let to: Template = "https://{host}{uri}".parse().ok()?;
     let spec = RouteSpec {
@@ -39,7 +39,7 @@ pub(super) fn to_https(hosts: &[String], place: &Place, names: &mut Names) -> Op
     Some(Route { spec, place: place.clone() })
 }
 
-/// What is answered where nothing is said.
+/// Builds the route that sends an empty 200 response when no directive handles the request.
 pub(super) fn nothing(way: &Way<'_>, place: &Place, names: &mut Names, notes: &mut Notes) -> Option<Route> {
     let mut spec = base(way, "nothing", names)?;
     spec.respond = Some(RespondSpec { status: 200, body: Template::default() });
@@ -48,7 +48,7 @@ pub(super) fn nothing(way: &Way<'_>, place: &Place, names: &mut Names, notes: &m
     Some(Route { spec, place: place.clone() })
 }
 
-/// What a request looks like, and a name for it.
+/// Builds a route with only its name and match conditions.
 fn base(way: &Way<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> {
     let path = way.condition.paths.to_string();
     let like = if way.condition.paths.is_any() { way.name } else { &path };
@@ -60,8 +60,10 @@ fn base(way: &Way<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> 
     })
 }
 
-/// Socket.IO begins with polls. Where a route takes none of them but every WebSocket, they go to a later one, and have to get
-/// to the same instance: there is their session, and there are the others of the room.
+/// Keeps Socket.IO polls on the same instance as the WebSockets of their room.
+///
+/// Socket.IO starts with polls. If a route matches only WebSockets, the polls go to a later route. They must
+/// reach the same instance, because it holds their session and the other room members.
 pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Notes) {
     for index in 1..=routes.len() {
         let (before, after) = routes.split_at_mut(index);
@@ -127,7 +129,7 @@ fn takes_websockets_alone(spec: &RouteSpec) -> bool {
         && ["connection", "upgrade"].iter().any(asks_for)
 }
 
-/// Whether a route takes what Socket.IO begins with, where another takes each WebSocket.
+/// Whether a route matches the initial Socket.IO polls that the `websockets` route does not match.
 fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
     let MatchSpec { methods, scheme, headers, query } = &spec.matches;
     let begin = spec.path.strip_suffix('*');
@@ -139,7 +141,7 @@ fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
         && query.is_empty()
 }
 
-/// What is known where a directive answers.
+/// The context for building the route of a handler directive.
 pub(super) struct Answering<'a> {
     pub(super) upstreams: &'a [Upstream],
     pub(super) wishes: &'a Wishes,
@@ -147,7 +149,7 @@ pub(super) struct Answering<'a> {
 }
 
 impl Answering<'_> {
-    /// The route at the end of a way.
+    /// Builds the route at the end of a branch.
     pub(super) fn route(
         &self,
         answer: &Answer,
@@ -215,7 +217,7 @@ impl Answering<'_> {
         Some(())
     }
 
-    /// Everybody of a room has to be on one instance, and so has every poll of one session.
+    /// All members of a room must be on one instance, and so must all polls of one session.
     fn keep_rooms_together(&self, rule: &Rule, spec: &mut RouteSpec, notes: &mut Notes) {
         if rule.balance != Balance::IpHash {
             let what = format!(

@@ -1,4 +1,4 @@
-//! Sites: who asks for them, and what they do.
+//! Site blocks: their addresses and directives.
 
 use super::address;
 use super::directive::{self, Item, Level};
@@ -15,35 +15,35 @@ use twinsite_model::spec::{CertificateSpec, Scheme};
 #[derive(Debug)]
 pub(super) struct Sites<'d> {
     pub(super) list: Vec<Site<'d>>,
-    /// For whom there is TLS and nothing without it, with the place of the first.
+    /// Hosts that have only an HTTPS site, and the source location of the first.
     pub(super) redirected: Option<(Vec<String>, Place)>,
     pub(super) certificates: Vec<(CertificateSpec, Place)>,
 }
 
-/// One of them.
+/// One site block.
 #[derive(Debug)]
 pub(super) struct Site<'d> {
     pub(super) place: &'d Place,
-    /// Whom it is for; its hosts of one kind together.
+    /// The site's addresses, grouped by scheme and rank.
     pub(super) targets: Vec<Target>,
     pub(super) items: Vec<Item<'d>>,
 }
 
-/// Whom a site is for.
+/// A group of site addresses with the same scheme and rank.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) scheme: Scheme,
-    /// Those of one rank. Empty for any.
+    /// Empty for a site that matches any host.
     pub(super) hosts: Vec<String>,
-    /// Less is looked at before: hosts, then those with `*`, the longer ones first, then any.
+    /// Lower ranks match first: exact hosts, then wildcards with the longest first, then any host.
     pub(super) rank: usize,
 }
 
-/// Of a site for any host.
+/// Rank of a site that matches any host.
 const RANK_OF_ANY: usize = usize::MAX;
 
 impl Target {
-    /// Whether it is for any host.
+    /// Whether the site matches any host.
     pub(super) fn is_any(&self) -> bool {
         self.rank == RANK_OF_ANY
     }
@@ -57,11 +57,11 @@ fn rank(host: Option<&str>) -> usize {
     }
 }
 
-/// A host with the scheme by which a site has it, and where it says so.
+/// The scheme, host and source location of a site address that was already seen.
 type Known<'d> = (Scheme, Option<String>, &'d Place);
 
 impl<'d> Sites<'d> {
-    /// Reads them.
+    /// Parses all sites of a document.
     pub(super) fn read(
         document: &'d Document,
         options: &Options,
@@ -144,7 +144,7 @@ fn one<'d>(
     Some(Site { place, targets, items })
 }
 
-/// Hosts that are sent from HTTP to HTTPS.
+/// Returns the hosts that are redirected from HTTP to HTTPS.
 fn redirected(known: &[Known<'_>]) -> Option<(Vec<String>, Place)> {
     let is_in_clear = |host: &String| {
         known.iter().any(|(scheme, other, _)| *scheme == Scheme::Http && other.as_ref() == Some(host))

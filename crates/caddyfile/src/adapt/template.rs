@@ -1,10 +1,10 @@
-//! Text with Caddy's placeholders, as text with twinsite's variables.
+//! Translates Caddy's placeholders into twinsite's template variables.
 
 use super::notes::{Notes, shown};
 use crate::document::Word;
 use twinsite_model::spec::Template;
 
-/// The text of a word.
+/// Converts a word into a template.
 pub(super) fn read(word: &Word, notes: &mut Notes) -> Option<Template> {
     let mut written = String::new();
     let mut rest = word.text.as_str();
@@ -45,14 +45,15 @@ pub(super) fn read(word: &Word, notes: &mut Notes) -> Option<Template> {
         .ok()
 }
 
-/// `{name}` and what follows. Braces around anything that cannot be a name are text, as in `{"a": 1}`.
+/// Splits a leading `{name}` into the name and the rest. Braces that do not enclose a valid name are literal,
+/// as in `{"a": 1}`.
 fn placeholder(text: &str) -> Option<(&str, &str)> {
     let (name, after) = text.strip_prefix('{')?.split_once('}')?;
     let is_name = |c: char| c.is_alphanumeric() || matches!(c, '.' | '_' | '-' | '$' | '>' | '[' | ']' | '/');
     (!name.is_empty() && name.chars().all(is_name)).then_some((name, after))
 }
 
-/// The variable that a placeholder, short or long, is here.
+/// Maps a short or long placeholder to a template variable.
 fn variable(placeholder: &str) -> Option<String> {
     let long = placeholder.strip_prefix("http.request.");
     if let Some(name) = placeholder.strip_prefix("header.").or_else(|| long?.strip_prefix("header.")) {
@@ -68,7 +69,7 @@ fn variable(placeholder: &str) -> Option<String> {
         "remote_host" => "remote_ip",
         "uuid" => "request_id",
         "http.vars.client_ip" => "client_ip",
-        // Nothing here changes a request's target, so it is the first one still.
+        // twinsite never rewrites a request, so the `orig_` values equal the current ones.
         _ => match long? {
             "host" => "host",
             "hostport" => "hostport",

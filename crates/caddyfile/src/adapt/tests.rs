@@ -1,4 +1,4 @@
-//! What documents mean, as a person would write it down.
+//! Tests of the translation, with expected routes in a compact notation.
 
 mod directives;
 mod errors;
@@ -29,7 +29,7 @@ fn document(text: &str) -> Document {
     crate::read("Caddyfile", text, &Nothing).unwrap()
 }
 
-/// All upstreams at one site.
+/// Options that put all upstreams at one site.
 fn wishes() -> Wishes {
     Wishes { site: Some("gra".parse().unwrap()), ..Wishes::default() }
 }
@@ -39,7 +39,7 @@ fn adapted(text: &str) -> Adapted {
     adapt(&document(text), &wishes()).unwrap()
 }
 
-/// Every error as `line:column: what`.
+/// Returns every error as `line:column: problem`.
 #[track_caller]
 fn errors(text: &str) -> Vec<String> {
     let said = |error: &AdaptError| {
@@ -49,7 +49,7 @@ fn errors(text: &str) -> Vec<String> {
     adapt(&document(text), &wishes()).unwrap_err().iter().map(said).collect()
 }
 
-/// Expects one error at `line:column`, and these words in it.
+/// Expects exactly one error, at `line:column`, that contains these words.
 #[track_caller]
 fn wrong(text: &str, place: &str, words: &str) {
     let errors = errors(text);
@@ -58,12 +58,12 @@ fn wrong(text: &str, place: &str, words: &str) {
     assert!(is_it, "expected {place}: …{words}…, found {errors:#?}");
 }
 
-/// A site with these directives, from line 2 on.
+/// Builds a site whose directives start at line 2.
 fn site(directives: &str) -> String {
     format!("http://a.org {{\n{directives}\n}}\n")
 }
 
-/// The routes of a document, each in a line.
+/// Returns the routes of a document, one line each.
 #[track_caller]
 fn routes(text: &str) -> Vec<String> {
     adapted(text).routes.iter().map(line).collect()

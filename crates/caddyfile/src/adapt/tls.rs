@@ -1,4 +1,4 @@
-//! `tls`: which certificate a site has.
+//! `tls`: the certificate of a site.
 
 use super::line;
 use super::names::Names;
@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use twinsite_model::CertificateName;
 use twinsite_model::spec::CertificateSpec;
 
-/// The certificates that sites name, each once.
+/// The certificates that sites name, without duplicates.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
     pub(super) list: Vec<(CertificateSpec, Place)>,
@@ -17,7 +17,7 @@ pub(super) struct Certificates {
 }
 
 impl Certificates {
-    /// Reads a site's `tls`; `host` is the site's first one. Gives whether it has files.
+    /// Parses a site's `tls` and returns whether it names files. `host` is the site's first host.
     pub(super) fn read(&mut self, directive: &Directive, host: &str, notes: &mut Notes) -> bool {
         for one in directive.block.iter().flatten() {
             let remedy =

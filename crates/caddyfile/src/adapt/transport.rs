@@ -1,4 +1,4 @@
-//! `transport http`: how upstreams are spoken to.
+//! `transport http`: protocol, TLS and timeouts for upstream connections.
 
 use super::notes::{Notes, shown};
 use super::upstream::Speaks;
@@ -14,17 +14,17 @@ const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(3_600);
 const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 
-/// What one `transport` says.
+/// The settings of one `transport` block.
 #[derive(Debug, Default)]
 pub(super) struct Transport {
-    /// None if it says nothing.
+    /// `None` if the block sets no protocol.
     pub(super) speaks: Option<(Speaks, Place)>,
     pub(super) tls: UpstreamTlsSpec,
     pub(super) connect_timeout: Option<HumanDuration>,
     pub(super) response_timeout: Option<HumanDuration>,
     pub(super) body_idle_timeout: Option<HumanDuration>,
     pub(super) tunnel_idle_timeout: Option<HumanDuration>,
-    /// How many idle connections are kept.
+    /// Limit on idle connections.
     pub(super) idle: Option<(u32, Place)>,
 }
 
@@ -158,7 +158,7 @@ impl Transport {
         self.speaks = Some((Speaks::Https, place.clone()));
     }
 
-    /// The longer of both, as one silence is all that a route knows.
+    /// Keeps the longer of the read and write timeouts, because a route has one idle timeout for both directions.
     fn silence(&mut self, silence: Duration, one: &Directive, notes: &mut Notes) {
         if silence > HOUR {
             let what = format!(
@@ -178,7 +178,7 @@ impl Transport {
         if number > 10_000 {
             return notes.error(&one.name.place, format!("{number} is out of bounds"), "use 0 to 10000");
         }
-        // The one for each host is what twinsite has.
+        // The per-host limit wins, because twinsite's limit is per upstream.
         if self.idle.is_none() || one.name.text.ends_with("_per_host") {
             self.idle = Some((number, one.name.place.clone()));
         }

@@ -1,4 +1,4 @@
-//! Backends: their addresses, and what all routes together say of each.
+//! Backends: their addresses, and their combined settings from all routes.
 
 use super::names::Names;
 use super::notes::{Notes, shown};
@@ -12,12 +12,12 @@ use twinsite_model::spec::validate::host_and_port;
 use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
 use twinsite_model::{SiteName, UpstreamName};
 
-/// Ports of one range.
+/// Maximum number of ports in a range.
 const RANGE_MAX: u16 = 1_000;
-/// Ports behind which usually somebody speaks TLS.
+/// Ports that usually serve TLS.
 const PORTS_OF_TLS: [u16; 3] = [443, 3_443, 8_443];
 
-/// How an upstream is spoken to.
+/// The protocol for an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Speaks {
     Http,
@@ -25,16 +25,16 @@ pub(super) enum Speaks {
     Https,
 }
 
-/// One backend as a word names it.
+/// A parsed backend address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Address {
-    /// None if the word does not say.
+    /// `None` if the address has no scheme.
     pub(super) speaks: Option<Speaks>,
     host: String,
     port: u16,
 }
 
-/// The backends that a word names: several if it has a range of ports.
+/// Parses a backend address. A port range gives several addresses.
 pub(super) fn addresses(word: &Word, notes: &mut Notes) -> Option<Vec<Address>> {
     let wrong = |what: &str, notes: &mut Notes| {
         let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or `host:3443-3445`";
@@ -75,13 +75,13 @@ pub(super) fn addresses(word: &Word, notes: &mut Notes) -> Option<Vec<Address>> 
     Some((first..=last).map(|port| Address { speaks, host: host.to_owned(), port }).collect())
 }
 
-/// One backend, and what is said of it.
+/// A backend and its settings.
 #[derive(Debug)]
 pub(super) struct Backend {
     pub(super) place: Place,
     host: String,
     port: u16,
-    /// By each `reverse_proxy` that has it.
+    /// The protocol from each `reverse_proxy` that uses this backend.
     speaks: Vec<(Speaks, Place)>,
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
@@ -93,7 +93,7 @@ impl Backend {
         format!("{}:{}", self.host, self.port)
     }
 
-    /// What it speaks, all in all.
+    /// Returns the protocol that all its routes agree on, or else HTTP/1.1.
     fn protocol(&self) -> UpstreamProtocol {
         let all = |wanted| self.speaks.iter().all(|(speaks, _)| *speaks == wanted);
         if all(Speaks::Https) {
@@ -106,17 +106,17 @@ impl Backend {
     }
 }
 
-/// All backends, each once.
+/// All backends, without duplicates.
 #[derive(Debug, Default)]
 pub(super) struct Pool(Vec<Backend>);
 
 impl Pool {
-    /// The backend at this place in the list.
+    /// Returns the source location of the backend at this index.
     pub(super) fn place(&self, index: usize) -> Option<&Place> {
         self.0.get(index).map(|backend| &backend.place)
     }
 
-    /// Adds what one `reverse_proxy` says of a backend; gives its place in the list.
+    /// Merges the settings of one `reverse_proxy` into a backend, and returns the backend's index.
     pub(super) fn add(
         &mut self,
         address: &Address,
@@ -166,7 +166,7 @@ impl Pool {
         }
     }
 
-    /// One upstream has one weight, whatever routes it has.
+    /// Sets the weight of a backend. All routes must give it the same weight.
     pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &Place, notes: &mut Notes) {
         let Some(backend) = self.0.get_mut(index) else { return };
         if backend.weight.is_some_and(|other| other != weight) {
@@ -178,7 +178,7 @@ impl Pool {
     }
 }
 
-/// An upstream with its name; without what belongs to it if it cannot be said at which site it is.
+/// A named upstream. `spec` is `None` if its site is unknown.
 #[derive(Debug)]
 pub(super) struct Upstream {
     pub(super) name: UpstreamName,
@@ -186,7 +186,7 @@ pub(super) struct Upstream {
     pub(super) probe: Probe,
 }
 
-/// Every backend as an upstream.
+/// Converts every backend into a named upstream.
 pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upstream> {
     let mut names = Names::default();
     let mut upstreams = Vec::new();
@@ -207,7 +207,7 @@ pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upst
     upstreams
 }
 
-/// At which site it is.
+/// Determines the site of a backend.
 fn site(backend: &Backend, wishes: &Wishes, notes: &mut Notes) -> Option<SiteName> {
     let address = backend.address();
     let begins = |site: &&SiteName| {

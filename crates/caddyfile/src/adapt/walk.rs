@@ -1,8 +1,8 @@
-//! Every way that a request can take through a site's directives, as a route of its own.
+//! Turns each branch that a request can take through a site's directives into a route.
 //!
-//! Routes are tried in order and the first that fits is taken. So a directive that is for some requests only becomes routes
-//! for those, with all that comes after it, before the routes for the others; and each way ends with an answer, so that
-//! none of those requests reaches the routes of the others.
+//! Routes are tried in order, and the first match wins. A directive with a matcher therefore produces its
+//! routes, including all later directives, before the routes for other requests. Every branch ends in a
+//! handler, so that its requests never fall through to those later routes.
 
 use super::condition::{Both, Condition};
 use super::directive::{Answer, Change, Item, What};
@@ -18,14 +18,14 @@ use crate::wishes::Wishes;
 use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{Compression, Scheme};
 
-/// Changes for some requests only on one way: each doubles what comes after it.
+/// Limit on conditional edits per branch, because each doubles the routes after it.
 const CONDITIONAL_MAX: usize = 3;
-/// Blocks for some requests only, one within or after the other, on one way.
+/// Limit on conditional blocks per branch, nested or in sequence.
 const ENTERED_MAX: usize = 64;
-/// Steps altogether, so that no file takes forever.
+/// Limit on the total number of steps, which bounds the time for any file.
 const STEPS_MAX: usize = 50_000;
 
-/// The routes of all sites: those of HTTPS, those of HTTP, and what sends the one to the other.
+/// Returns the routes of all sites: HTTPS routes, HTTP routes, and the redirect from HTTP to HTTPS.
 pub(super) fn routes(
     sites: &Sites<'_>,
     upstreams: &[Upstream],
@@ -46,7 +46,7 @@ pub(super) fn routes(
     };
     let mut redirected = sites.redirected.as_ref();
     for (site, target) in targets {
-        // As Caddy has it: after the sites in clear that name a host, before those that do not.
+        // As in Caddy: after the HTTP sites that name a host, and before those that do not.
         if target.scheme == Scheme::Http && target.is_any() {
             walk.redirect(redirected.take());
         }
@@ -60,11 +60,11 @@ pub(super) fn routes(
     walk.routes
 }
 
-/// What has come to pass on the way.
+/// The conditions and edits collected along one branch.
 #[derive(Clone)]
 pub(super) struct Way<'a> {
     pub(super) condition: Condition,
-    /// What a route of it can be called if its path does not say.
+    /// Name for the route if its path gives none.
     pub(super) name: &'a str,
     pub(super) answer: Vec<&'a Changes>,
     pub(super) request: Vec<&'a Changes>,
@@ -73,11 +73,11 @@ pub(super) struct Way<'a> {
     entered: usize,
 }
 
-/// A block on the way, and how far it has been gone through.
+/// An open block and its remaining directives.
 #[derive(Clone, Copy)]
 struct Block<'a> {
     items: &'a [Item<'a>],
-    /// Whether a `handle` of it was entered; then no other is.
+    /// Whether one of its `handle` blocks was entered, which excludes the others.
     is_handled: bool,
 }
 
@@ -88,7 +88,7 @@ struct Walk<'a, 'n> {
     names: Names,
     steps: usize,
     routes: Vec<Route>,
-    /// Directives that answer somebody.
+    /// Handler directives that some request reaches.
     reached: Vec<&'a Item<'a>>,
 }
 
@@ -115,7 +115,8 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// Goes on through the innermost block and those around it. `done` is what earlier routes of the site take.
+    /// Continues through the innermost block, then the enclosing ones. `done` holds the conditions of the
+    /// site's earlier routes.
     fn blocks(
         &mut self,
         site: &'a Site<'a>,
@@ -145,7 +146,7 @@ impl<'a> Walk<'a, '_> {
             }
             let Some(ways) = self.ways(item, &way) else { return };
             match ways {
-                // For all that have come so far.
+                // The directive applies to every request on this branch.
                 None => match &item.what {
                     What::Change(change) => way.apply(change),
                     What::Handle(items) => {
@@ -191,8 +192,11 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// The ways of those for whom a directive is. `Some(None)` if these are all; nothing if it cannot be said.
-    #[allow(clippy::option_option)] // the first is about errors, as everywhere here
+    /// Returns the branches on which a directive applies.
+    ///
+    /// `Some(None)` means that it applies to the whole current branch. `None` means that a route cannot
+    /// express the condition.
+    #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
     fn ways(&mut self, item: &'a Item<'a>, way: &Way<'a>) -> Option<Option<Vec<Way<'a>>>> {
         let For::Some(matcher) = &item.to else { return Some(None) };
         if matcher.alternatives.iter().any(|wanted| wanted.covers(&way.condition)) {
@@ -229,7 +233,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// What answers nobody is dropped, and not in silence.
+    /// Warns about handlers that no request reaches, because they are dropped.
     fn warn_of_unreached(&mut self, items: &'a [Item<'a>]) {
         for item in items {
             match &item.what {
@@ -246,7 +250,7 @@ impl<'a> Walk<'a, '_> {
         }
     }
 
-    /// No directive has answered.
+    /// Ends a branch on which no directive responds.
     fn nothing(&mut self, site: &'a Site<'a>, way: Way<'a>, done: &mut Vec<Condition>) {
         let what = "what no directive of this site answers, Caddy answers with 200 and nothing, and so does twinsite now";
         self.notes.trap(site.place, what, "write `respond 404` at the end of the site, or what is meant");

@@ -1,33 +1,33 @@
-//! Where the body of an answer ends (RFC 9112 sections 6 and 7).
+//! Finds the end of a response body (RFC 9112 sections 6 and 7).
 
 use bytes::{Buf, Bytes};
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 
-/// The line of a chunk's size, or all trailers, may be so long.
+/// Maximum length of a chunk size line, or of all trailers.
 const LINE_MAX: usize = 8 * 1024;
-/// Trailers that an answer may have.
+/// Maximum number of trailers.
 const TRAILERS_MAX: usize = 32;
 
-/// How the end is known, and how far the body has come.
+/// The framing of a body and the decoder's position in it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Framing {
-    /// So many bytes are left.
+    /// This many bytes are left.
     Length(u64),
     /// A chunk's size is next.
     Size,
-    /// So many bytes of a chunk are left.
+    /// This many bytes of a chunk are left.
     Chunk(u64),
-    /// The end of a chunk's line is next.
+    /// The CRLF after a chunk is next.
     ChunkEnd,
-    /// What comes after the last chunk is next.
+    /// The trailers are next.
     Trailers,
-    /// It ends with its connection.
+    /// The body ends when the connection closes.
     Close,
-    /// Nothing is left.
+    /// The body has ended.
     Ended,
 }
 
-/// What comes next of a body.
+/// The next item of a body.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Piece {
     Data(Bytes),
@@ -37,23 +37,23 @@ pub(super) enum Piece {
     End,
 }
 
-/// It is not as HTTP has it, so that nobody knows where it ends.
+/// A protocol violation that makes the end of the response unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Malformed {
     #[error("the head of the answer is no HTTP/1.1")]
     Head,
-    #[error("the head of the answer is too large")]
+    #[error("the response head is too large")]
     HeadTooLarge,
-    #[error("the answer says in two ways, or none that is known, how long it is")]
+    #[error("the response length is ambiguous or invalid")]
     Length,
-    #[error("a chunk of the answer is malformed")]
+    #[error("a response chunk is malformed")]
     Chunk,
-    #[error("the answer ended before its end")]
+    #[error("the response was cut off before its end")]
     CutOff,
 }
 
 impl Framing {
-    /// The next piece of what was read.
+    /// Decodes the next item from the buffer.
     pub(super) fn next(&mut self, read: &mut Bytes) -> Result<Piece, Malformed> {
         loop {
             match *self {
@@ -96,8 +96,8 @@ impl Framing {
         }
     }
 
-    /// Whether all has come, as far as can be told from what was read: an end that is there already is taken now, so that it is
-    /// known together with the last of the data.
+    /// Whether the buffer completes the body. Consumes a terminator that has already arrived, so that the end
+    /// is reported with the last data.
     pub(super) fn is_over(&mut self, read: &mut Bytes) -> bool {
         if matches!(self, Self::Length(0)) {
             *self = Self::Ended;
@@ -113,7 +113,7 @@ impl Framing {
         *self == Self::Ended
     }
 
-    /// The connection has ended. Whether that is the body's end.
+    /// Handles the end of the connection. Fails unless the body may end there.
     pub(super) fn cut_off(&mut self) -> Result<(), Malformed> {
         if !matches!(self, Self::Close | Self::Ended) {
             return Err(Malformed::CutOff);
@@ -122,7 +122,7 @@ impl Framing {
         Ok(())
     }
 
-    /// How much is left, if that is known.
+    /// Returns the number of remaining bytes, if known.
     pub(super) const fn left(self) -> Option<u64> {
         match self {
             Self::Length(left) => Some(left),
@@ -137,7 +137,7 @@ fn up_to(read: &mut Bytes, most: u64) -> Bytes {
     read.split_to(count)
 }
 
-/// A chunk's size, when its line is there.
+/// Parses a chunk size once its line is complete.
 fn size(read: &mut Bytes) -> Result<Option<u64>, Malformed> {
     if !read[0].is_ascii_hexdigit() {
         return Err(Malformed::Chunk);
@@ -154,14 +154,13 @@ fn size(read: &mut Bytes) -> Result<Option<u64>, Malformed> {
     }
 }
 
-/// Whether every line ends with both of its characters. Some take a line feed alone for the end of a line, and would find another
-/// chunk behind it.
+/// Whether every line ends with CRLF. Some parsers accept a bare line feed, and would see a different chunk after it.
 fn ends_lines_well(read: &[u8]) -> bool {
     let mut before = 0;
     read.iter().all(|byte| std::mem::replace(&mut before, *byte) == b'\r' || *byte != b'\n')
 }
 
-/// What comes after the last chunk, when all of it is there.
+/// Parses the trailers once they are complete.
 fn trailers(read: &mut Bytes) -> Result<Option<HeaderMap>, Malformed> {
     let mut lines = [httparse::EMPTY_HEADER; TRAILERS_MAX];
     let parsed = httparse::parse_headers(read, &mut lines);
@@ -184,7 +183,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// What comes of a body that is read in pieces of this size: its data, and what was left of what was read.
+    /// Decodes a body that arrives in pieces of this size. Returns its data, the number of trailers and the leftover bytes.
     fn body(
         mut framing: Framing,
         sent: &[u8],
@@ -263,7 +262,7 @@ mod tests {
     }
 
     proptest! {
-        /// In whatever pieces a body comes, it is the same.
+        /// A body decodes to the same data however it is split.
         #[test]
         fn pieces_make_no_difference(
             chunks in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..300), 0..6),

@@ -1,5 +1,7 @@
-//! Answers that are damaged, read here and by hyper's client. What is understood here must mean the same there: whoever reads an
-//! answer in another way than its client does lets somebody else say where the next one begins.
+//! Differential fuzzing of damaged responses against hyper's client.
+//!
+//! A response that is accepted here must mean the same to hyper. Any disagreement about where a response ends
+//! would allow response smuggling.
 
 use super::framing::{Framing, Piece};
 use super::head;
@@ -22,7 +24,7 @@ const ANSWERS: [&str; 6] = [
 
 type Read = (StatusCode, HeaderMap, Vec<u8>);
 
-/// As this program reads it; none if it refuses to, or if it is cut off.
+/// Parses with this crate; `None` if the response is rejected or truncated.
 fn ours(sent: &[u8]) -> Option<Read> {
     let mut read = Bytes::copy_from_slice(sent);
     let head = loop {
@@ -46,7 +48,7 @@ fn ours(sent: &[u8]) -> Option<Read> {
     Some((parts.status, parts.headers, body))
 }
 
-/// As hyper's client does.
+/// Parses with hyper's client.
 async fn theirs(sent: &[u8]) -> Option<Read> {
     let (here, mut there) = tokio::io::duplex(64 * 1024);
     let (mut sender, connection) = http1::handshake(TokioIo::new(here)).await.ok()?;

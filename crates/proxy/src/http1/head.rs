@@ -1,4 +1,4 @@
-//! The head of an answer (RFC 9112 section 4).
+//! Parses the response head (RFC 9112 section 4).
 
 use super::framing::{Framing, Malformed};
 use crate::headers::{is_hop_by_hop, named_in, tokens};
@@ -9,12 +9,12 @@ use httparse::{ParserConfig, Status};
 use hyper::ext::ReasonPhrase;
 use std::mem::MaybeUninit;
 
-/// Headers that an answer may have.
+/// Maximum number of headers.
 const HEADERS_MAX: usize = 100;
-/// What they may take up together, in bytes.
+/// Maximum size of the head in bytes.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// The head of an answer, without what concerns the connection to its upstream only.
+/// A response head without its hop-by-hop headers.
 #[derive(Debug)]
 pub(super) struct Head {
     pub(super) response: Response<()>,
@@ -23,8 +23,9 @@ pub(super) struct Head {
     pub(super) keeps_alive: bool,
 }
 
-/// The head, and how long it is, when all of it is there. `asked_for_head` if the request was a HEAD, whose answer says how long
-/// a body would be, and has none.
+/// Parses a complete head and returns it with its length; `None` if it is incomplete.
+///
+/// `asked_for_head` marks a HEAD request, whose response states a length but has no body.
 pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, Head)>, Malformed> {
     let mut lines = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
@@ -66,28 +67,28 @@ pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, 
     Ok(Some((length, Head { response, framing, keeps_alive })))
 }
 
-/// What a head says of its body and its connection.
+/// The framing and connection information in a head.
 #[derive(Debug, Default)]
 struct Said {
     length: Option<u64>,
     is_chunked: bool,
-    /// That the length is said in two ways, or in one that nobody knows.
+    /// Whether the length is ambiguous or uses an unknown form.
     is_unclear: bool,
     closes: bool,
     keeps_alive: bool,
-    /// Headers that are of the connection too.
+    /// Further hop-by-hop headers that `Connection` lists.
     named: Vec<HeaderName>,
 }
 
 impl Said {
-    /// Notes what a header says of the connection. Whether it is for clients.
+    /// Records framing and connection information from a header. Returns whether to forward the header.
     fn is_for_clients(&mut self, name: &HeaderName, value: &HeaderValue) -> bool {
         match name.as_str() {
             "content-length" => {
                 let length = content_length(value.as_bytes());
                 self.is_unclear |=
                     length.is_none() || self.length.is_some_and(|former| Some(former) != length);
-                // Twice the same means the same, and is said once.
+                // A repeated equal length is valid, and is forwarded once.
                 return std::mem::replace(&mut self.length, length).is_none();
             }
             "transfer-encoding" => {
@@ -106,7 +107,7 @@ impl Said {
         false
     }
 
-    /// RFC 9112 section 6.3, without its leniency: what others might read in another way is not passed on.
+    /// Applies RFC 9112 section 6.3 strictly: a response that other parsers might frame differently is rejected.
     fn framing(
         &self,
         status: StatusCode,
@@ -132,7 +133,7 @@ impl Said {
     }
 }
 
-/// Digits, and nothing else.
+/// Parses a length that consists only of digits.
 fn content_length(value: &[u8]) -> Option<u64> {
     let digits =
         std::str::from_utf8(value).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()))?;

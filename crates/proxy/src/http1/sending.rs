@@ -1,4 +1,4 @@
-//! A request on its way to its upstream: its head, then its body, as it comes.
+//! Writes a request to an upstream: the head, then the body as it arrives.
 
 use crate::passed::Passed;
 use crate::upload::{BodyError, RequestBody, Upload};
@@ -14,51 +14,51 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use twinsite_connector::Stream;
 
-/// So much of a body is written together with what stands before it, from one place: that costs less than to write from two.
+/// Body parts up to this size are copied into the head buffer, because one write buffer is cheaper than two.
 const SMALL: usize = 2 * 1024;
-/// A head's buffer that grew beyond this is not kept.
+/// A head buffer that has grown beyond this size is freed.
 const KEPT_MAX: usize = 16 * 1024;
 
-/// What is asked, without its body.
+/// A request without its body.
 pub(crate) struct Asked<'a> {
     pub(crate) method: &'a Method,
     pub(crate) target: &'a PathAndQuery,
     pub(crate) headers: &'a Passed,
 }
 
-/// Why it does not get there.
+/// Reasons for which sending a request fails.
 pub(super) enum Fault {
-    /// The connection took nothing of it.
+    /// No byte was written to the connection.
     Unsent,
-    /// Its client's own doing.
+    /// The client's body failed.
     Body(BodyError),
 }
 
-/// How far it is.
+/// The write state of a request.
 #[derive(Default)]
 pub(super) struct Sending {
-    /// What is to be written first: a head, or the size of a chunk.
+    /// Bytes to write first: the head, or a chunk size.
     head: Vec<u8>,
-    /// How much of it is written.
+    /// Number of bytes of `head` already written.
     written: usize,
-    /// Then this, of the body.
+    /// Body data, written after `head`.
     data: Bytes,
-    /// Then this.
+    /// Chunk terminator, written after `data`.
     tail: &'static [u8],
-    /// None when all of it has come.
+    /// `None` once the whole body has been read.
     body: Option<RequestBody>,
     upload: Option<Upload>,
     is_chunked: bool,
-    /// The part of the body that stands in `head`, as long as nothing is written.
+    /// The body data that was copied into `head`. Kept until the first write, so that it can be returned.
     taken: Bytes,
     has_begun: bool,
     unflushed: bool,
-    /// The connection takes nothing more, or would take what makes no sense.
+    /// Sending has stopped, because the connection or the body failed.
     is_broken: bool,
 }
 
 impl Sending {
-    /// Begins another one.
+    /// Starts a new request.
     pub(super) fn begin(&mut self, asked: &Asked<'_>, body: Option<RequestBody>) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
@@ -84,17 +84,17 @@ impl Sending {
         *self = Self { head, body, upload, is_chunked: length == Some(None), ..Self::default() };
     }
 
-    /// Since when it has been the upstream's turn.
+    /// Returns the time since which the request has been waiting for the upstream.
     pub(super) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
         self.upload.as_ref().map_or(begun, |upload| upload.upstreams_turn_since(begun))
     }
 
-    /// Whether all of it is sent.
+    /// Whether the whole request has been sent.
     pub(super) const fn is_done(&self) -> bool {
         self.is_over() && !self.is_broken
     }
 
-    /// Whether nothing more will be sent.
+    /// Whether sending has finished or failed.
     pub(super) const fn is_over(&self) -> bool {
         self.is_broken || (self.body.is_none() && !self.has_more() && !self.unflushed)
     }
@@ -103,7 +103,7 @@ impl Sending {
         self.written < self.head.len() || !self.data.is_empty() || !self.tail.is_empty()
     }
 
-    /// The body, of which nothing was sent.
+    /// Returns the body of a request that was not sent.
     pub(super) fn take_back(&mut self) -> Option<RequestBody> {
         let (data, taken) = (std::mem::take(&mut self.data), std::mem::take(&mut self.taken));
         let mut body = self.body.take()?;
@@ -111,10 +111,10 @@ impl Sending {
         Some(body)
     }
 
-    /// Sends as much as there is and as is taken. Ready when all is sent, or nothing more will be.
+    /// Sends as much as both sides allow. Ready once sending has finished or failed.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<Result<(), Fault>> {
         loop {
-            // A first part goes along with the head.
+            // The first body part is written together with the head.
             if !self.has_more() || (!self.has_begun && self.data.is_empty() && self.taken.is_empty()) {
                 self.take_of_body(cx).map_err(|error| {
                     self.is_broken = true;
@@ -141,12 +141,12 @@ impl Sending {
         }
     }
 
-    /// Takes what the client has sent meanwhile, if anything.
+    /// Takes the next body part from the client, if one has arrived.
     fn take_of_body(&mut self, cx: &mut Context<'_>) -> Result<(), BodyError> {
         let Some(body) = &mut self.body else { return Ok(()) };
         let (data, is_last) = loop {
             let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else { return Ok(()) };
-            // Trailers are left out: nobody was told of any.
+            // Trailers are dropped, because no `Trailer` header announced them.
             let data = frame.transpose()?.and_then(|frame| frame.into_data().ok()).unwrap_or_default();
             if !data.is_empty() || body.is_end_stream() {
                 break (data, body.is_end_stream());
@@ -205,8 +205,7 @@ impl Sending {
     }
 }
 
-/// What a request without a body says of its length: one that usually has a body says that there is none (RFC 9110 section
-/// 8.6).
+/// Whether this method usually has a body. A request without one then sends `content-length: 0` (RFC 9110 section 8.6).
 fn expects_body(method: &Method) -> bool {
     [Method::POST, Method::PUT, Method::PATCH].contains(method)
 }

@@ -1,5 +1,7 @@
-//! Frames that cost a client nothing and a server something: a connection may send some, and more only over time. Whoever
-//! floods is hung up on (CVE-2019-9512, -9514, -9515, -9518; CVE-2023-44487; CVE-2024-27316).
+//! Rate-limits frames that are free for a client but cost the server work. Each connection has a budget that
+//! refills over time.
+//!
+//! A connection that exceeds its budget is closed (CVE-2019-9512, -9514, -9515, -9518; CVE-2023-44487; CVE-2024-27316).
 
 use std::io;
 use std::pin::Pin;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
-/// What a client sends before its first frame (RFC 9113 section 3.4).
+/// Length of the client preface before the first frame (RFC 9113 section 3.4).
 const PREFACE_BYTES: u32 = 24;
 const HEAD_BYTES: usize = 9;
 
@@ -19,21 +21,21 @@ const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// What a frame costs that makes work and carries nothing, and one that makes little.
+/// Cost of a frame that causes work but carries no data, and of a cheap one.
 const COSTLY: u32 = 16;
 const CHEAP: u32 = 1;
-/// A thousand costly frames at once, a hundred in each second.
+/// Allows a burst of 1,000 costly frames, then 100 per second.
 const CREDIT_MAX: u32 = 1_000 * COSTLY;
 const CREDIT_PER_SECOND: u32 = 100 * COSTLY;
-/// Who takes an answer says so with a cheap frame now and then.
+/// Number of response bytes that earn one cheap frame, because a reading client sends window updates.
 const BYTES_PER_CREDIT: usize = 1_024;
 
-/// The client makes work without asking for anything.
+/// The client sends frames that cause work without making requests.
 #[derive(Debug, thiserror::Error)]
 #[error("more control frames than any client needs")]
 pub(crate) struct TooManyFrames;
 
-/// Follows the frames of a client without looking into them.
+/// Follows a client's frame headers and charges them to its budget.
 #[derive(Debug)]
 struct Follower {
     head: [u8; HEAD_BYTES],
@@ -54,7 +56,7 @@ impl Follower {
         }
     }
 
-    /// Takes the bytes that follow.
+    /// Consumes the next bytes of the stream.
     fn take(&mut self, mut bytes: &[u8]) -> Result<(), TooManyFrames> {
         while !bytes.is_empty() {
             if self.payload_left > 0 {
@@ -90,7 +92,7 @@ impl Follower {
     }
 
     fn wrote(&mut self, bytes: usize) {
-        // Some say twice of each piece, however short, that they took it: for the stream, and for the connection.
+        // Some clients acknowledge every write twice, however short it is: for the stream and for the connection.
         let earned = (bytes / BYTES_PER_CREDIT).max(2 * usize::from(bytes > 0));
         self.credit = (self.credit + earned as u32 * CHEAP).min(CREDIT_MAX);
     }
@@ -98,17 +100,17 @@ impl Follower {
 
 const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
     match kind {
-        // An empty one that ends nothing carries nothing. Bodies and whole heads are what a connection is for.
+        // Bodies and complete heads are free. An empty DATA frame is free only if it ends its stream.
         DATA if length > 0 || flags & END_STREAM != 0 => 0,
         HEADERS if flags & END_HEADERS != 0 => 0,
         CONTINUATION if length >= 1_024 => CHEAP,
         WINDOW_UPDATE => CHEAP,
-        // RST_STREAM, SETTINGS, PING, PRIORITY, heads in pieces, and what has no meaning.
+        // RST_STREAM, SETTINGS, PING, PRIORITY, fragmented heads and unknown frames.
         _ => COSTLY,
     }
 }
 
-/// A connection whose client cannot flood it.
+/// A connection with flood protection.
 pub(crate) struct Guarded<T> {
     inner: T,
     follower: Follower,
@@ -220,10 +222,10 @@ mod tests {
             let mut follower = begun();
             let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
             assert!((1_000..1_020).contains(&sent), "{sent}");
-            follower.payload_left = 0; // of the frame that was one too many
+            follower.payload_left = 0; // skip the payload of the rejected frame
             follower.refilled = Instant::now().checked_sub(Duration::from_secs(1)).unwrap();
             let sent = (0..2_000).take_while(|_| follower.take(&frame).is_ok()).count();
-            // What the loop itself lasts earns a few more.
+            // The run time of the loop earns a few more.
             assert!((100..120).contains(&sent), "{sent}");
         }
     }
@@ -255,7 +257,7 @@ mod tests {
     proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever comes after the preface, in one piece or in several: the same frames at the same price.
+        /// Any input after the preface yields the same frames and cost, however it is split.
         #[test]
         fn fuzz_http2_frames(
             bytes in twinsite_fuzz::mutated(vec![
@@ -265,7 +267,7 @@ mod tests {
             cut in 1_usize..30,
         ) {
             let (mut whole, mut pieces) = (begun(), begun());
-            // No time passes, however long this takes.
+            // Prevent any refill, however long the test takes.
             let later = Instant::now() + Duration::from_secs(3_600);
             (whole.refilled, pieces.refilled) = (later, later);
             let taken = whole.take(&bytes).is_ok();

@@ -1,5 +1,7 @@
-//! A limit on how long a client may take nothing of one answer. HTTP/2 lets it close the window of a stream while the
-//! connection goes on: nobody would ask for the body again, and its upstream would wait for ever.
+//! Times out a client that stops reading one response.
+//!
+//! An HTTP/2 client can close the window of one stream and keep the connection alive. The body would never be
+//! polled again, and its upstream would wait indefinitely.
 
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
@@ -9,26 +11,26 @@ use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// How long one stream waits for its client.
+/// The stall timeout of one stream.
 #[derive(Debug, Default)]
 pub(crate) struct StreamPatience {
-    /// When a part of the answer was given that nobody has asked for more after.
+    /// Time at which the last body frame was produced, if the body has not been polled since.
     waiting_since: Cell<Option<Instant>>,
     limit: Cell<Duration>,
 }
 
 impl StreamPatience {
-    /// The client may take nothing for so long.
+    /// Sets how long the client may stop reading.
     pub(crate) fn set_limit(&self, limit: Duration) {
         self.limit.set(limit);
     }
 
-    /// A part of the body was given out.
+    /// Starts the timeout, because a body frame was produced.
     pub(crate) fn gave(&self) {
         self.waiting_since.set(Some(Instant::now()));
     }
 
-    /// More is asked for.
+    /// Stops the timeout, because the body is polled again.
     pub(crate) fn asked(&self) {
         self.waiting_since.set(None);
     }
@@ -42,12 +44,12 @@ thread_local! {
     static CURRENT: RefCell<Option<Rc<StreamPatience>>> = const { RefCell::new(None) };
 }
 
-/// That of the request being answered right now; none on HTTP/1.1, where the connection has it.
+/// Returns the timeout of the stream that is being polled. `None` on HTTP/1.1, where the connection has the timeout.
 pub(crate) fn current_stream() -> Option<Rc<StreamPatience>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// Runs a future until its client takes nothing any more. What is dropped unfinished resets its stream.
+/// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
 pub(super) async fn patiently<F: Future>(future: F) {
     let mut future = pin!(future);
     let (patience, mut timer) = (Rc::<StreamPatience>::default(), None::<Pin<Box<Sleep>>>);

@@ -1,4 +1,4 @@
-//! Requests of HTTP/2 in their number: a connection may have many at once, and each may need one to an upstream.
+//! Limits HTTP/2 requests per node. One connection may carry many, and each may need an upstream connection.
 
 use crate::admission::Taken;
 use crate::body::AnswerBody;
@@ -13,14 +13,14 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{self, Poll};
 
-/// An answer, and the place of its request until its last byte is taken.
+/// A response body that holds its request's permit until the last byte is sent.
 pub(crate) struct Seated {
-    /// None if there was no place, and nothing is said but that.
+    /// `None` for the empty 503 response when no permit was available.
     body: Option<AnswerBody>,
     _taken: Option<Taken>,
 }
 
-/// Answers one request, if there is a place for it.
+/// Handles one request if a permit is available, and otherwise responds with 503.
 pub(crate) async fn answer_seated(
     core: Rc<Core>,
     context: Rc<Context>,

@@ -11,11 +11,11 @@ use tokio::time::timeout;
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Scheme;
 
-/// How long connections may take to end in good order.
+/// Maximum time for connections to close gracefully.
 pub(super) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 
 impl Proxy {
-    /// Serves a connection that came in at a floating IP, as long as the authority holds.
+    /// Serves a connection to a floating IP for as long as the lease is held.
     pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn Authority>) {
         let table = self.inner.table.table.load();
         let max = table.limits.connections_max;
@@ -55,8 +55,8 @@ impl Proxy {
         self.floating().groups.get(ip).cloned()
     }
 
-    /// Lets a floating IP run empty, until that is taken back: answers tell clients to connect anew, the tunnels that there
-    /// are end one after the other within this time.
+    /// Drains a floating IP until the drain is cancelled. Responses ask clients to reconnect, and existing
+    /// tunnels close one by one within this time.
     pub fn drain_floating(&self, ip: &FloatingIpName, tunnels_within: Duration) {
         let mut floating = self.floating();
         floating.drains.insert(ip.clone(), tunnels_within);
@@ -65,7 +65,7 @@ impl Proxy {
         }
     }
 
-    /// Takes that back.
+    /// Cancels a drain.
     pub fn undrain_floating(&self, ip: &FloatingIpName) {
         let mut floating = self.floating();
         floating.drains.remove(ip);
@@ -76,19 +76,21 @@ impl Proxy {
         }
     }
 
-    /// What is open at a floating IP.
+    /// Returns the counts of open connections, requests and tunnels at a floating IP.
     pub fn in_flight(&self, ip: &FloatingIpName) -> Load {
         self.group(ip).map(|group| group.load()).unwrap_or_default()
     }
 
-    /// Closes everything that came in at a floating IP. What has not ended in good order within `within`, half a second at
-    /// most, is broken off. Done when no socket is left, however long that takes: to report one as closed that is open
-    /// would let two nodes answer.
+    /// Closes all connections of a floating IP. Aborts those that have not closed gracefully within `within`,
+    /// or at most half a second.
+    ///
+    /// Returns only when no socket is left, however long that takes. Reporting an open socket as closed would
+    /// let two nodes respond.
     pub async fn close_floating(&self, ip: &FloatingIpName, closing: Closing, within: Duration) {
         let Some(group) = self.group(ip) else { return };
         group.set_phase(Phase::Closed(closing));
         if timeout(within.min(CLOSE_WITHIN), group.empty()).await.is_err() {
-            tracing::warn!(%ip, left = group.load().connections, "connections are slow to close: broken off");
+            tracing::warn!(%ip, left = group.load().connections, "connections did not close in time; aborting them");
             group.set_phase(Phase::Closed(Closing::Involuntary));
             group.empty().await;
         }

@@ -9,40 +9,42 @@ use std::sync::PoisonError;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// An index that no interface has: the kernel counts them up from one.
+/// An interface index that does not exist, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
-/// How long handshakes that had begun may take to end; a client that is farther away finds nobody and tries again.
+/// Time for TCP handshakes in progress to complete. A more distant client fails to connect and retries.
 const HANDSHAKES_END: Duration = Duration::from_millis(2);
 
 impl Proxy {
-    /// Whether answers at this node's own addresses tell clients to connect anew.
+    /// Sets whether responses at this node's own addresses ask clients to reconnect.
     pub fn set_draining(&self, draining: bool) {
         let phase = if draining { Phase::Draining(Duration::from_secs(1)) } else { Phase::Open };
         self.inner.own.set_phase(phase);
     }
 
-    /// Has the kernel refuse new connections at the node's own addresses, while those that it has completed are still
-    /// accepted; closing the listeners at once would reset them. A SYN finds no listener on the interface that it came in
-    /// at (`compute_score` in `net/ipv4/inet_hashtables.c`). All cores' at once: the kernel chooses among those of one
-    /// address before it looks.
+    /// Makes the kernel refuse new connections at the node's own addresses. Queued connections can still be
+    /// accepted, whereas closing the listeners would reset them.
+    ///
+    /// The listeners are bound to a non-existent interface, so a SYN matches none (`compute_score` in
+    /// `net/ipv4/inet_hashtables.c`). All cores' listeners change together, because the kernel picks one
+    /// listener of an address before it checks the interface.
     async fn refuse(&self) {
         let doors = std::mem::take(&mut *self.inner.doors.lock().unwrap_or_else(PoisonError::into_inner));
         for door in &doors {
             if let Err(error) = SockRef::from(door).bind_device_by_index_v4(NO_INTERFACE) {
-                // Before Linux 5.7 it takes CAP_NET_RAW. Only who comes in the next microseconds is reset.
-                tracing::debug!(%error, "a listener cannot refuse before it closes");
+                // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next microseconds are reset.
+                tracing::debug!(%error, "cannot make the listener refuse connections before it closes");
             }
         }
         drop(doors);
         tokio::time::sleep(HANDSHAKES_END).await;
     }
 
-    /// Ends everything: no new connections, then those that there are, within `grace`.
+    /// Stops accepting connections, then closes the existing ones within `grace`.
     pub async fn shutdown(&self, grace: Duration) {
         self.refuse().await;
         self.inner.no_more.cancel();
         self.inner.open.close();
-        // Whom the listeners still let in counts among those that are waited for.
+        // Wait for the listeners first, so that their last accepted connections are drained too.
         let _slow = timeout(CLOSE_WITHIN, self.inner.open.wait()).await;
         let own = &self.inner.own;
         own.set_phase(Phase::Draining(grace.min(Duration::from_secs(1))));

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use twinsite_model::UpstreamName;
 
 impl Proxy {
-    /// What is open on this node, at its own addresses and the floating ones.
+    /// Returns the total counts of this node, at its own addresses and the floating IPs.
     pub fn load(&self) -> Load {
         let floating = self.floating();
         let groups = floating.groups.values().chain([&self.inner.own]);
@@ -19,7 +19,7 @@ impl Proxy {
         })
     }
 
-    /// Tunnels to each upstream.
+    /// Returns the number of tunnels to each upstream.
     pub fn connections(&self) -> BTreeMap<UpstreamName, u32> {
         let table = self.inner.table.table.load();
         let counts = table
@@ -29,7 +29,7 @@ impl Proxy {
         counts.filter(|(_, count)| *count > 0).collect()
     }
 
-    /// What was counted by route and upstream, and what is open, as Prometheus reads it.
+    /// Renders the route and upstream statistics and the open counts in Prometheus text format.
     pub fn metrics(&self) -> String {
         let mut text = String::new();
         self.inner.routes.render("route", &mut text);

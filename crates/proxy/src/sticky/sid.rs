@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
 use twinsite_model::{ClusterName, RoomKey, UpstreamName};
 
-/// Number of most recently used sessions that a node remembers at least. It remembers at most twice as many.
+/// Minimum number of recently used sessions that a node remembers. The maximum is twice as many.
 const SESSIONS_KEPT: usize = 50_000;
 /// Maximum number of concurrent lookups at the peers. Any client can invent a `sid`.
 const LOOKUPS_MAX: usize = 64;

@@ -32,9 +32,9 @@ pub(super) enum CertificateError {
 #[derive(Debug, Clone)]
 pub(super) struct Loaded {
     certified: Arc<CertifiedKey>,
-    /// The names that it is for, in lower case.
+    /// The host names of the certificate, in lower case.
     pub(super) hosts: Vec<String>,
-    /// When it begins and when it ends, in seconds since 1970.
+    /// Start and end of the validity period, in seconds since 1970.
     pub(super) begins: i64,
     pub(super) expires: i64,
 }
@@ -78,13 +78,13 @@ fn read(path: &Path) -> Result<Vec<u8>, CertificateError> {
     read().map_err(|source| CertificateError::Read { path: path.to_owned(), source })
 }
 
-/// Host names of a certificate, and when it begins and ends.
+/// Returns the host names and the validity period of a certificate.
 fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i64; 2]), String> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|error| format!("no certificate: {error}"))?;
     let names =
         parsed.subject_alternative_name().map_err(|error| format!("its names make no sense: {error}"))?;
-    // Browsers have not looked at the subject's common name for years (RFC 9525 section 2).
+    // Browsers have ignored the subject's common name for years (RFC 9525 section 2).
     let hosts = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
         GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
         _ => None,
@@ -96,14 +96,14 @@ fn names_and_times(certificate: &CertificateDer<'_>) -> Result<(Vec<String>, [i6
 /// All certificates of a node, by name.
 pub(super) struct Certificates {
     exact: HashMap<String, Arc<CertifiedKey>>,
-    /// By what is behind `*.`.
+    /// Wildcard certificates, by the name after `*.`.
     below: HashMap<String, Arc<CertifiedKey>>,
-    /// For clients that name nobody, or somebody unknown: the first.
+    /// The default for clients that send no name or an unknown one.
     first: Option<Arc<CertifiedKey>>,
 }
 
 impl Certificates {
-    /// The first that has a name is given for it.
+    /// Indexes certificates by name. The first certificate with a name wins.
     pub(super) fn new<'a>(all: impl Iterator<Item = &'a Loaded>) -> Self {
         let mut by_name = Self { exact: HashMap::new(), below: HashMap::new(), first: None };
         for loaded in all {
@@ -119,7 +119,7 @@ impl Certificates {
         by_name
     }
 
-    /// The one for a name; a `*` stands for one label (RFC 9525 section 6.3).
+    /// Returns the certificate for a name. A `*` matches one label (RFC 9525 section 6.3).
     fn of(&self, name: Option<&str>) -> Option<Arc<CertifiedKey>> {
         let named = name.and_then(|name| {
             let name = name.trim_end_matches('.').to_ascii_lowercase();
@@ -130,12 +130,12 @@ impl Certificates {
     }
 }
 
-/// The certificates in force. They are swapped whole: a handshake sees the old or the new ones.
+/// The active certificates. They are replaced as a whole, so a handshake sees either the old or the new set.
 #[derive(Default)]
 pub(super) struct Resolver(ArcSwapOption<Certificates>);
 
 impl Resolver {
-    /// Puts certificates in force.
+    /// Activates a set of certificates.
     pub(super) fn set(&self, certificates: Certificates) {
         self.0.store(Some(Arc::new(certificates)));
     }
@@ -158,7 +158,7 @@ pub(super) mod tests {
     use super::*;
     use rcgen::{CertifiedKey as Generated, generate_simple_self_signed};
 
-    /// A certificate for these names, in files of a folder.
+    /// Writes a certificate for these names and its key into a folder.
     pub(crate) fn written(folder: &tempfile::TempDir, name: &str, hosts: &[&str]) -> CertificateSpec {
         let hosts: Vec<String> = hosts.iter().map(|name| (*name).to_owned()).collect();
         let Generated { cert, signing_key } = generate_simple_self_signed(hosts).unwrap();

@@ -1,4 +1,4 @@
-//! Certificates on this host, looked at before anybody needs them.
+//! Preflight check of the certificates on this host.
 
 use super::certificates::Loaded;
 use crate::wall::wall_clock;
@@ -6,15 +6,16 @@ use std::time::Duration;
 use twinsite_model::WallTime;
 use twinsite_model::spec::CertificateSpec;
 
-/// A certificate that ends within this should have been renewed: those of Let's Encrypt are 30 days before their end.
+/// A certificate that expires within this time should already have been renewed. Let's Encrypt certificates
+/// are renewed 30 days before they expire.
 const ENDS_SOON: Duration = Duration::from_hours(14 * 24);
 
-/// What is wrong with a certificate.
+/// A problem with a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum CertificateFinding {
     /// Clients cannot be served with it.
     Unusable(String),
-    /// It should have been renewed.
+    /// The certificate expires soon and should have been renewed.
     EndsSoon(String),
 }
 
@@ -29,7 +30,7 @@ pub fn examine_certificates(certificates: &[CertificateSpec]) -> Vec<Certificate
     certificates.iter().filter_map(finding).collect()
 }
 
-/// Why clients don't take a certificate at this time; all in seconds since 1970. `None`: it is in force.
+/// Returns why a certificate is not valid at `now`, or `None` if it is valid. All times are in seconds since 1970.
 pub(super) fn out_of_force(name: &str, begins: i64, expires: i64, now: i64) -> Option<String> {
     let date = |seconds: i64| WallTime(u64::try_from(seconds).unwrap_or_default().saturating_mul(1_000));
     if now >= expires {

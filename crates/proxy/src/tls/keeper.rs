@@ -1,4 +1,4 @@
-//! Keeps those certificates in force that are in the files. One that cannot be used changes nothing: the former one stays.
+//! Reloads certificates when their files change. If a new file is unusable, the previous certificate stays active.
 
 use super::certificates::{CertificateError, Certificates, Loaded, Resolver};
 use super::examine::out_of_force;
@@ -14,31 +14,31 @@ use std::time::Duration;
 use twinsite_model::spec::CertificateSpec;
 use twinsite_model::{CertificateName, WallTime};
 
-/// How often files are looked at.
+/// Interval between checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 
-/// What a node has of its certificates.
+/// The state of a node's certificates.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CertificatesState {
-    /// Each that the specification names, in its order.
+    /// One entry per certificate of the specification, in its order.
     pub certificates: Vec<CertificateState>,
 }
 
 impl CertificatesState {
-    /// Whether clients of every name can be served: each certificate is there, if perhaps an older one.
+    /// Whether every certificate is loaded, if only in an older version.
     pub fn is_complete(&self) -> bool {
         self.certificates.iter().all(|certificate| certificate.expires.is_some())
     }
 
-    /// Reason that no client can be served at this time; `None` if some can. One valid certificate among several serves
-    /// some clients, which is better than none.
+    /// Returns the reason why no client can be served now; `None` if some can. One valid certificate among
+    /// several serves some clients, which is better than none.
     pub fn nobody_because(&self, now: WallTime) -> Option<String> {
         let now = i64::try_from(now.0 / 1_000).unwrap_or(i64::MAX);
         let not_read = || "none was read yet".to_owned();
         let mut reasons = Vec::new();
         for certificate in &self.certificates {
             reasons.push(match certificate.begins.zip(certificate.expires) {
-                // One that is in force ends the search.
+                // A valid certificate ends the search.
                 Some((begins, expires)) => out_of_force(certificate.name.as_str(), begins, expires, now)?,
                 None => certificate.problem.clone().unwrap_or_else(not_read),
             });
@@ -52,17 +52,17 @@ impl CertificatesState {
 pub struct CertificateState {
     /// Its name in the specification.
     pub name: CertificateName,
-    /// The host names that it is for, of the one in force.
+    /// The host names of the active certificate.
     pub hosts: Vec<String>,
-    /// When the one in force begins, in seconds since 1970; none if none is.
+    /// Start of validity in seconds since 1970; `None` if no certificate is active.
     pub begins: Option<i64>,
-    /// When it ends, in seconds since 1970; none if none is.
+    /// End of validity in seconds since 1970; `None` if no certificate is active.
     pub expires: Option<i64>,
-    /// Why what is in the files now is not in force.
+    /// The reason why the current files could not be loaded.
     pub problem: Option<String>,
 }
 
-/// A thread that looks at files.
+/// Handle of the thread that watches the certificate files.
 pub(super) struct Keeper {
     wanted: Mutex<Vec<CertificateSpec>>,
     sender: Sender<Vec<CertificateSpec>>,
@@ -70,9 +70,9 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Starts it. It ends when this is dropped.
+    /// Starts the thread. It ends when the handle is dropped.
     pub(super) fn start(resolver: Arc<Resolver>, provider: Arc<CryptoProvider>) -> io::Result<Self> {
-        loads(FAILED).increment(0); // Prometheus sees no rise in a number that was not there before
+        loads(FAILED).increment(0); // Prometheus sees no increase in a series that has just appeared
         let (sender, inbox) = channel();
         let state = Arc::new(ArcSwap::default());
         let work = Work {
@@ -88,12 +88,12 @@ impl Keeper {
         Ok(Self { wanted: Mutex::default(), sender, state })
     }
 
-    /// These are to be in force from now on.
+    /// Sets the certificates to load.
     pub(super) fn want(&self, certificates: &[CertificateSpec]) {
         let mut wanted = self.wanted.lock().unwrap_or_else(PoisonError::into_inner);
         if *wanted != certificates {
             *wanted = certificates.to_vec();
-            // It ends only with the process.
+            // The thread ends only with the process.
             let _ended = self.sender.send(wanted.clone());
         }
     }
@@ -103,7 +103,7 @@ impl Keeper {
     }
 }
 
-/// What tells a file from another one in its place.
+/// File metadata that changes when a file is replaced or modified.
 type Mark = Option<(u64, u64, i64, i64, u64)>;
 
 fn mark(path: &Path) -> Mark {
@@ -127,7 +127,7 @@ struct Work {
     state: Arc<ArcSwap<CertificatesState>>,
     specs: Vec<CertificateSpec>,
     loaded: BTreeMap<CertificateName, Loaded>,
-    /// The files as they were when they were last read.
+    /// The metadata of the files at their last read.
     seen: BTreeMap<CertificateName, [Mark; 2]>,
     problems: BTreeMap<CertificateName, String>,
 }
@@ -144,7 +144,7 @@ impl Work {
     }
 
     fn follow(&mut self, specs: Vec<CertificateSpec>) {
-        // What another name or other files stand for now is read anew.
+        // Reload each certificate whose name or paths have changed.
         let known = std::mem::replace(&mut self.specs, specs);
         let specs = &self.specs;
         self.seen.retain(|name, _| named(specs, name) == named(&known, name));
@@ -160,12 +160,12 @@ impl Work {
         }
     }
 
-    /// Whether anything is different now.
+    /// Reloads changed files and returns whether the state changed.
     fn read_what_changed(&mut self) -> bool {
         let mut changed = false;
         for spec in self.specs.clone() {
             let marks = [mark(&spec.chain), mark(&spec.key)];
-            // What could not be used may have been in the middle of being written.
+            // Retry unusable files, because they may have been read while being written.
             if self.seen.get(&spec.name) == Some(&marks) && !self.problems.contains_key(&spec.name) {
                 continue;
             }
@@ -179,7 +179,7 @@ impl Work {
     fn note(&mut self, name: CertificateName, read: Result<Loaded, CertificateError>) -> bool {
         match read {
             Ok(loaded) => {
-                tracing::info!(certificate = %name, hosts = ?loaded.hosts, "a certificate is in force");
+                tracing::info!(certificate = %name, hosts = ?loaded.hosts, "loaded a certificate");
                 loads("ok").increment(1);
                 let expires = metrics::gauge!("twinsite_certificate_expires_seconds", "certificate" => name.to_string());
                 expires.set(loaded.expires as f64);
@@ -190,10 +190,10 @@ impl Work {
             Err(error) => {
                 let problem = error.to_string();
                 if self.problems.get(&name) == Some(&problem) {
-                    return false; // said before
+                    return false; // already logged
                 }
                 let former = self.loaded.contains_key(&name);
-                tracing::warn!(certificate = %name, %error, "cannot be used{}", if former { "; the former one stays" } else { "" });
+                tracing::warn!(certificate = %name, %error, "certificate cannot be used{}", if former { "; the former one stays" } else { "" });
                 loads(FAILED).increment(1);
                 self.problems.insert(name, problem);
                 true

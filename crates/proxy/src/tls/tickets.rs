@@ -1,5 +1,7 @@
-//! Session tickets under keys that all nodes share, so that a client resumes its TLS session with whichever node has
-//! the address now (RFC 8446 section 2.2; RFC 5077 section 4 for the form of a ticket).
+//! Session tickets under keys that all nodes share, so that a client can resume its TLS session with any
+//! owner of the address.
+//!
+//! See RFC 8446 section 2.2, and RFC 5077 section 4 for the ticket format.
 
 use arc_swap::ArcSwap;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -11,11 +13,11 @@ use std::sync::Arc;
 use twinsite_model::TicketSecret;
 use twinsite_model::ticket_keys::TICKET_LIFETIME;
 
-/// Bytes of a key's name at the beginning of each ticket.
+/// Length of the key name at the start of each ticket.
 const NAME_BYTES: usize = 16;
-/// The longest ticket that is looked at, in bytes; ours have a few hundred.
+/// Maximum size of an accepted ticket, in bytes. twinsite's tickets have a few hundred.
 const TICKET_BYTES_MAX: usize = 16 * 1024;
-/// What keys are derived for: a change of the form of tickets changes this.
+/// Key derivation labels. They must change whenever the ticket format changes.
 const NAME_OF: &[u8] = b"twinsite ticket name 1";
 const KEY_OF: &[u8] = b"twinsite ticket key 1";
 
@@ -28,7 +30,7 @@ impl aws_lc_rs::hkdf::KeyType for Length {
     }
 }
 
-/// Bytes for one purpose (RFC 5869). None only for more than 255 hashes.
+/// Derives bytes for one purpose (RFC 5869). Returns `None` only for more than 255 hash lengths.
 fn derive<const N: usize>(secret: &TicketSecret, purpose: &[u8]) -> Option<[u8; N]> {
     let mut derived = [0; N];
     let pseudorandom = Salt::new(HKDF_SHA256, b"twinsite").extract(secret.expose());
@@ -48,7 +50,7 @@ impl Key {
     }
 }
 
-/// The keys in force. Clones share them. Without keys no tickets are given.
+/// The active keys. Clones share them. Without keys, no tickets are issued.
 #[derive(Clone)]
 pub(super) struct Tickets {
     keys: Arc<ArcSwap<Keys>>,
@@ -58,7 +60,7 @@ pub(super) struct Tickets {
 #[derive(Default)]
 struct Keys {
     secrets: Vec<TicketSecret>,
-    /// The newest first: tickets are made with that one, and read with all.
+    /// Newest first. The newest key encrypts, and all keys decrypt.
     keys: Vec<Key>,
 }
 
@@ -69,7 +71,7 @@ impl Default for Tickets {
 }
 
 impl Tickets {
-    /// Puts keys in force, the newest first. Those of earlier times stay in the list as long as their tickets may be used.
+    /// Sets the keys, newest first. Older keys stay in the list while their tickets are valid.
     pub(super) fn set(&self, secrets: &[TicketSecret]) {
         if self.keys.load().secrets != secrets {
             let keys = secrets.iter().filter_map(Key::new).collect();
@@ -94,7 +96,8 @@ impl ProducesTickets for Tickets {
         u32::try_from(TICKET_LIFETIME.as_secs()).unwrap_or(u32::MAX).min(604_800)
     }
 
-    /// Name, nonce, what is hidden, tag. The nonce is drawn: with 96 bits a key may make 2^32 tickets (NIST SP 800-38D 8.3).
+    /// A ticket is key name, nonce, ciphertext and tag. The 96-bit nonce is random, so one key may issue 2^32
+    /// tickets (NIST SP 800-38D 8.3).
     fn encrypt(&self, plain: &[u8]) -> Option<Vec<u8>> {
         let keys = self.keys.load();
         let key = keys.keys.first()?;

@@ -1,4 +1,4 @@
-//! Load balancers in front that say whose connections they bring.
+//! The PROXY protocol from load balancers in front of the proxy.
 
 use crate::bench::{Bench, ask, get, upstream};
 
@@ -14,7 +14,7 @@ async fn the_client_is_whom_a_balancer_names() {
         let answer = ask(to, &format!("PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}", get("/web/"))).await;
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         assert!(answer.contains("x-forwarded-for: 192.0.2.7\r\n"), "{answer}");
-        // Its own probes are its own.
+        // The balancer's own probes keep the balancer's address.
         let answer = ask(to, &format!("PROXY UNKNOWN\r\n{}", get("/web/"))).await;
         assert!(answer.contains("x-forwarded-for: 127.0.0.1\r\n"), "{answer}");
     }

@@ -1,4 +1,4 @@
-//! Which upstream a request goes to, and which core serves it.
+//! Balancing of requests over upstreams, and of connections over cores.
 
 use crate::bench::{Bench, Client, SOON, ask, get, name, read_until, until, upstream, websocket};
 use futures_util::StreamExt;
@@ -19,13 +19,13 @@ async fn three() -> Vec<(&'static str, SocketAddr)> {
     upstreams
 }
 
-/// Who answered: the first line of the body.
+/// Returns the name of the responding upstream, which is the first line of the body.
 fn place(answer: &str) -> String {
     let body = answer.split_once("\r\n\r\n").map(|(_head, body)| body);
     body.and_then(|body| body.lines().next()).unwrap_or_else(|| panic!("no answer: {answer}")).to_owned()
 }
 
-/// One request on a connection that is kept; whole as soon as the request was said back.
+/// Sends one request on a persistent connection. The response is complete once the request has been echoed.
 async fn ask_again(stream: &mut TcpStream, path: &str) -> String {
     stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).await.unwrap();
     let head = read_until(stream, b"\r\n\r\n").await;
@@ -50,7 +50,7 @@ async fn the_first_healthy_one_in_the_order_written() {
 #[tokio::test]
 async fn one_after_the_other_in_turn() {
     let mut bench = Bench::with(&three().await, |spec| spec.routes[1].balance = Balance::RoundRobin).await;
-    let mut kept = TcpStream::connect(bench.own).await.unwrap(); // on one core, which has turns of its own
+    let mut kept = TcpStream::connect(bench.own).await.unwrap(); // one connection stays on one core, which has its own counter
     let mut places = Vec::new();
     for _ in 0..9 {
         places.push(place(&ask_again(&mut kept, "/web/").await));
@@ -106,7 +106,7 @@ async fn ask_from(client: IpAddr, to: SocketAddr, path: &str) -> String {
     tokio::time::timeout(SOON, exchange).await.unwrap()
 }
 
-/// Behind a proxy of one's own all clients have its address; whoever is not trusted says what it likes.
+/// Behind a trusted proxy, `ip_hash` uses the forwarded client address. The header of an untrusted peer is ignored.
 #[tokio::test]
 async fn a_client_behind_a_trusted_proxy_goes_where_its_own_hash_says() {
     let upstreams = three().await;
@@ -188,7 +188,7 @@ async fn every_core_serves() {
     for core in ["proxy-0", "proxy-1"] {
         assert_eq!(asked.iter().filter(|by| *by == core).count(), 2, "{core} in {asked:?}");
     }
-    // At its own addresses the kernel spreads them, by chance.
+    // At the node's own addresses the kernel spreads connections randomly.
     for _ in 0..64 {
         ask(bench.own, &get("/rooms/?roomId=r")).await;
         if cores(&bench.book.asked_by.lock().unwrap()).len() == 2 {
@@ -208,7 +208,7 @@ async fn a_tunnel_counts_for_its_core() {
         until("the connection is forgotten", || bench.proxy.load().connections == 1).await;
     }
     let asked = bench.book.asked_by.lock().unwrap().clone();
-    // A tunnel's core asks where to, and once more when it is open whether that is still so.
+    // A tunnel's core looks up the room twice: before connecting, and after the handshake.
     assert_eq!(asked[0], asked[1]);
     let others = asked[2..].iter().filter(|by| **by != asked[0]).count();
     assert_eq!(others, asked.len() - 2, "the core with the tunnel has more than the other: {asked:?}");

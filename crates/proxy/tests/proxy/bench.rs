@@ -1,4 +1,4 @@
-//! A proxy with what surrounds it: upstreams, a store of rooms, the right to answer.
+//! Test fixture: a proxy with fake upstreams, a room store and a lease.
 
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeMap;
@@ -19,17 +19,17 @@ use twinsite_model::{
 };
 use twinsite_proxy::{Authority, Proxy, ProxyOptions, Reachability, RoomRefused, Rooms, RoutingTable};
 
-/// Longer than anything here takes.
+/// A timeout that no passing test reaches.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
-/// Keeps rooms as a store would.
+/// An in-memory room store.
 #[derive(Default)]
 pub(crate) struct Book {
     rooms: Mutex<BTreeMap<RoomKey, UpstreamName>>,
     pub(crate) refuses: AtomicBool,
     /// The proxy of another node.
     pub(crate) peer: Mutex<Option<Proxy>>,
-    /// The threads that asked, in their order.
+    /// Names of the threads that looked up a room, in order.
     pub(crate) asked_by: Mutex<Vec<String>>,
 }
 
@@ -74,7 +74,7 @@ impl Book {
         self.rooms.lock().unwrap().clear();
     }
 
-    /// Every room is there now.
+    /// Moves every room to this upstream.
     pub(crate) fn move_all(&self, to: &UpstreamName) {
         self.rooms.lock().unwrap().values_mut().for_each(|place| place.clone_from(to));
     }
@@ -105,12 +105,12 @@ pub(crate) fn name(name: &str) -> UpstreamName {
     UpstreamName::new(name).unwrap()
 }
 
-/// An upstream that answers with its name and what it was asked, and echoes what comes over a WebSocket.
+/// Starts an upstream that responds with its name and the request, and echoes WebSocket messages.
 pub(crate) async fn upstream(name: &'static str) -> SocketAddr {
     scripted(move |stream| serve(name, stream)).await
 }
 
-/// An upstream that does this with every connection.
+/// Starts an upstream that runs `script` on every connection.
 pub(crate) async fn scripted<S: Future<Output = ()> + Send + 'static>(
     script: impl Fn(TcpStream) -> S + Send + 'static,
 ) -> SocketAddr {
@@ -125,7 +125,7 @@ pub(crate) async fn scripted<S: Future<Output = ()> + Send + 'static>(
     address
 }
 
-/// Reads until what came ends so, and returns all of it.
+/// Reads until the data ends with `end`, and returns all of it.
 pub(crate) async fn read_until(stream: &mut (impl AsyncRead + Unpin), end: &[u8]) -> Vec<u8> {
     let mut read = Vec::new();
     let reading = async {
@@ -170,7 +170,7 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
     }
 }
 
-/// A WebSocket's client.
+/// A WebSocket client.
 pub(crate) type Client = tokio_tungstenite::WebSocketStream<tokio_tungstenite::MaybeTlsStream<TcpStream>>;
 
 /// A proxy with a node's own address, and a floating one that the test holds.
@@ -188,7 +188,7 @@ impl Bench {
         Self::with(upstreams, |_| ()).await
     }
 
-    /// With something else specified.
+    /// Starts a proxy with a modified specification.
     pub(crate) async fn with(
         upstreams: &[(&str, SocketAddr)],
         change: impl FnOnce(&mut ClusterSpec),
@@ -218,7 +218,7 @@ impl Bench {
         Self { proxy, own: free, floating, authority, book, state }
     }
 
-    /// Something else is specified, or agreed on, from here on.
+    /// Modifies the specification or the replicated state, and publishes a new table.
     pub(crate) fn change(&mut self, change: impl FnOnce(&mut ClusterSpec, &mut State)) {
         let mut spec = self.state.spec.as_deref().unwrap().clone();
         change(&mut spec, &mut self.state);
@@ -232,7 +232,7 @@ impl Bench {
         self.proxy.review_upstreams(|_| Some(Reachability { gone: true, silence: Duration::ZERO }));
     }
 
-    /// Makes an upstream unhealthy that has accepted connections and answered no probe for an hour.
+    /// Marks an upstream as unhealthy and hung: it accepts connections but has answered no probe for an hour.
     pub(crate) fn judge_late(&mut self, upstream: &str) {
         self.set_verdict(upstream, Verdict::Unhealthy);
         self.proxy.review_upstreams(|_| Some(Reachability { gone: false, silence: Duration::from_hours(1) }));
@@ -324,7 +324,7 @@ fn toml(upstreams: &[(&str, SocketAddr)]) -> String {
     text
 }
 
-/// One request on a connection of its own; the whole answer as text.
+/// Sends one request on a new connection and returns the whole response as text.
 pub(crate) async fn ask(to: SocketAddr, request: &str) -> String {
     let exchange = async {
         let mut stream = TcpStream::connect(to).await?;

@@ -1,4 +1,4 @@
-//! Bodies on their way, in both directions, and what happens when they stand still.
+//! Streaming of bodies in both directions, and their timeouts.
 
 use crate::bench::{Bench, SOON, ask, name, public, read_until, scripted, until, upstream};
 use std::net::SocketAddr;
@@ -83,7 +83,7 @@ async fn an_upload_takes_its_time_and_its_answer_may_not() {
     let head = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\nConnection: close\r\n\r\n";
     stream.write_all(head.as_bytes()).await.unwrap();
     for _ in 0..8 {
-        tokio::time::sleep(Duration::from_millis(150)).await; // three times as long as an answer may take
+        tokio::time::sleep(Duration::from_millis(150)).await; // three times the response timeout in total
         stream.write_all(b"x").await.unwrap();
     }
     let mut answer = String::new();
@@ -91,7 +91,7 @@ async fn an_upload_takes_its_time_and_its_answer_may_not() {
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("xxxxxxxx"), "{answer}");
     nothing_failed(&mut failures);
 
-    // With the body, and without one.
+    // With a body and without one.
     let silent = scripted(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
     let bench = Bench::with(&[("one", silent)], limits(300, 5_000)).await;
     let mut failures = bench.proxy.upstream_failures();
@@ -132,7 +132,7 @@ async fn an_answer_that_stops_is_cut_off() {
     assert!(answer.ends_with("\r\n\r\nhalf") || answer.starts_with("ERROR"), "{answer}");
 }
 
-/// An upstream whose answer has no end, and what is told when it is not read any more.
+/// Starts an upstream with an endless response. It notifies `broken_off` when its connection is closed.
 async fn endless(broken_off: Arc<Notify>) -> SocketAddr {
     scripted(move |mut stream| {
         let broken_off = Arc::clone(&broken_off);
@@ -152,7 +152,7 @@ async fn a_client_that_takes_nothing_is_let_go_and_its_upstream_too() {
     let broken_off = Arc::new(Notify::new());
     let bench = Bench::with(&[("one", endless(Arc::clone(&broken_off)).await)], |spec| {
         limits(1_000, 400)(spec);
-        spec.proxy.head_timeout = HumanDuration(Duration::from_secs(60)); // nothing else looks after it
+        spec.proxy.head_timeout = HumanDuration(Duration::from_secs(60)); // so that only the stall timeout can fire
     })
     .await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();

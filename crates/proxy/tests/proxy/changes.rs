@@ -1,5 +1,5 @@
-//! Changes of the configuration under two thousand `WebSockets` with traffic: none ends that does not lead to what was removed,
-//! and no message is lost or comes in another order.
+//! Configuration changes under 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
+//! message is lost or reordered.
 
 use crate::bench::{Bench, SOON, name, upstream};
 use crate::tls::{Certificate, HOST, shake_hands};
@@ -28,15 +28,15 @@ type Socket = WebSocketStream<Box<dyn Wire>>;
 /// How a socket's traffic ended.
 #[derive(Debug, PartialEq, Eq)]
 enum Ended {
-    /// When it was told to.
+    /// The test stopped it.
     WhenTold,
-    /// By the proxy.
+    /// The proxy closed it.
     Closed,
-    /// A message was lost, or came in another order.
+    /// A message was lost or reordered.
     Wrong(String),
 }
 
-/// Sends numbers, a few at a time, and expects each of them back in its turn.
+/// Sends numbers in small batches and expects them back in order.
 async fn traffic(mut socket: Socket, stop: Arc<AtomicBool>, passed: Arc<AtomicU64>) -> Ended {
     let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
@@ -98,7 +98,7 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
 
     for change in 0..CHANGES {
         bench.change(|spec, _| {
-            // Another route in front, other limits, another balance, another order.
+            // Add a route in front and change the limits.
             let mut route = RouteSpec::new(format!("extra-{change}").parse().unwrap());
             route.path = format!("/extra-{change}/*");
             spec.routes.retain(|route| !route.name.as_str().starts_with("extra-"));
@@ -133,7 +133,7 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
     assert!(sockets.try_join_next().is_none(), "a socket ended that no change concerned");
     assert_eq!(bench.proxy.load().tunnels as usize, SOCKETS);
 
-    // Now one that people are on: they are told to come again, and nobody else is.
+    // Now remove an upstream that has clients. Only those clients are disconnected.
     bench.change(|spec, _| spec.upstreams.retain(|upstream| upstream.name != name("two")));
     let mut ended = Vec::new();
     let of_two = async {

@@ -1,4 +1,4 @@
-//! What ends when an upstream is given up, an address runs empty, or is closed.
+//! Closing of connections when an upstream is given up, or an address is drained or closed.
 
 use crate::bench::{
     Bench, Client, SOON, ask, get, name, public, read_until, scripted, until, upstream, websocket,
@@ -43,7 +43,7 @@ async fn an_upstream_that_a_route_goes_on_using_keeps_its_tunnels() {
     .await;
     let mut socket = websocket(bench.own, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
-    // The only one of its route looks bad, and the route fails open.
+    // The route's only upstream is unhealthy, so the route fails open.
     for _ in 0..3 {
         bench.judge("one", Verdict::Unhealthy);
         lives(&mut socket).await;
@@ -97,7 +97,7 @@ async fn an_address_at_which_nothing_had_come_in_runs_empty_too() {
     bench.proxy.drain_floating(&public(), Duration::from_millis(50));
     let answer = ask(bench.floating, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.to_lowercase();
     assert!(answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"), "{answer}");
-    // A tunnel that begins now is not sent away again: it stays until all go, and nobody waits for it.
+    // A tunnel that opens during the drain stays until the close, and the drain does not wait for it.
     let mut socket = websocket(bench.floating, "/rooms/?roomId=a").await;
     assert!(socket.next().await.unwrap().is_ok());
     let load = bench.proxy.in_flight(&public());
@@ -120,7 +120,7 @@ async fn an_address_at_which_nothing_had_come_in_runs_empty_too() {
     }
 }
 
-/// Whether nothing of the connection is left on the other side: no waiting, it is so or it is not.
+/// Whether the peer has already closed the connection. Does not wait.
 fn is_closed(stream: TcpStream) -> bool {
     let mut stream = stream.into_std().unwrap();
     loop {
@@ -198,7 +198,7 @@ async fn a_connection_that_comes_in_just_before_the_end_is_closed_with_the_other
     }
 }
 
-/// What other nodes hear of connections, so that the next owner can tell clients that nobody told.
+/// Connections stay tracked, so that the next owner can notify clients that this node could not.
 #[tokio::test]
 async fn a_connection_is_noted_until_its_client_was_told() {
     let bench = Bench::new(&[("one", upstream("one").await)]).await;
@@ -231,7 +231,7 @@ async fn a_connection_is_noted_until_its_client_was_told() {
     assert_eq!(noted(), [], "nobody told this client");
 }
 
-/// Ten times, because it is a race: the cores accept at the same time as the listeners are closed.
+/// Runs ten times, because the cores race with the closing of the listeners.
 #[tokio::test]
 async fn who_connected_before_the_shutdown_is_answered() {
     let one = upstream("one").await;
@@ -252,8 +252,7 @@ async fn who_connected_before_the_shutdown_is_answered() {
     }
 }
 
-/// Between the kernel's "no more" and the closing of a listener another connection can be completed, which the closing
-/// would reset.
+/// A connection can complete between the last `accept` and the close of a listener. The close would reset it.
 #[tokio::test]
 async fn who_connects_during_the_shutdown_is_answered_or_refused() {
     let one = upstream("one").await;
@@ -271,7 +270,7 @@ async fn who_connects_during_the_shutdown_is_answered_or_refused() {
     }
 }
 
-/// Asks on one new connection after the other.
+/// Sends requests, each on a new connection, until a connection is refused.
 fn ask_until_refused(address: SocketAddr) -> std::io::Result<()> {
     loop {
         let Ok(mut client) = std::net::TcpStream::connect(address) else { return Ok(()) };

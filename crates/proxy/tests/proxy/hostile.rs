@@ -1,5 +1,6 @@
-//! Input that is meant to be read in two ways. Behind the proxy is a server that takes nothing but what RFC 9112 allows without
-//! any leniency: whatever a client writes, it must get clean requests, and no more of them than the client was answered for.
+//! Ambiguous requests and request smuggling. The upstream accepts only strict RFC 9112.
+//!
+//! For any client input, the upstream must receive only clean requests, and no more of them than the client gets responses.
 
 use crate::bench::{Bench, SOON, scripted};
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// What the strict server got.
+/// The requests and violations that the strict server received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Got {
     requests: Vec<(String, Vec<u8>)>,
@@ -35,7 +36,7 @@ async fn strict_server(got: Arc<Mutex<Got>>) -> SocketAddr {
     .await
 }
 
-/// One request; none at the end of the connection, or where a body breaks off.
+/// Reads one request. Returns `None` at the end of the connection or if the body is cut off.
 async fn strict_request(stream: &mut TcpStream) -> Result<Option<(String, Vec<u8>)>, String> {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -113,7 +114,7 @@ async fn line(stream: &mut TcpStream) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&line[..line.len() - 2]).into_owned())
 }
 
-/// Says this, and nothing more; all that is answered until the connection is closed.
+/// Sends these bytes and returns all data received until the connection closes.
 async fn said(to: SocketAddr, what: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).await.unwrap();
     stream.write_all(what).await.unwrap();
@@ -134,12 +135,12 @@ async fn bench() -> (Bench, Arc<Mutex<Got>>) {
     (bench, got)
 }
 
-/// A head with this in it, and what follows it.
+/// Builds a request with these extra header lines and this body.
 fn request(lines: &str, body: &str) -> Vec<u8> {
     format!("POST /web/ HTTP/1.1\r\nHost: meet.example.org\r\n{lines}\r\n{body}").into_bytes()
 }
 
-/// Another request, that somebody hopes to get past the proxy as a body.
+/// A second request that a client tries to smuggle past the proxy.
 const HIDDEN: &str = "GET /web/hidden HTTP/1.1\r\nHost: meet.example.org\r\n\r\n";
 
 #[tokio::test]
@@ -173,7 +174,7 @@ async fn what_can_be_read_in_two_ways_is_refused_and_the_connection_closed() {
         ("CONNECT", b"CONNECT meet.example.org:443 HTTP/1.1\r\nHost: meet.example.org:443\r\n\r\n".to_vec()),
     ];
     for (what, raw) in cases {
-        // Whatever is taken for a second request would be answered too.
+        // Any bytes parsed as a second request would get a response too.
         let answers = said(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
         let got = std::mem::take(&mut *got.lock().unwrap());
         assert_eq!(got, Got::default(), "{what}: it came through");
@@ -211,7 +212,7 @@ async fn what_has_one_meaning_arrives_clean() {
     let (bench, got) = bench().await;
     let close = "Connection: close\r\n";
     for (what, raw, body) in [
-        // RFC 9112 section 6.1: the coding wins, and the length does not go on.
+        // RFC 9112 section 6.1: the transfer coding wins, and the length is not forwarded.
         (
             "a coding beside a length",
             request(
@@ -284,7 +285,7 @@ async fn what_has_one_meaning_arrives_clean() {
     }
 }
 
-/// A client that hopes that the proxy passes on what follows an upgrade that its upstream refuses.
+/// Bytes after an upgrade that the upstream refuses must not be passed through unparsed.
 #[tokio::test]
 async fn what_follows_a_refused_upgrade_is_the_proxys_to_read() {
     let (bench, got) = bench().await;

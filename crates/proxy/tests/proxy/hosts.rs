@@ -1,4 +1,4 @@
-//! One request is for one host: the route and the upstream agree on which.
+//! A request has one host, and the route and the upstream agree on it.
 
 use crate::bench::{Bench, ask, upstream};
 

@@ -1,4 +1,4 @@
-//! HTTP/2: what it carries, and what it does not let a client do.
+//! HTTP/2: forwarding and abuse limits.
 
 use crate::bench::{Bench, SOON, public, read_until, scripted, until, upstream};
 use crate::tls::{Certificate, HOST, shake_hands};
@@ -76,13 +76,13 @@ async fn many_requests_on_one_connection() {
         assert!(answer.contains("via: 2.0 twinsite\r\n"), "{answer}");
         assert!(answer.ends_with("a body"), "{answer}");
     }
-    // What the proxy says itself.
+    // A response from the proxy itself.
     let mut sender = sender;
     let response = sender.send_request(request(Method::GET, "/nowhere", "")).await.unwrap();
     assert_eq!(response.status(), StatusCode::NOT_FOUND);
 }
 
-/// One connection must not ask more of the upstreams than all clients together may.
+/// One connection must not put more load on the upstreams than all clients together are allowed to.
 #[tokio::test]
 async fn there_are_as_many_requests_as_connections_may_be() {
     let certificate = Certificate::new("meet", HOST);
@@ -126,7 +126,7 @@ async fn a_connection_leaves_in_good_order_when_its_address_runs_empty() {
     let under_way = tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
     until("the request is under way", || bench.proxy.load().requests == 1).await;
     bench.proxy.drain_floating(&public(), Duration::from_secs(1));
-    // The client is told before its request is answered, and the request is answered all the same.
+    // The client gets GOAWAY before the response, and the response still arrives.
     let gone = async {
         while sender.ready().await.is_ok() {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -171,7 +171,7 @@ async fn who_takes_nothing_of_an_answer_does_not_keep_its_upstream() {
     })
     .await;
     let mut stream = connected(&mut bench, &certificate).await;
-    // SETTINGS_INITIAL_WINDOW_SIZE (4) is zero: nothing of a body may be sent.
+    // SETTINGS_INITIAL_WINDOW_SIZE (4) is zero, so no body data may be sent.
     let no_window = frame(SETTINGS, 0, 0, &[0, 4, 0, 0, 0, 0]);
     // `:method GET`, `:scheme https`, `:path /web/`, `:authority x`, by the static table and literals (RFC 7541).
     let mut head = vec![0x82, 0x87, 0x04, 5];

@@ -1,4 +1,4 @@
-//! How much of a node its clients take: connections, and time of its processors.
+//! Limits on the connections and CPU time that clients can use.
 
 use crate::bench::{Bench, ask, get, read_until, until, upstream, websocket};
 use futures_util::StreamExt;
@@ -35,7 +35,7 @@ async fn tunnels_take_up_connections() {
     }
 }
 
-/// Who only keeps a connection for later makes room for who comes now.
+/// Idle keep-alive connections are closed to make room for new clients.
 #[tokio::test]
 async fn idle_connections_go_when_there_is_hardly_a_place_left() {
     let one = upstream("one").await;
@@ -58,7 +58,8 @@ async fn idle_connections_go_when_there_is_hardly_a_place_left() {
     until("one that is idle made room", || bench.proxy.load().connections < 8).await;
 }
 
-/// The kernel goes by a hash: after those on one core have gone, half of all new ones would still go to the other.
+/// The kernel assigns by hash. Without rebalancing, half of all new connections would go to the busy core
+/// even after the other has emptied.
 #[tokio::test]
 async fn connections_are_spread_over_the_cores() {
     let bench = Bench::new(&[("one", upstream("one").await)]).await;
@@ -84,11 +85,11 @@ async fn connections_are_spread_over_the_cores() {
     assert!((17..=23).contains(&first), "{first} of 40 once one core was empty");
 }
 
-/// Whoever renews the lease must not wait for clients.
+/// Lease renewal must not wait for client traffic.
 #[tokio::test]
 async fn cores_give_way_to_the_rest_of_the_node() {
     let nice_of = |stat: &str| -> i32 {
-        // `proc_pid_stat(5)`: the name is in brackets, and field 19 is how nice the thread is.
+        // `proc_pid_stat(5)`: the name is in brackets, and field 19 is the nice value.
         let (_, after_name) = stat.rsplit_once(") ").unwrap();
         after_name.split(' ').nth(16).unwrap().parse().unwrap()
     };

@@ -1,4 +1,4 @@
-//! The proxy from outside: real sockets, real tunnels, upstreams that behave and upstreams that do not.
+//! Black-box tests of the proxy with real sockets and tunnels, against well-behaved and faulty upstreams.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 mod affinity;

@@ -1,4 +1,4 @@
-//! What passes, what is refused, and what ends when.
+//! Forwarding and rejection of requests, and the life cycle of tunnels.
 
 use crate::bench::{
     Bench, Book, SOON, ask, get, name, options, public, scripted, serve, until, upstream, websocket,
@@ -99,7 +99,7 @@ async fn everybody_in_a_room_meets_wherever_its_upstream_ranks() {
     }
     assert!(places.values().any(|place| place == "one") && places.values().any(|place| place == "two"));
 
-    // Its upstream is given up: the room moves, and only such rooms do.
+    // Giving up an upstream moves its rooms, and no others.
     bench.judge("one", Verdict::Unhealthy);
     for (room, before) in &places {
         let answer = ask(bench.own, &get(&format!("/rooms/?roomId=room%20{room}"))).await;

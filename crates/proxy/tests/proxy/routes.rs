@@ -1,4 +1,4 @@
-//! Which route a request takes, what a route answers by itself, and what it changes on the way.
+//! Route matching, direct responses, header edits and compression.
 
 use crate::bench::{Bench, SOON, ask, get, read_until, scripted, upstream};
 use std::collections::BTreeSet;
@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use twinsite_model::spec::{ClusterSpec, RouteSpec};
 
-/// A bench with a route before all others, as it is written.
+/// Starts a proxy with this route, given as TOML, before all others.
 async fn with_route(upstreams: &[(&'static str, SocketAddr)], written: &str) -> Bench {
     let route: RouteSpec = toml::from_str(written).unwrap();
     Bench::with(upstreams, |spec: &mut ClusterSpec| spec.routes.insert(0, route)).await
@@ -72,7 +72,7 @@ async fn headers_are_changed_in_both_directions() {
     assert!(!lower.contains("x-secret"), "{answer}");
     assert_eq!(header(&answer, "cache-control"), ["public, max-age=31536000, immutable"]);
     assert_eq!(header(&answer, "x-served"), ["meet.example.org"]);
-    // What the node says in an upstream's place is an answer of this route too.
+    // The route's edits also apply to the node's own error responses.
     let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let alone = with_route(&[("one", nobody)], written).await;
     let answer = ask(alone.own, &get("/web/")).await;
@@ -115,7 +115,7 @@ async fn a_route_is_taken_by_what_else_a_request_says() {
     assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 200 "));
 }
 
-/// An upstream whose answer is this head and this body, which then ends.
+/// Starts an upstream that sends this head and body, then closes.
 async fn answering(head: &'static str, body: Vec<u8>) -> SocketAddr {
     scripted(move |mut stream| {
         let body = body.clone();
@@ -160,7 +160,7 @@ async fn texts_are_compressed_for_who_accepts_it() {
     assert_eq!(header(&head, "vary"), ["accept-encoding"]);
 }
 
-/// What an upstream says now its client hears now, compressed or not.
+/// Data from the upstream reaches the client immediately, even when compressed.
 #[tokio::test]
 async fn a_compressed_answer_goes_out_as_it_comes() {
     let (sender, receiver) = tokio::sync::watch::channel(false);

@@ -37,7 +37,7 @@ impl Certificate {
         made
     }
 
-    /// Writes another one in its place.
+    /// Replaces the files with a new certificate.
     pub(crate) fn renew(&mut self, host: &str) {
         let CertifiedKey { cert, signing_key } = generate_simple_self_signed([host.to_owned()]).unwrap();
         let spec = self.spec();
@@ -51,14 +51,14 @@ impl Certificate {
         CertificateSpec { name: self.name.parse().unwrap(), chain: path("pem"), key: path("key") }
     }
 
-    /// What trusts it alone, and speaks this, in the newest version.
+    /// Returns a client configuration that trusts only this certificate and offers these ALPN protocols.
     pub(crate) fn trusted(&self, protocols: &[&[u8]]) -> Arc<ClientConfig> {
         let mut config = self.client(rustls::DEFAULT_VERSIONS);
         config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
         Arc::new(config)
     }
 
-    /// What trusts it alone, in one version of TLS.
+    /// Returns a client configuration that trusts only this certificate and uses one TLS version.
     fn trusted_in(&self, version: &'static SupportedProtocolVersion) -> Arc<ClientConfig> {
         Arc::new(self.client(&[version]))
     }
@@ -73,7 +73,7 @@ impl Certificate {
 }
 
 impl Bench {
-    /// Speaks TLS at the floating address from here on.
+    /// Enables TLS at the floating address.
     pub(crate) async fn speak_tls(&mut self, certificates: &[&Certificate]) {
         let port = self.floating.port();
         let specs: Vec<_> = certificates.iter().map(|certificate| certificate.spec()).collect();
@@ -128,7 +128,7 @@ async fn requests_and_websockets_come_by_tls() {
     let url = format!("wss://{HOST}/rooms/?roomId=a");
     let (mut socket, _) = timeout(SOON, tokio_tungstenite::client_async(url, stream)).await.unwrap().unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "one");
-    // More than any buffer on the way holds: what TLS has not yet written must not be forgotten.
+    // Larger than any buffer on the path, to check that data buffered by TLS is flushed.
     let long = "x".repeat(3_000_000);
     socket.send(Message::text(long.clone())).await.unwrap();
     let echo = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
@@ -175,7 +175,7 @@ async fn a_new_certificate_is_given_to_new_connections_and_ends_none() {
     assert!(timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap().is_text());
 }
 
-/// A failover: the client comes back to another node.
+/// After a failover the client reconnects to another node.
 #[tokio::test]
 async fn a_session_is_resumed_with_another_node() {
     let certificate = Certificate::new("meet", HOST);
@@ -192,7 +192,7 @@ async fn a_session_is_resumed_with_another_node() {
     }
     let config = certificate.trusted(&[]);
     let mut kinds = Vec::new();
-    // With the first anew, then with the second by the ticket of the first, then with the third by that of the second.
+    // A full handshake with the first node. Then each node gets the ticket of the previous one.
     for node in [0, 1, 2, 0] {
         let mut stream = shake_hands(nodes[node].floating, &config, HOST).await.unwrap();
         kinds.push(stream.get_ref().1.handshake_kind().unwrap());
@@ -200,7 +200,7 @@ async fn a_session_is_resumed_with_another_node() {
     }
     let full = |kind: &HandshakeKind| *kind != HandshakeKind::Resumed;
     let was_full: Vec<_> = kinds.iter().map(full).collect();
-    // The first does not know the key that the third makes tickets with.
+    // The first node lacks the key that the third uses for its tickets.
     assert_eq!(was_full, [true, false, false, true], "{kinds:?}");
 }
 

@@ -1,4 +1,4 @@
-//! What upstreams speak, and how much each of them gets.
+//! Upstream protocols, weights, ejection and retries.
 
 use crate::bench::{Bench, SOON, ask, get, name, scripted, serve, upstream, websocket};
 use bytes::Bytes;
@@ -28,7 +28,7 @@ use tokio_util::task::TaskTracker;
 use twinsite_model::Verdict;
 use twinsite_model::spec::{Balance, HumanDuration, UpstreamProtocol};
 
-/// An upstream that speaks HTTP/2 in clear, and HTTP/1.1 with `WebSockets` to who asks so.
+/// Starts an upstream that serves cleartext HTTP/2, and also HTTP/1.1 with `WebSockets`.
 async fn http2_upstream(connections: Arc<AtomicUsize>) -> SocketAddr {
     scripted(move |stream| {
         let connections = Arc::clone(&connections);
@@ -73,7 +73,7 @@ async fn http_2_in_clear_carries_requests_and_http_1_websockets() {
             "{answer}"
         );
     }
-    // One on which it was asked whether it speaks HTTP/2 at all, and few for all requests; each core has its own.
+    // One connection for the HTTP/2 probe and a few for all requests. Each core has its own.
     let made = connections.load(Ordering::Relaxed);
     assert!(made <= 42, "{made} connections");
     let before = connections.load(Ordering::Relaxed);
@@ -88,7 +88,7 @@ async fn http_2_in_clear_carries_requests_and_http_1_websockets() {
     assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "hello");
 }
 
-/// The trap in the meeting service's own configuration: Node's `http` server does not speak HTTP/2.
+/// A pitfall in the meeting service's own configuration: Node's `http` server does not support HTTP/2.
 #[tokio::test]
 async fn who_does_not_speak_http_2_is_served_in_http_1() {
     let one = upstream("one").await;
@@ -112,12 +112,12 @@ async fn an_upstream_behind_tls_is_asked_and_verified() {
         .with_single_cert(vec![cert.der().clone()], key)
         .unwrap();
     let acceptor = TlsAcceptor::from(Arc::new(config));
-    // What ends TLS in front of a plain server.
+    // A TLS terminator in front of a plain server.
     let plain = upstream("one").await;
     let one = scripted(move |stream| {
         let acceptor = acceptor.clone();
         async move {
-            // Longer than an answer may take: making a connection has a limit of its own.
+            // Longer than the response timeout, because connecting has its own limit.
             tokio::time::sleep(Duration::from_millis(400)).await;
             let Ok(mut stream) = acceptor.accept(stream).await else { return };
             let mut inner = TcpStream::connect(plain).await.unwrap();
@@ -203,7 +203,7 @@ async fn an_upstream_that_comes_back_is_not_given_everything_at_once() {
         spec.health.slow_start = HumanDuration(Duration::from_secs(3_600));
     })
     .await;
-    // Each core has turns of its own.
+    // Each core has its own round-robin counter.
     assert!(who_answers(&bench, 20).await["one"].abs_diff(10) <= 2);
     bench.judge("one", Verdict::Unhealthy);
     assert!(!who_answers(&bench, 10).await.contains_key("one"));
@@ -238,7 +238,7 @@ async fn retries_have_an_end() {
     assert!(failed.is_some_and(|line| line.ends_with(" 200")), "{text}");
 }
 
-/// An upstream that answers after a moment. It dies with its tasks.
+/// Starts an upstream that responds after a short delay. Aborting its tasks kills it.
 async fn mortal(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -1,4 +1,4 @@
-//! Single directives, and what becomes of them.
+//! Translation of individual directives.
 
 use super::{adapted, routes, site};
 use twinsite_model::spec::{Compression, UpstreamProtocol};
@@ -40,7 +40,7 @@ fn headers_are_removed_set_and_added() {
         only("header -Server\nheader +X-A a\nheader X-B b\nheader {\nX-C c\ndefer\n}\nrespond x"),
         "answer: /* -> 200 \"x\" <-server <x-b=b <x-c=c <+x-a=a"
     );
-    // What is deferred is done from the inside outwards, and after the rest.
+    // Deferred edits apply last, from the inside out.
     assert_eq!(
         only("header >X-A outer\nroute {\nheader X-A inner\nrespond x\n}"),
         "answer: /* -> 200 \"x\" <x-a=outer"

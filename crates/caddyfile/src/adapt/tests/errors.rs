@@ -1,4 +1,4 @@
-//! What cannot be said here is refused, with its place: one line for each.
+//! Each unsupported setting is rejected with a one-line error and its source location.
 
 use super::{errors, site, wrong};
 

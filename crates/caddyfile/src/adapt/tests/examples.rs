@@ -1,4 +1,4 @@
-//! The meeting service's own files.
+//! Translation of the meeting service's own Caddyfiles.
 
 use super::{document, wishes};
 use crate::adapt::{Adapted, adapt};

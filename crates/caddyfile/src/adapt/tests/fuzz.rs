@@ -1,4 +1,4 @@
-//! Whatever the document: routes and upstreams that a specification can have, or errors that name their places.
+//! Any document translates to valid routes and upstreams, or to errors with source locations.
 
 use super::{Nothing, wishes};
 use crate::adapt::adapt;
@@ -12,7 +12,7 @@ use twinsite_model::spec::{ClusterSpec, from_toml, validate};
 static CLUSTER: LazyLock<ClusterSpec> =
     LazyLock::new(|| from_toml(include_str!("../../../../../deploy/example/cluster.toml")).unwrap());
 
-/// Lines that mean something somewhere.
+/// Lines that are valid in some context.
 const LINES: [&str; 40] = [
     "encode gzip zstd",
     "header X-A b",

@@ -1,4 +1,4 @@
-//! Which route comes first, and who is left out of it.
+//! The order of routes, and the requests that each route excludes.
 
 use super::{routes, site};
 
@@ -42,7 +42,7 @@ fn directives_are_in_the_order_of_caddy_and_not_of_the_file() {
         answers("respond hello\nheader X-A 1\nredir /old https://b.org/"),
         ["old: /old -> 302 https://b.org/ <x-a=1", "answer: /* -> 200 \"hello\" <x-a=1"]
     );
-    // In a `route` they are as they are written, and what comes after an answer is never reached.
+    // In a `route` block the written order applies, and directives after a handler are unreachable.
     assert_eq!(
         answers("route {\nrespond hello\nheader X-A 1\nredir /old https://b.org/\n}"),
         ["answer: /* -> 200 \"hello\""]

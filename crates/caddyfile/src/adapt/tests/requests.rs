@@ -1,4 +1,4 @@
-//! Each request gets from the routes what it gets by going through the directives one after the other, as Caddy does.
+//! Model test: the routes give each request the same response as running the directives in order, as Caddy does.
 
 use super::{document, site, wishes};
 use crate::adapt::adapt;
@@ -11,7 +11,7 @@ use crate::adapt::proxy::Backends;
 use proptest::prelude::*;
 use twinsite_model::spec::{HeaderEdits, MatchSpec, RouteSpec};
 
-/// A request, as far as these tests look at it.
+/// The properties of a request that these tests match on.
 #[derive(Debug)]
 struct Request {
     path: &'static str,
@@ -31,10 +31,10 @@ impl Request {
     }
 }
 
-/// What it gets.
+/// The response and its header edits.
 type Outcome = (String, HeaderEdits);
 
-/// Goes through a block; none if nothing in it answers.
+/// Runs a block and returns the handler that responds, if any.
 fn go<'a>(items: &'a [Item<'a>], request: &Request, changes: &mut Vec<&'a Changes>) -> Option<&'a Answer> {
     let mut is_handled = false;
     for item in items {

@@ -1,11 +1,11 @@
-//! What surprises is told: one test for each.
+//! One test for each warning.
 
 use super::{adapted, document, site, wishes};
 use crate::adapt::adapt;
 use crate::wishes::Wishes;
 use twinsite_model::spec::{Balance, UpstreamProtocol};
 
-/// Expects a trap at `line:column` with these words in it.
+/// Expects a warning at `line:column` that contains these words.
 #[track_caller]
 fn trap(text: &str, place: &str, words: &str) {
     let traps: Vec<_> = adapted(text).traps.iter().map(ToString::to_string).collect();
@@ -71,7 +71,7 @@ fn polls_beside_websockets() {
     assert_eq!((routes[1].room_query.as_deref(), routes[1].balance), (Some("roomId"), Balance::First));
     let kept = adapt(&document(&text), &Wishes { keep_ip_hash: true, ..wishes() }).unwrap();
     assert_eq!(kept.routes[1].room_query, None);
-    // A room that is at `b` cannot be met by who gets to `a` and `c` only.
+    // Polls that reach only `a` and `c` cannot join a room on `b`.
     let text = site(&format!("{websockets}reverse_proxy a:1 c:1"));
     trap(&text, "6:1", "their session is not known");
     assert_eq!(adapted(&text).routes[1].room_query, None);
