@@ -1,4 +1,4 @@
-//! Whether labs can be made on this machine, and what there is of them.
+//! Checks whether this machine supports labs, and inspects running ones.
 
 use crate::{http_get, left_out};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::fd::AsFd;
 use std::process::{Command, Stdio};
 
-/// Whether a lab can be made here; else it is said.
+/// Whether a lab can be created here. If not, records the test as skipped.
 pub fn lab_is_possible(what: &str) -> bool {
     if !rustix::process::geteuid().is_root() {
         left_out(what, "a lab needs root");
@@ -30,7 +30,7 @@ pub fn lab_is_possible(what: &str) -> bool {
     netns("delete").is_ok_and(|status| status.success())
 }
 
-/// The namespaces of labs, by the process that made them.
+/// Returns the lab namespaces that a process created.
 pub fn lab_namespaces(pid: u32) -> Vec<String> {
     let prefix = format!("twinsite-lab-{pid}-");
     let Ok(names) = fs::read_dir("/run/netns") else { return Vec::new() };
@@ -38,10 +38,10 @@ pub fn lab_namespaces(pid: u32) -> Vec<String> {
     names.filter(|name| name.starts_with(&prefix)).collect()
 }
 
-/// Does something on a thread in a network namespace, by its name.
+/// Runs a closure on a thread in the named network namespace.
 ///
 /// # Panics
-/// If there is none, or if the work does.
+/// If the namespace does not exist, or the closure panics.
 pub fn in_namespace<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
     let namespace =
         File::open(format!("/run/netns/{name}")).unwrap_or_else(|error| panic!("{name}: {error}"));
@@ -53,12 +53,12 @@ pub fn in_namespace<T: Send + 'static>(name: &str, work: impl FnOnce() -> T + Se
     there.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
-/// The connections on other nodes that a node knows of, by its metrics.
+/// Number of other nodes' connections that a node tracks, from its metrics.
 pub fn connections_noted(metrics: SocketAddr) -> Option<f64> {
     metric(metrics, "twinsite_connections_noted{of=\"other_nodes\"}")
 }
 
-/// What a node's metrics say of this one, named with its labels.
+/// Returns the value of a node's metric. `name` includes the labels.
 pub fn metric(metrics: SocketAddr, name: &str) -> Option<f64> {
     let text = http_get(metrics, "/metrics")?;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())

@@ -1,6 +1,6 @@
-//! End-to-end tests: whole processes, from outside.
+//! End-to-end tests of whole processes.
 //!
-//! This library is what the tests have in common: where the program is, how a cluster is started and asked.
+//! This library has the shared helpers: it locates the program, and starts and queries clusters.
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
@@ -31,7 +31,7 @@ use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::{Layout, NodePlace, Shape, Store};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
-/// The program, built in the same profile as this test.
+/// Path of the program, built in the same profile as this test.
 ///
 /// # Panics
 /// If it was not built.
@@ -43,15 +43,15 @@ pub fn program() -> PathBuf {
     program
 }
 
-/// How often a test repeats itself: its sample, or what the environment asks for.
+/// Number of repetitions: the environment variable's value, or `sample`.
 pub fn count(variable: &str, sample: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
 }
 
-/// Says that a check cannot run on this machine, where `cargo xtask test` finds it for its summary.
+/// Records that a check cannot run on this machine, for the summary of `cargo xtask test`.
 ///
 /// # Panics
-/// If that cannot be written down.
+/// If the record cannot be written.
 pub fn left_out(what: &str, why: &str) {
     let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
         #[allow(clippy::print_stderr, reason = "a test run by hand says it on the terminal")]
@@ -65,7 +65,7 @@ pub fn left_out(what: &str, why: &str) {
     written.unwrap_or_else(|error| panic!("{}: {error}", path.display()));
 }
 
-/// What a command printed and how it ended.
+/// Output and exit code of a command.
 #[derive(Debug)]
 pub struct Said {
     /// Standard output.
@@ -85,11 +85,11 @@ impl Said {
         }
     }
 
-    /// The error, which must be one line that holds all of these. Log lines may stand before it: they begin with their
-    /// time.
+    /// Asserts a failure with a one-line error that contains all these parts. Log lines, which begin with a
+    /// time, are ignored.
     ///
     /// # Panics
-    /// If it is anything else.
+    /// If the assertion fails.
     #[track_caller]
     pub fn assert_one_line(&self, wanted: &[&str]) {
         assert_ne!(self.code, 0, "{self:?}");
@@ -120,26 +120,26 @@ impl Said {
     /// Standard output as JSON.
     ///
     /// # Panics
-    /// If it is none.
+    /// If it is not JSON.
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 }
 
-/// Runs the program to its end, for at most three minutes.
+/// Runs the program to completion, for at most three minutes.
 ///
 /// # Panics
-/// If it cannot be started or does not end.
+/// If it cannot be started or times out.
 pub fn run(arguments: &[&str]) -> Said {
     let mut command = Command::new(program());
     command.args(arguments);
     run_command(command)
 }
 
-/// Runs the program as this command says, to its end, for at most a minute.
+/// Runs a command to completion, for at most three minutes.
 ///
 /// # Panics
-/// If it cannot be started or does not end.
+/// If it cannot be started or times out.
 pub fn run_command(mut command: Command) -> Said {
     command.env("RUST_LOG", "error").env_remove("TWINSITE_CLIENT");
     let child = command
@@ -173,7 +173,7 @@ impl Lab {
         Self::start_with(store, Profile::Lan).await
     }
 
-    /// The same with other timings: the patient ones are for what is not about speed.
+    /// Starts the standard cluster with a timing profile. Slow profiles suit tests that do not measure speed.
     ///
     /// # Panics
     /// If it does not become healthy.
@@ -181,7 +181,7 @@ impl Lab {
         Self::start_shaped(store, profile, Shape::default()).await
     }
 
-    /// The same in another shape.
+    /// Starts a cluster of the given shape.
     ///
     /// # Panics
     /// If it does not become healthy.
@@ -214,7 +214,7 @@ impl Lab {
                 .is_some_and(|status| all(&status["upstreams"], &|upstream| upstream["verdict"] == "healthy"))
     }
 
-    /// The same as these options say.
+    /// Starts a cluster with these options.
     ///
     /// # Panics
     /// If it does not become healthy.
@@ -224,16 +224,16 @@ impl Lab {
         Self { cluster, client }
     }
 
-    /// Asks the cluster something on the command line.
+    /// Runs a CLI command against the cluster.
     pub fn ask(&self, arguments: &[&str]) -> Said {
         let client = self.client.display().to_string();
         run(&[arguments, &["--client", &client]].concat())
     }
 
-    /// What an operator's program shows to the cluster, and expects of it.
+    /// Returns the operator's TLS credentials and the cluster's CA.
     ///
     /// # Panics
-    /// If the cluster's files are not there.
+    /// If the cluster's files are missing.
     pub fn tls(&self) -> ClientTls {
         let read = |file: &str| {
             let path = self.cluster.directory().join(file);
@@ -242,12 +242,12 @@ impl Lab {
         ClientTls { ca: read("ca.pem"), cert: read("operator.pem"), key: read("operator.key") }
     }
 
-    /// The name that every node's certificate holds.
+    /// The domain name in every node's certificate.
     pub fn domain(&self) -> String {
         format!("{}.twinsite.internal", self.cluster.layout().cluster)
     }
 
-    /// A program's way to the cluster, through these nodes.
+    /// Returns an API client that uses these nodes.
     ///
     /// # Panics
     /// If its certificates are unusable.
@@ -257,24 +257,24 @@ impl Lab {
         Client::new(options).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// `status --json`; `None` while nobody with a quorum answers.
+    /// Returns `status --json`; `None` while no node with a quorum responds.
     pub fn status(&self) -> Option<Value> {
         let said = self.ask(&["status", "--json"]);
         (said.code == 0).then(|| said.json())
     }
 
-    /// Waits until `status` says what is wanted.
+    /// Waits until `status` meets a condition.
     ///
     /// # Panics
-    /// If that does not happen in time.
+    /// If it times out.
     pub fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&Value) -> bool) -> Value {
         retry(what, within, || self.ask(&["status", "--json"]).json_if(&wanted))
     }
 
-    /// Waits until `status` says what is wanted, and meanwhile starts what ends, as a supervisor would.
+    /// Waits until `status` meets a condition, and restarts exited processes like a supervisor.
     ///
     /// # Panics
-    /// If that does not happen in time.
+    /// If it times out.
     pub fn wait_supervised(
         &mut self,
         what: &str,
@@ -287,10 +287,10 @@ impl Lab {
         })
     }
 
-    /// Starts whatever does not run.
+    /// Starts every process that is not running.
     ///
     /// # Panics
-    /// If something cannot be started.
+    /// If a process cannot be started.
     pub fn start_missing(&mut self) {
         for process in self.cluster.processes() {
             self.cluster.start_process(&process).unwrap_or_else(|error| panic!("{error}"));
@@ -308,25 +308,25 @@ pub fn owner(status: &Value) -> Option<String> {
     Some(status["floating_ips"][0]["owner"]["node"].as_str()?.to_owned())
 }
 
-/// Whether the leader hears a node.
+/// Whether a node's reports reach the leader.
 pub fn is_heard(status: &Value, name: &str) -> bool {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     nodes.any(|node| node["name"] == name && node["heard"] == true)
 }
 
-/// Whether the leader hears every node.
+/// Whether every node's reports reach the leader.
 pub fn all_are_heard(status: &Value) -> bool {
     status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
 }
 
-/// Writes how commands reach a cluster.
+/// Writes the client file of a cluster.
 fn write_client_file(directory: &Path, layout: &Layout) -> PathBuf {
     let path = directory.join("client.toml");
     fs::write(&path, client_file(layout, &layout.nodes)).unwrap_or_else(|error| panic!("{error}"));
     path
 }
 
-/// What says how an operator's commands reach these nodes.
+/// Returns the text of a client file for these nodes.
 fn client_file(layout: &Layout, nodes: &[NodePlace]) -> String {
     let endpoints: Vec<_> = nodes.iter().map(|node| format!("\"{}\"", layout.api(node))).collect();
     format!(

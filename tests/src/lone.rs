@@ -1,4 +1,4 @@
-//! One node without a cluster, for tests of what it says when something is wrong.
+//! A single node without a cluster, for tests of its error messages.
 
 use crate::{Said, client_file, program, retry, run};
 use std::fs;
@@ -10,7 +10,7 @@ use twinsite_model::{PersonName, Profile, Role};
 use twinsite_testbed::layout::{Layout, Shape, Store};
 use twinsite_testbed::process::Block;
 
-/// The files of one node that is not running: to be spoilt and then tried.
+/// The files of one stopped node, which a test can corrupt before running it.
 pub struct LoneNode {
     /// The folder.
     pub folder: tempfile::TempDir,
@@ -59,7 +59,7 @@ impl LoneNode {
         this
     }
 
-    /// Writes `node.toml` with this folder of data.
+    /// Writes `node.toml` with this data directory.
     pub fn write_node(&self, data: &str) {
         let name = &self.layout.nodes[0].name;
         self.write(
@@ -87,10 +87,10 @@ impl LoneNode {
         fs::read_to_string(self.path(file)).unwrap_or_else(|error| panic!("{file}: {error}"))
     }
 
-    /// Replaces text that must be there.
+    /// Replaces text in a file.
     ///
     /// # Panics
-    /// If it is not there.
+    /// If the text is missing.
     pub fn replace(&self, file: &str, old: &str, new: &str) {
         let text = self.read(file);
         assert!(text.contains(old), "{file} does not hold {old:?}: {text}");
@@ -102,7 +102,7 @@ impl LoneNode {
         self.folder.path().join(file)
     }
 
-    /// Tries to run the node; it must end by itself.
+    /// Runs the node, which is expected to exit unprompted.
     pub fn run(&self) -> Said {
         run(&["node", "--config", &self.path("node.toml").display().to_string()])
     }
@@ -126,7 +126,7 @@ impl LoneNode {
         retry("the API port", Duration::from_secs(20), || std::net::TcpStream::connect(api));
     }
 
-    /// Gives the node data of its own: it starts, and ends in good order. Says with which code.
+    /// Starts the node and shuts it down, so that it has a data directory. Returns its exit code.
     pub fn start_and_stop(&self) -> i32 {
         let mut guardian = self.spawn("guardian");
         let mut process = self.spawn("node");
@@ -136,13 +136,13 @@ impl LoneNode {
         code
     }
 
-    /// Asks a process to end. Says with which code it did.
+    /// Terminates a process and returns its exit code.
     ///
     /// # Panics
-    /// If it cannot be asked.
+    /// If waiting for it fails.
     pub fn end(child: &mut Child) -> i32 {
         let pid = rustix::process::Pid::from_child(child);
-        // An error means that it has ended already.
+        // An error means that it has already exited.
         rustix::process::kill_process(pid, rustix::process::Signal::TERM).ok();
         child.wait().unwrap_or_else(|error| panic!("{error}")).code().unwrap_or(-1)
     }

@@ -1,4 +1,4 @@
-//! A small Debian machine under a systemd of its own, in which the package is tried.
+//! A small Debian container with its own systemd, for testing the package.
 
 use crate::{Said, retry, run_command};
 use rustix::process::{Pid, Signal, kill_process};
@@ -7,34 +7,34 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long it may take to start, and to end.
+/// Timeout for booting and for shutting down.
 const SOON: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// A container that boots: whatever is written there is gone with it.
+/// A booted container. Its changes are discarded when it stops.
 pub struct Machine {
     container: Child,
     init: u32,
 }
 
 impl Machine {
-    /// The root of a Debian that `cargo xtask test` has made, if it could, and if it may be used.
+    /// Returns the Debian root that `cargo xtask test` created, if it exists and this process runs as root.
     pub fn root() -> Option<PathBuf> {
         let program = crate::program();
         let root = program.parent()?.parent()?.join("debian/root");
         (rustix::process::geteuid().is_root() && root.is_dir()).then_some(root)
     }
 
-    /// Boots a host of this name on this root, with a folder of this machine as `/mnt`, and waits until everything has started.
+    /// Boots a container with this name and root, mounts `shared` at `/mnt`, and waits for the boot to finish.
     ///
     /// # Panics
-    /// If that does not happen in time.
+    /// If it times out.
     pub fn boot(name: &str, root: &Path, shared: &Path) -> Self {
         let log_path = shared.join(format!("{name}.log"));
         let log = File::create(&log_path).unwrap_or_else(|error| panic!("{error}"));
         let mut command = Command::new("systemd-nspawn");
         command.args(["--register=no", "--keep-unit", "--quiet", "--console=pipe", "--boot"]);
-        // Nothing is written to the root, and the machine has a network of its own with nobody in it.
+        // The root stays unmodified, and the container has an isolated network.
         command.args(["--volatile=overlay", "--private-network"]);
         command.arg(format!("--hostname={name}"));
         command.arg(format!("--machine=twinsite-{}-{name}", std::process::id()));
@@ -60,20 +60,20 @@ impl Machine {
         }
     }
 
-    /// The number of its first process, which leads to its namespaces.
+    /// PID of the container's init process, which gives access to its namespaces.
     pub const fn init(&self) -> u32 {
         self.init
     }
 
-    /// Runs a line of shell there to its end.
+    /// Runs a shell command in the container.
     pub fn run(&self, script: &str) -> Said {
         run_command(Self::enter(self.init, script))
     }
 
-    /// The same, which must succeed. Says what it printed.
+    /// Runs a shell command that must succeed, and returns its output.
     ///
     /// # Panics
-    /// If it does not.
+    /// If it fails.
     #[track_caller]
     pub fn must(&self, script: &str) -> String {
         let said = self.run(script);
@@ -81,10 +81,10 @@ impl Machine {
         said.out.trim().to_owned()
     }
 
-    /// Waits until a line of shell succeeds there.
+    /// Retries a shell command until it succeeds.
     ///
     /// # Panics
-    /// If it does not in time.
+    /// If it times out.
     #[track_caller]
     pub fn wait(&self, script: &str) -> String {
         retry(script, SOON, || {
@@ -97,10 +97,10 @@ impl Machine {
         })
     }
 
-    /// Runs a program of this machine in the other one's network.
+    /// Runs a program of the host in the container's network namespace.
     ///
     /// # Panics
-    /// If it does not succeed.
+    /// If it fails.
     #[track_caller]
     pub fn network(&self, arguments: &[&str]) {
         let mut command = Command::new("nsenter");
@@ -123,9 +123,9 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // systemd-nspawn has its machine shut down, and removes what was written there.
+        // systemd-nspawn shuts the container down and discards its changes.
         let pid = Pid::from_child(&self.container);
-        kill_process(pid, Signal::TERM).ok(); // an error means that it has ended already
+        kill_process(pid, Signal::TERM).ok(); // an error means that it has already exited
         let deadline = Instant::now() + SOON;
         while matches!(self.container.try_wait(), Ok(None)) {
             if Instant::now() > deadline {
@@ -136,8 +136,8 @@ impl Drop for Machine {
     }
 }
 
-/// The first process of the machine that a process keeps. Never one that is still in the namespaces of this machine: what is run
-/// in those of the first process would change this one.
+/// Returns the init process of the container that `keeper` runs. Never returns a process that is still in the
+/// host's namespaces, because commands run there would change the host.
 fn first_process(keeper: u32) -> Option<u32> {
     let children = fs::read_to_string(format!("/proc/{keeper}/task/{keeper}/children")).ok()?;
     let child = children.split_whitespace().next()?.parse().ok()?;

@@ -9,19 +9,19 @@ use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::{Shape, Store};
 use twinsite_testbed::process::Launcher;
 
-/// How long a command waits for its answer while there is no primary.
+/// How long a command waits for its response while there is no primary.
 pub const PATIENCE: Duration = Duration::from_secs(5);
-/// How long a server may take to answer a client of the tests; far more than [`PATIENCE`].
+/// Read timeout of the test client; far longer than [`PATIENCE`].
 const HANGS_AFTER: Duration = Duration::from_secs(20);
 
 /// A client of a Redis or of an endpoint.
 pub struct RedisClient(BufReader<TcpStream>);
 
 impl RedisClient {
-    /// Connects.
+    /// Connects to a server.
     ///
     /// # Errors
-    /// If nobody listens there.
+    /// If the connection fails.
     pub fn connect(address: SocketAddr) -> std::io::Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
@@ -29,10 +29,10 @@ impl RedisClient {
         Ok(Self(BufReader::new(stream)))
     }
 
-    /// The answer to a command: a value, or another answer as it stands on its line.
+    /// Sends a command. Returns the value of a bulk string, or else the raw response line.
     ///
     /// # Errors
-    /// If the connection is closed, or nothing comes.
+    /// If the connection closes or times out.
     pub fn ask(&mut self, words: &[&str]) -> std::io::Result<String> {
         let mut text = format!("*{}\r\n", words.len());
         for word in words {
@@ -53,7 +53,7 @@ impl RedisClient {
 }
 
 impl Lab {
-    /// A cluster with a Redis at each site; none if there is no `redis-server`, which is said.
+    /// Starts a cluster with a Redis at each site. Without `redis-server`, records the test as skipped and returns `None`.
     pub async fn start_with_managed_redis(what: &str) -> Option<Self> {
         if !Launcher::new("").has_redis() {
             left_out(what, "redis-server is not installed");
@@ -63,20 +63,20 @@ impl Lab {
         Some(Self::start_shaped(Store::Embedded, Profile::Lan, shape).await)
     }
 
-    /// Where meeting servers on this node's host find their Redis.
+    /// Returns the Redis endpoint for the meeting servers on this node's host.
     ///
     /// # Panics
-    /// If there is no such node, or it has none.
+    /// If the node does not exist or has no endpoint.
     pub fn endpoint(&self, node: &str) -> SocketAddr {
         let layout = self.cluster.layout();
         let place = layout.nodes.iter().find(|place| place.name.as_str() == node);
         place.and_then(|place| layout.endpoint(place)).unwrap_or_else(|| panic!("no endpoint at {node}"))
     }
 
-    /// Waits until there is a primary with a replica that takes writes, and says beside which node it runs.
+    /// Waits for a writable primary with a replica, and returns the primary's node.
     ///
     /// # Panics
-    /// If that does not come about in time.
+    /// If it times out.
     pub fn redis_pair(&self) -> NodeName {
         retry("a pair of servers", Duration::from_secs(30), || {
             let shown = self.ask(&["redis", "show", "--json"]);
@@ -94,10 +94,11 @@ impl Lab {
     }
 }
 
-/// How many writes a change of the primary, as `twinsite redis show --json` tells of it, admits to have lost: those of the time that
-/// it names, which `in_time` counts, and as many as fit into the bytes.
+/// Returns the most writes that a change of primary may have lost, according to `twinsite redis show --json`.
+/// That is the writes in the reported time, which `in_time` counts, plus those that fit into the reported
+/// bytes.
 pub fn admitted(change: &Value, in_time: impl Fn(Duration) -> usize) -> usize {
-    /// The least that a write has in the history of a server.
+    /// Minimum size of a write in the replication stream.
     const WRITE_BYTES: u64 = 60;
     let loss = &change["may_lack"];
     let Some(bytes) = loss["bytes"].as_u64() else { return 0 };

@@ -1,4 +1,4 @@
-//! Real Socket.IO: the programs in `tests/socketio`, with their packages from npm.
+//! Real Socket.IO: the programs in `tests/socketio`, with their npm packages.
 
 use crate::{left_out, program};
 use std::fs;
@@ -12,10 +12,11 @@ pub struct SocketIo {
 }
 
 impl SocketIo {
-    /// Their folder, with the packages that `cargo xtask test` installs there; else it is said what is missing.
+    /// Prepares the programs beside the packages that `cargo xtask test` installs. Records the test as
+    /// skipped if a prerequisite is missing.
     ///
     /// # Panics
-    /// If the programs cannot be copied there.
+    /// If the programs cannot be copied.
     pub fn installed(what: &str) -> Option<Self> {
         if Command::new("node").arg("--version").output().is_err() {
             left_out(what, "node is not installed");
@@ -31,7 +32,7 @@ impl SocketIo {
             left_out(what, "the packages of npm are not installed; `cargo xtask test` does that");
             return None;
         }
-        // A module's packages are looked for where it lies.
+        // Node resolves packages relative to the module's location.
         for script in
             ["browsers.mjs", "guests.mjs", "sessions.mjs", "logins.mjs", "meeting.mjs", "participants.mjs"]
         {
@@ -51,7 +52,7 @@ impl SocketIo {
         self.folder.join("logins.mjs")
     }
 
-    /// The program of a room's guests, who come by every way that Socket.IO has.
+    /// The program of a room's guests, which use every Socket.IO transport.
     pub fn guests(&self) -> PathBuf {
         self.folder.join("guests.mjs")
     }

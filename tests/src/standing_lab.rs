@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
-/// A lab that goes down when this is dropped.
+/// A lab that is shut down on drop.
 pub struct StandingLab {
     /// Its name, which is unique on this machine.
     pub name: String,

@@ -1,4 +1,4 @@
-//! `announcedIp` as real Node reads it from the config.js that `twinsite render` makes: it changes in a running process.
+//! `announcedIp` changes in a running Node process that uses the config.js from `twinsite render`.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -12,7 +12,7 @@ use twinsite_testbed::layout::METRICS_PORT;
 use twinsite_tests::{LoneNode, Said, left_out, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
-/// The meeting server as far as its configuration goes: how it takes `config.js` in, and what it reads for each transport.
+/// A stand-in for the meeting server: loads `config.js` the same way, and reads it for each transport.
 const SERVER: &str = r"
 const config = { cookieName: 'edumeet.sid', mediasoup: { webRtcTransport: { listenIps: [ { announcedIp: null } ] } } };
 Object.assign(config, require('./config.js'));
@@ -27,7 +27,7 @@ require('http').createServer((request, response) => {
 }).listen(config.listeningPort, config.listeningHost);
 ";
 
-/// A node that holds the floating IP, and one instance of its site. All end with this.
+/// A node that holds the floating IP, and one instance of its site. All processes stop on drop.
 struct Site {
     files: LoneNode,
     processes: Vec<Child>,
@@ -35,7 +35,7 @@ struct Site {
 }
 
 impl Site {
-    /// With the server that reads a rendered configuration, or another one that a command restarts.
+    /// Starts the server that reads a rendered configuration, unless `restart` gives a command that manages another one.
     fn start(media_port: u16, restart: Option<&str>) -> Self {
         let files = LoneNode::single(Profile::Lan);
         // The server binds its last media port on all addresses, so each test needs a range of its own.
@@ -74,7 +74,7 @@ impl Site {
         run(&[arguments, &["--client", &client]].concat())
     }
 
-    /// What a new participant would be told, and by which process.
+    /// Returns the transport that a new participant would get, with the server's PID.
     fn transport(&self) -> Option<Value> {
         serde_json::from_str(&get(self.files.layout.instances[0].address, "/transport", "*/*")?).ok()
     }
@@ -86,7 +86,7 @@ impl Site {
         })
     }
 
-    /// The instance, once it is agreed that it announces this.
+    /// Returns the instance's status once the cluster has committed that it announces this address.
     fn recorded(&self, address: &str) -> Option<Value> {
         let status: Value = serde_json::from_str(&self.ask(&["status", "--json"]).out).ok()?;
         let name = self.files.layout.instances[0].name.as_str();
@@ -95,7 +95,7 @@ impl Site {
         (upstream["announced"] == address).then_some(upstream)
     }
 
-    /// From now on the site announces its own address.
+    /// Switches the site to announcing its own address.
     fn announce_own(&self) {
         let spec = self.ask(&["spec", "show"]).out;
         assert!(spec.contains("announce = \"floating\""), "{spec}");
@@ -114,7 +114,7 @@ impl Drop for Site {
         for process in self.processes.iter_mut().rev() {
             LoneNode::end(process);
         }
-        // What a command has started is nobody's child here.
+        // A server started by the restart command is not a child of this process.
         let pid = std::fs::read_to_string(self.files.path("server.pid")).ok();
         if let Some(pid) = pid.and_then(|pid| Pid::from_raw(pid.trim().parse().ok()?)) {
             kill_process(pid, Signal::KILL).ok();
@@ -122,7 +122,7 @@ impl Drop for Site {
     }
 }
 
-/// The body of a good answer.
+/// Returns the body of a successful response.
 fn get(from: SocketAddr, path: &str, accept: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&from, Duration::from_secs(1)).ok()?;
     stream.set_read_timeout(Some(SOON)).unwrap();
@@ -131,7 +131,7 @@ fn get(from: SocketAddr, path: &str, accept: &str) -> Option<String> {
     let mut answer = String::new();
     stream.read_to_string(&mut answer).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
-    // Node answers in pieces.
+    // Node sends chunked responses.
     let body = if head.to_lowercase().contains("chunked") {
         body.lines().nth(1).unwrap_or_default().to_owned()
     } else {
@@ -156,12 +156,12 @@ fn an_address_changes_in_a_running_server() {
         (&20_000.into(), &20_998.into())
     );
 
-    // The node knows it from the server itself, which has no other way to say it.
+    // The server reports the address through the endpoint, which is its only way to do so.
     let name = layout.instances[0].name.to_string();
     let upstream = site.until("what it announces is agreed on", || site.recorded(&floating));
     assert!(upstream["announced_since_ms"].as_u64() > Some(0), "{upstream}");
 
-    // Somebody waits for the next address.
+    // A client long-polls for the next address.
     let endpoint = site.endpoint;
     let path = format!("/v1/announced-ip?upstream={name}&after={floating}&wait=30s");
     let waiting = std::thread::spawn(move || get(endpoint, &path, "text/plain"));
@@ -173,7 +173,7 @@ fn an_address_changes_in_a_running_server() {
     let explained = site.ask(&["explain"]).out;
     assert!(explained.contains(&format!("{name} at gra: {own} for ")), "{explained}");
 
-    // And it answers nodes that ask whether media reaches it.
+    // The server also responds to the nodes' media probes.
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     socket.set_read_timeout(Some(SOON)).unwrap();
     let question = format!("{:<128}", "twinsite-media 1 0123456789abcdef");
@@ -187,7 +187,7 @@ fn an_address_changes_in_a_running_server() {
     assert!(socket.recv(&mut buffer).is_err(), "shorter questions and others get no answer");
 }
 
-/// A server that learns its address at its start and no other way, with what restarts it.
+/// A server that reads its address only at start-up, and its restart script.
 const SIMPLE_SERVER: &str = r"
 require('http').createServer((request, response) => response.end(request.url === '/transport'
   ? JSON.stringify({ pid: process.pid, listenIps: [ { announcedIp: process.env.ANNOUNCED_IP } ] })
@@ -206,7 +206,7 @@ fn a_server_that_learns_it_only_at_its_start_is_restarted() {
         return;
     }
     let folder = tempfile::tempdir().unwrap();
-    // The node is told where before there is anything.
+    // The node needs the script's path before the site's folder exists.
     let link = folder.path().join("site");
     let site = Site::start(21_000, Some(&format!("sh {}/restart.sh", link.display())));
     std::os::unix::fs::symlink(site.files.folder.path(), &link).unwrap();

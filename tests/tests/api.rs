@@ -1,4 +1,4 @@
-//! The public API while the cluster loses nodes: watching, asking, and what it says about itself.
+//! The public API while the cluster loses nodes: watches, requests and reflection.
 
 use std::time::Duration;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
@@ -12,7 +12,7 @@ use twinsite_model::{Event, Revision};
 use twinsite_testbed::layout::{NodePlace, Store};
 use twinsite_tests::{Lab, all_are_heard, count};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
 
 /// Every change after a revision, up to and including another.
@@ -47,7 +47,7 @@ async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
     let mut seen = Vec::new();
     let upstream = lab.cluster.layout().instances[0].name.clone();
     let mut last = begin;
-    // The witness lives through it all, and remembers: it tells what really happened.
+    // The witness is never killed, so its history is the reference.
     let mortal: Vec<_> = nodes.iter().filter(|node| node.kind.serves()).cloned().collect();
     for round in 0..count("TWINSITE_WATCH_ROUNDS", 8) {
         let victim = Lab::node(&mortal[round % mortal.len()].name);
@@ -80,7 +80,7 @@ async fn status_answers_without_a_quorum_and_says_so_first(mut lab: Lab) {
     let all = lab.cluster.layout().nodes.clone();
     let victims: Vec<_> = all.iter().skip(2).map(|node| Lab::node(&node.name)).collect();
     lab.cluster.kill_all(&victims).await.unwrap();
-    // The very first one after the loss, too.
+    // Even the first request after the loss gets a response.
     let said = lab.ask(&["status"]);
     assert_eq!(said.code, 3, "{said:?}");
     let lines: Vec<_> = said.out.lines().collect();
@@ -123,7 +123,7 @@ async fn channel(lab: &Lab, node: &NodePlace) -> Channel {
     Endpoint::from_shared(address).unwrap().tls_config(config).unwrap().connect().await.unwrap()
 }
 
-/// Whose answer was lost asks again with the same request id, and follows the move that it began.
+/// A client that lost the response retries with the same request ID, and gets the move that it started.
 async fn a_move_that_is_asked_for_twice_is_one_move(lab: &Lab) {
     let nodes = lab.cluster.layout().nodes.clone();
     let request = v1::SwitchoverRequest {

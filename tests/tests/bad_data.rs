@@ -1,4 +1,4 @@
-//! Data directories that must not be used, and disks without room: one line that says what to do, nothing damaged.
+//! Unusable data directories and full disks: a one-line error with the remedy, and no damage.
 
 use redb::{ReadableDatabase, ReadableTable, TableDefinition};
 use std::fs;
@@ -10,7 +10,7 @@ use twinsite_model::ClusterName;
 use twinsite_testbed::layout::{METRICS_PORT, Store};
 use twinsite_tests::{Lab, LoneNode, http_get, left_out, wait_until};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
 
 #[test]
@@ -53,7 +53,7 @@ fn a_data_directory_of_a_newer_version() {
     assert_eq!(node.start_and_stop(), 0, "the newer version could go on with it");
 }
 
-/// Everything in a data directory, table by table.
+/// Returns all rows of a data directory, table by table.
 fn contents(path: &Path) -> Vec<(String, u64, Vec<u8>)> {
     let database = redb::Database::open(path).unwrap();
     let reading = database.begin_read().unwrap();
@@ -68,7 +68,7 @@ fn contents(path: &Path) -> Vec<(String, u64, Vec<u8>)> {
     contents
 }
 
-/// Writes the version of the layout into a data directory, under its checksum, as a newer program would.
+/// Writes a format version with a valid checksum into a data directory, as a newer program would.
 fn set_format(path: &Path, format: u64) {
     const META: TableDefinition<'_, u64, &[u8]> = TableDefinition::new("meta");
     const FORMAT: u64 = 1;
@@ -143,7 +143,7 @@ fn ready(node: SocketAddr) -> String {
     http_get(node, "/ready").unwrap_or_default()
 }
 
-/// The node receives all messages, but the others refuse it: it has lost the state that it had agreed to.
+/// The node receives all messages, but its peers reject it because it has lost acknowledged state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_disk_under_the_old_id() {
     let mut lab = Lab::start(Store::Embedded).await;

@@ -1,4 +1,4 @@
-//! Bad input of every kind: one line that says what is wrong, where, and what to do; and nothing is damaged.
+//! Bad input of every kind: a one-line error with the problem, its location and the remedy, and no damage.
 
 use std::fs;
 use std::net::TcpListener;
@@ -76,7 +76,7 @@ fn ports_in_use() {
     let node = LoneNode::standard();
     let metrics = format!("\n[metrics]\nlisten = \"{}:7102\"\n", node.layout.nodes[0].ip);
     node.write("node.toml", &(node.read("node.toml") + &metrics));
-    // The proxy is started when there is a guardian.
+    // The proxy starts only with a guardian.
     let mut guardian = node.spawn("guardian");
     for (port, key) in
         [(7100, "node.peer"), (7101, "node.api"), (7102, "metrics.listen"), (8080, "node.http")]
@@ -108,7 +108,7 @@ fn files_that_cannot_be_read() {
     }
 }
 
-/// What nobody may read is refused to whoever is nobody; `root` has to become somebody else to see it.
+/// `root` can read any file, so the test switches to an unprivileged user.
 #[test]
 fn a_file_that_this_user_may_not_read() {
     let node = LoneNode::standard();
@@ -117,7 +117,7 @@ fn a_file_that_this_user_may_not_read() {
     fs::set_permissions(node.path("node.toml"), fs::Permissions::from_mode(0o000)).unwrap();
     let is_root = rustix::process::geteuid().is_root();
     let mut command = if is_root {
-        // A program that nobody may run proves nothing: it may lie in a folder that is closed to others.
+        // Copy the program, because its folder may be closed to other users.
         fs::copy(program(), node.path("twinsite")).unwrap();
         fs::set_permissions(node.path("twinsite"), open).unwrap();
         let mut command = Command::new(node.path("twinsite"));

@@ -29,7 +29,7 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
         Lab::start_with(Store::Embedded, Profile::Lan).await,
         Lab::start_with(Store::Embedded, Profile::Wan).await,
     ];
-    // The links between the sites run in this process. They stand for a network, which a busy host does not slow down.
+    // The links between the sites run in this process. They model a network, which a busy host does not slow down.
     assert!(succeeds(&[
         "chrt",
         "--all-tasks",

@@ -1,4 +1,5 @@
-//! Certificates of a cluster over the years: the clocks of all its processes are put forward, and its folder renews them in time.
+//! A cluster's certificates over the years: all clocks are advanced, and the cluster folder renews the
+//! certificates in time.
 
 use serde_json::Value;
 use std::fs;
@@ -28,7 +29,7 @@ struct Years {
 }
 
 impl Years {
-    /// Founds a cluster as an operator does, and starts it on copies of its hosts' files.
+    /// Creates a cluster as an operator would, and starts it on copies of its hosts' files.
     fn begin() -> Self {
         let shape = Shape { nodes_per_site: 1, instances_per_site: 1, ..Shape::default() };
         let block = Block::claim().unwrap();
@@ -174,7 +175,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
     let check = years.must(&["check", "--config", &config]);
     assert!(check.contains("warning: the certificate ends on"), "{check}");
 
-    // The authority itself ends on day 3,650.
+    // The CA itself expires on day 3,650.
     for day in [770, 1_500, 2_200, 2_900, 3_600, 4_300] {
         years.set_clock(day);
         let renewed = years.must(&["certificates", "renew", "--folder", "meet"]);
@@ -184,14 +185,14 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
         assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "day {day}: {status:#}");
     }
 
-    // Kills the leader, so that all others reconnect. It restarts with the files that it was founded with.
+    // Kills the leader, so that all others reconnect. It restarts with its original files.
     let leader = years.wait_until_served(3)["leader"].as_str().unwrap().to_owned();
     years.kill_node(&leader);
     years.wait_until_served(2);
     years.start_node(&leader);
     years.wait_until_served(3);
 
-    // A node without peers examines its own certificate: the renewed one, not the expired file.
+    // A node without peers checks its own certificate: the renewed one, not the expired file.
     years.kill_node("sbg-1");
     years.kill_node("wit-1");
     let ready = || http_get((years.layout.nodes[0].ip, METRICS_PORT).into(), "/ready").unwrap_or_default();

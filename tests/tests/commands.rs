@@ -1,4 +1,4 @@
-//! Every command against a running demo, for people and as JSON; and Ctrl-C, after which nothing is left.
+//! Every command against a running demo, as text and as JSON; and a complete cleanup after Ctrl-C.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -9,15 +9,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_tests::{Said, program, retry, run};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
 
-/// `twinsite demo` as a person starts it, with a folder for temporary files of its own.
+/// `twinsite demo` as a user starts it, with a private temporary folder.
 struct Demo {
     process: Child,
     out: Lines<BufReader<ChildStdout>>,
     temporary: tempfile::TempDir,
-    /// What it said when all was healthy.
+    /// Its output up to the point where the cluster was healthy.
     introduction: Vec<String>,
 }
 
@@ -30,7 +30,7 @@ impl Demo {
         let mut process = command.spawn().unwrap();
         let mut out = BufReader::new(process.stdout.take().unwrap()).lines();
         let mut introduction = Vec::new();
-        // The demo gives up by itself when it does not become healthy, and closes its output.
+        // If the cluster does not become healthy, the demo exits and closes its output.
         while !introduction.iter().any(|line: &String| line.contains("Ctrl-C ends everything")) {
             introduction.push(out.next().unwrap_or_else(|| panic!("{introduction:?}")).unwrap());
         }
@@ -42,7 +42,7 @@ impl Demo {
         PathBuf::from(line.unwrap().1.trim())
     }
 
-    /// The second number of its addresses.
+    /// The second octet of its addresses.
     fn block(&self) -> u8 {
         let address = self.introduction.iter().find_map(|line| line.split_once("http://127."));
         address.unwrap().1.split('.').next().unwrap().parse().unwrap()
@@ -53,7 +53,7 @@ impl Demo {
         run(&[arguments, &["--client", &client]].concat())
     }
 
-    /// What a command prints for people; it must be good news.
+    /// Returns the text output of a command, which must succeed.
     #[track_caller]
     fn text(&self, arguments: &[&str]) -> String {
         let said = self.ask(arguments);
@@ -62,7 +62,7 @@ impl Demo {
         said.out
     }
 
-    /// What it prints for programs: one document.
+    /// Returns the JSON output of a command: one document.
     #[track_caller]
     fn json(&self, arguments: &[&str]) -> Value {
         let said = self.ask(&[arguments, &["--json"]].concat());
@@ -70,7 +70,7 @@ impl Demo {
         said.json()
     }
 
-    /// The first line of a command that goes on until it is stopped.
+    /// Returns the first output line of a command that runs until stopped.
     fn first_line(&self, arguments: &[&str]) -> String {
         let mut command = Command::new(program());
         command.args(arguments).arg("--client").arg(self.directory().join("client.toml"));
@@ -148,7 +148,7 @@ fn moving(demo: &Demo) {
     assert_eq!(demo.owner_site(), from, "a plan moved the address");
     assert_eq!(demo.json(&["switchover", "--to", to])["outcome"], "verified");
     assert_eq!(demo.owner_site(), to);
-    // Everything is where it should be: an answer all the same.
+    // A switchover to the current owner still gets a response.
     let owner = demo.json(&["status"])["floating_ips"][0]["owner"]["node"].as_str().unwrap().to_owned();
     let again = demo.ask(&["switchover", "--to", &owner, "--json"]);
     assert!(again.code != 0 || again.json().is_object(), "{again:?}");
@@ -167,7 +167,7 @@ fn moving(demo: &Demo) {
     }
     assert!(demo.text(&["events"]).contains("failover"));
 
-    // Nothing moves, so there is nothing to call off, and that is said in one line.
+    // Without a move in progress, `abort` fails with a one-line error.
     demo.ask(&["abort", "--reason", "a test"]).assert_one_line(&["twinsite: "]);
     demo.ask(&["abort", "--json"]).assert_one_line(&["twinsite: "]);
 }
@@ -194,7 +194,7 @@ fn configuring(demo: &Demo) {
     let same = demo.json(&["apply", &name, "--dry-run"]);
     assert_eq!(same["changes"].as_array().map(Vec::len), Some(0), "{same}");
 
-    // A node that has just begun to read the newest format may not have said so yet.
+    // A node may not have reported yet that it supports the newest format.
     let deadline = Instant::now() + SOON;
     while demo.ask(&["apply", &changed_name]).code != 0 {
         assert!(Instant::now() < deadline, "{:?}", demo.ask(&["apply", &changed_name]));
@@ -323,7 +323,7 @@ fn ctrl_c_leaves_nothing_behind() {
     assert!(demo.out.all(|line| line.is_ok()), "its output ended in order");
 }
 
-/// How many processes have a path below this one on their command line.
+/// Number of processes with a path under this directory on their command line.
 fn processes_about(directory: &Path) -> usize {
     let wanted = directory.display().to_string();
     let processes = fs::read_dir("/proc").unwrap().filter_map(|entry| {
@@ -333,7 +333,7 @@ fn processes_about(directory: &Path) -> usize {
     processes.count()
 }
 
-/// How many sockets listen on addresses of this block.
+/// Number of sockets that listen on addresses of this block.
 fn listening_in(block: u8) -> usize {
     let table = fs::read_to_string("/proc/net/tcp").unwrap();
     let ours = table.lines().skip(1).filter(|line| {

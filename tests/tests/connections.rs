@@ -1,5 +1,4 @@
-//! What the clients of a floating IP hear when it moves between hosts: a cluster in a lab, with the timings of a wide-area
-//! network, and clients that wait for messages and say nothing themselves.
+//! The effect on idle clients when a floating IP moves between hosts, in a lab with wide-area timings.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +22,7 @@ struct Running {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     Reset,
-    /// The other side has said all that it wanted to say.
+    /// The peer closed the connection normally.
     Finished,
 }
 
@@ -33,7 +32,7 @@ impl Running {
         Self { lab: StandingLab::up("connections", &[], environment), layout }
     }
 
-    /// Does something on a thread where the clients are.
+    /// Runs a closure in the clients' namespace.
     fn as_client<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
         in_namespace(&self.lab.namespace("clients"), work)
     }
@@ -60,7 +59,7 @@ impl Running {
         })
     }
 
-    /// Waits until every node that may own the address but this one knows of a connection on another.
+    /// Waits until every other possible owner tracks a connection of this one.
     fn wait_until_known(&self, owner: &str) {
         let others =
             self.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != owner);
@@ -73,7 +72,7 @@ impl Running {
     }
 }
 
-/// All that a participant hears until its connection ends, and how that ends; nothing, if it does not end in this time.
+/// Returns all data that a participant receives, and how its connection ends; `None` if it stays open for `within`.
 fn listen(mut stream: TcpStream, within: Duration) -> (Vec<u8>, Option<End>) {
     let (mut heard, deadline) = (Vec::new(), Instant::now() + within);
     loop {
@@ -95,8 +94,8 @@ fn listen(mut stream: TcpStream, within: Duration) -> (Vec<u8>, Option<End>) {
     }
 }
 
-/// The owner's host is cut off from everybody, without a word. The new owner knows its connections and ends them; without
-/// that nothing would tell a participant who waits, until its own patience is over.
+/// The owner's host is silently disconnected, and the new owner resets its connections. Without tickle ACKs
+/// an idle participant would wait for its own timeout.
 #[test]
 fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     if !lab_is_possible("clients of a lost host") {
@@ -121,8 +120,8 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     }
 }
 
-/// A planned move: the close frame of a service that is about to be back, everything delivered, the end, and only then is
-/// the old host dark.
+/// In a planned move the client gets all data, the Service Restart close frame and a normal close. Only then
+/// is the old host blocked.
 #[test]
 fn a_participant_is_told_of_a_planned_move() {
     if !lab_is_possible("a planned move in a lab") {
@@ -142,7 +141,7 @@ fn a_participant_is_told_of_a_planned_move() {
     });
 }
 
-/// Somebody has put the address on a host that is no node: it is said, by its hardware address, and nothing else changes.
+/// A host outside the cluster has the address. The conflict is reported with its hardware address, and has no other effect.
 #[test]
 fn an_address_that_another_host_has_too_is_said() {
     if !lab_is_possible("an address that another host has too") {
@@ -154,7 +153,7 @@ fn an_address_that_another_host_has_too_is_said() {
     let floating = format!("{}/32", running.layout.floating.ip());
     let hardware = running.lab.run_on(&stranger, "cat /sys/class/net/eth0/address").trim().to_owned();
     running.lab.run_on(&stranger, &format!("ip address add {floating} dev eth0"));
-    // It is found when it is next asked for, or when the address begins to be held, as here.
+    // A conflict is detected at the next probe, or when a node acquires the address, as here.
     let to = if owner.starts_with("gra") { "sbg" } else { "gra" };
     let moved = running.lab.ask(&["switchover", "--to", to]);
     running.lab.wait("the stranger is found", |status| status["floating_ips"][0]["stranger"] == *hardware);

@@ -1,4 +1,4 @@
-//! `twinsite drill`, from outside: run, kept, shown, ended, killed.
+//! `twinsite drill` end to end: running, archiving, showing, aborting and killing a drill.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -12,10 +12,10 @@ use tempfile::TempDir;
 use twinsite_testbed::lab::life::Life;
 use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, retry, run, run_command};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(60);
 
-/// An archive of this test's own.
+/// A private report archive.
 struct Reports(TempDir);
 
 impl Reports {
@@ -33,7 +33,7 @@ impl Reports {
         run(&[&["drill"], arguments, &["--reports", here]].concat())
     }
 
-    /// A drill that goes on while the test does; its words go into a file.
+    /// Starts a drill in the background, with its stderr in a file.
     fn begin(&self, arguments: &[&str]) -> Running {
         let words = self.path().join("words.txt");
         let mut command = Command::new(program());
@@ -55,7 +55,7 @@ struct Running {
 }
 
 impl Running {
-    /// Waits until it says something.
+    /// Waits until the drill's output contains this text.
     #[track_caller]
     fn wait_for(&self, what: &str) {
         retry(what, SOON, || {
@@ -64,7 +64,7 @@ impl Running {
         });
     }
 
-    /// How it ended.
+    /// Waits for the drill to exit, and returns its exit code.
     #[track_caller]
     fn code(&mut self) -> Option<i32> {
         let words = || fs::read_to_string(&self.words).unwrap();
@@ -79,7 +79,7 @@ impl Drop for Running {
     }
 }
 
-/// The processes that were started by this one, and by those.
+/// Returns all descendants of a process.
 fn descendants(of: u32) -> Vec<Life> {
     let parent = |pid: u32| -> Option<u32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
@@ -103,7 +103,7 @@ fn gone(what: &str, still: impl Fn() -> Vec<String>) {
     retry(what, SOON, || Some(still().join(", ")).filter(|left| !left.is_empty()).map_or(Ok(()), Err));
 }
 
-/// A long wait in the middle of which a drill can be looked at.
+/// Writes a scenario with a long wait, during which the drill can be inspected.
 fn patient(folder: &Path, topology: &str) -> PathBuf {
     let path = folder.join("patient.toml");
     let text = format!(
@@ -135,7 +135,7 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
         html.to_str().unwrap(),
     ]);
     let report = said.json();
-    // A busy machine may break a limit of time; then the exit code must say so.
+    // A busy machine may exceed a time limit; the exit code must then reflect that.
     let passed = report["verdict"] == "pass";
     let code = match report["verdict"].as_str().unwrap() {
         "pass" => 0,
@@ -191,7 +191,7 @@ fn a_drill_is_run_kept_and_shown_in_every_format() {
     unknown.assert_one_line(&["there is no report `../x`", "drill history"]);
 }
 
-/// Reads XML with somebody else's program.
+/// Validates the XML with an independent parser.
 fn xml_is_right(file: &Path, passed: bool) {
     let script = "import sys, xml.etree.ElementTree as t\n\
                   suite = t.parse(sys.argv[1]).getroot().find('testsuite')\n\
@@ -210,8 +210,8 @@ fn xml_is_right(file: &Path, passed: bool) {
     assert_eq!(said.trim(), if passed { "passed" } else { "failed" }, "{parsed:?}");
 }
 
-/// A guardian that wakes beside its node finds the lease over and ends it. On a real host its supervisor starts it again, and
-/// so does a drill, without a step that asks for it.
+/// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts it
+/// without an explicit step, as a real host's supervisor would.
 #[test]
 fn a_node_that_its_guardian_had_to_end_is_started_again() {
     if !lab_is_possible("a whole host that stands still and wakes") {
@@ -267,7 +267,7 @@ fn what_is_wrong_with_files_is_said_with_line_and_key() {
         (&7.into(), &"nodes_per_site".into())
     );
     assert_eq!(run(&["drill", "check", files[0]]).code, 0);
-    // What runs a file says the same of it, before anything is started.
+    // `drill run` reports the same errors before it starts any process.
     let refused = run(&["drill", "run", files[1], "--no-lab", "--reports", folder.path().to_str().unwrap()]);
     refused.assert_one_line(&["wrong.toml:7:1", "wrong.toml:4:1"]);
     assert_eq!(refused.code, 2);
@@ -323,7 +323,7 @@ fn a_running_drill_is_found_kept_from_a_second_one_and_ended() {
     assert_eq!(report["runs"][0]["aborted"], true);
     let timeline = report["runs"][0]["timeline"].as_array().unwrap();
     assert!(timeline.iter().any(|entry| entry["what"] == "aborted"), "{report:#}");
-    // The claim went with it.
+    // The claim ended with the drill.
     reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
 }
 
@@ -368,7 +368,7 @@ fn a_runner_that_is_killed_in_a_lab_leaves_nothing() {
         mounts.lines().filter(ours).map(str::to_owned).collect::<Vec<_>>()
     };
     let folder = PathBuf::from(mounts()[0].split(' ').nth(1).unwrap());
-    // Wherever it is: on a disk or in memory.
+    // The folder may be on a disk or in memory.
     let is_ours =
         |path: &&Path| path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"twinsite-"));
     let folder = folder.ancestors().find(is_ours).unwrap().to_owned();
@@ -381,7 +381,7 @@ fn a_runner_that_is_killed_in_a_lab_leaves_nothing() {
     gone("mounts", mounts);
     gone("files", || if folder.exists() { vec![folder.display().to_string()] } else { Vec::new() });
     assert_eq!(reports.history(), Vec::<Value>::new(), "nothing half done");
-    // Its claim is nobody's now.
+    // Its claim is now stale.
     reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
 }
 

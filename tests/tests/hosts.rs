@@ -1,4 +1,4 @@
-//! Hosts that lack something a floating IP on an interface needs: what the node says, and that it has changed nothing.
+//! Hosts that lack a prerequisite for a floating IP on an interface: the node reports it, and leaves the host unchanged.
 
 use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
@@ -9,7 +9,7 @@ use twinsite_tests::{LoneNode, Said, lab_is_possible, program, run_command};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A host of its own with an interface `eth0`, with a node's files and its guardian.
+/// A network namespace with an interface `eth0`, a node's files and its guardian.
 struct Host {
     namespace: String,
     node: LoneNode,
@@ -17,7 +17,7 @@ struct Host {
 }
 
 impl Host {
-    /// None where no such host can be made; it is said.
+    /// Creates the host. If that is impossible, records the test as skipped and returns `None`.
     fn new(name: &str, family: Family) -> Option<Self> {
         if !lab_is_possible(&format!("a host that lacks something: {name}")) {
             return None;
@@ -43,7 +43,7 @@ impl Host {
         ip(&[&arguments[..], if network == 64 { &["nodad"] } else { &[] }].concat());
     }
 
-    /// A command on this host, without some of root's capabilities.
+    /// Builds a command for this host, without some of root's capabilities.
     fn command(&self, without: &[&str], arguments: &[&str]) -> Command {
         let mut command = Command::new("ip");
         command.args(["netns", "exec", &self.namespace]);
@@ -56,7 +56,7 @@ impl Host {
         command
     }
 
-    /// Tries to run the node; it must end by itself.
+    /// Runs the node, which is expected to exit unprompted.
     fn run(&mut self, without: &[&str]) -> Said {
         let config = self.node.path("node.toml").display().to_string();
         let program = program().display().to_string();
@@ -79,7 +79,7 @@ impl Host {
         }
     }
 
-    /// The floating address is on no interface, and there is no rule of anybody's.
+    /// Asserts that the floating IP is not assigned and the rule set is empty.
     #[track_caller]
     fn is_untouched(&self) {
         let floating = self.node.layout.floating.ip().to_string();
@@ -140,7 +140,7 @@ fn capabilities_that_are_missing() {
     }
 }
 
-/// Another host of the network has the address: `check` names it, and changes nothing.
+/// Another host in the network has the address: `check` names it, and makes no changes.
 #[test]
 fn an_address_that_another_host_has() {
     for family in [Family::Ipv4, Family::Ipv6] {

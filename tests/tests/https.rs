@@ -1,4 +1,4 @@
-//! HTTPS from outside: certificates, and a session that is resumed with the node that took the address over.
+//! HTTPS end to end: certificates, and session resumption after a takeover.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -25,7 +25,7 @@ fn trusting(ca: &Path) -> Arc<ClientConfig> {
     Arc::new(builder.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// One request on a connection of its own: the handshake's kind, and the answer.
+/// Sends one request on a new connection. Returns the kind of handshake and the response.
 fn ask(to: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<(HandshakeKind, String)> {
     let stream = TcpStream::connect_timeout(&to, Duration::from_secs(2))?;
     stream.set_read_timeout(Some(Duration::from_secs(5)))?;
@@ -39,7 +39,7 @@ fn ask(to: SocketAddr, config: &Arc<ClientConfig>) -> io::Result<(HandshakeKind,
     Ok((kind, answer))
 }
 
-/// The first good answer.
+/// Retries until a request succeeds.
 fn ask_until_answered(to: SocketAddr, config: &Arc<ClientConfig>) -> (HandshakeKind, String) {
     retry("an answer", SOON, || match ask(to, config) {
         Ok((kind, answer)) if answer.starts_with("HTTP/1.1 200 ") => Ok((kind, answer)),
@@ -61,7 +61,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     let config = trusting(&root.join("ca.pem"));
     let at = SocketAddr::new(lab.cluster.layout().floating.ip(), HTTPS_PORT);
 
-    // Keys of tickets are agreed on soon after the start; until then each handshake is a full one.
+    // Ticket keys are committed soon after the start; until then every handshake is a full one.
     wait_until("a resumed session", SOON, || ask_until_answered(at, &config).0 == HandshakeKind::Resumed);
     let first = owner(&lab.wait("an owner", SOON, |status| owner(status).is_some())).unwrap();
     lab.cluster.kill_all(&[ProcessName::Node(first.parse().unwrap())]).await.unwrap();
@@ -71,7 +71,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     assert_eq!(kind, HandshakeKind::Resumed, "the ticket of one node is good with another");
     lab.start_missing();
 
-    // One that makes no sense changes nothing; a new one is served without anything being started anew.
+    // An invalid certificate is ignored, and a new one is served without a restart.
     let (chain, key) = (root.join("tls.pem"), root.join("tls.key"));
     fs::write(&chain, "nonsense").unwrap();
     let holder = owner(&lab.status().unwrap()).unwrap();
@@ -97,7 +97,7 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
     lab.wait("every node is able again", SOON, |status| unable(status).is_empty());
     ask_until_answered(at, &trusting(&chain));
 
-    // No secret is shown to anybody.
+    // The status contains no secrets.
     let said = lab.ask(&["status", "--json"]);
     assert!(!said.out.contains("secret") && !said.out.contains("ticket"), "{}", said.out);
     lab.cluster.stop().await;
@@ -109,7 +109,7 @@ async fn what_the_specification_was_before_is_listed_and_comes_back() {
     let agreed = lab.ask(&["spec", "show"]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("cluster.toml");
-    // What is shown is what can be applied.
+    // The output of `spec show` can be applied.
     fs::write(&file, &agreed.out).unwrap();
     let name = file.display().to_string();
     assert!(lab.ask(&["apply", &name]).out.contains("nothing changes"), "{agreed:?}");

@@ -1,5 +1,5 @@
-//! kill -9 of any process, or of all at once, again and again, with commands under way: it always comes back with the
-//! same state, and no acknowledged command is lost.
+//! Repeated kill -9 of some or all processes, with commands in flight. The cluster always recovers the same
+//! state, and loses no acknowledged command.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use twinsite_testbed::layout::Store;
 use twinsite_testbed::process::{Launcher, ProcessName};
 use twinsite_tests::{Lab, count, left_out, owner};
 
-/// How long a cluster may take to come back from anything.
+/// Timeout for the cluster to recover.
 const BACK: Duration = Duration::from_secs(30);
 /// The longest time from the first command of a round to the kill.
 const KILL_WITHIN_MS: u64 = 80;
@@ -41,7 +41,7 @@ async fn kill_again_and_again(store: Store, seed: u64) {
         upstreams.into_iter().map(|upstream| (upstream, Drain::default())).collect();
     for round in 0..count("TWINSITE_KILLS", 6) {
         let before = state(&client).await;
-        // Every fifth time all at once and in peace, so that the whole state must come back as it was.
+        // Every fifth round kills all processes with no commands in flight, so the whole state must come back unchanged.
         let quiet = round % 5 == 4;
         let stop = Arc::new(AtomicBool::new(false));
         let commands = if quiet { Vec::new() } else { ask_on(&client, &drains, &stop) };
@@ -82,16 +82,16 @@ async fn kill_again_and_again(store: Store, seed: u64) {
     lab.cluster.stop().await;
 }
 
-/// What was said of one upstream.
+/// The drain commands sent for one upstream.
 #[derive(Debug, Clone, Copy, Default)]
 struct Drain {
     /// The last command that was acknowledged.
     acknowledged: bool,
-    /// A later one that may or may not have been carried out.
+    /// A later command whose outcome is unknown.
     unanswered: Option<bool>,
 }
 
-/// Drains and undrains every upstream, each in turn with itself, until told to stop or refused.
+/// Toggles the drain of every upstream, one command at a time each, until stopped or a command fails.
 fn ask_on(
     client: &Client,
     drains: &BTreeMap<UpstreamName, Drain>,
@@ -115,7 +115,7 @@ fn ask_on(
     commands.collect()
 }
 
-/// The state, as soon as a quorum can tell it.
+/// Returns the state as soon as a quorum is available.
 async fn state(client: &Client) -> v1::State {
     let deadline = tokio::time::Instant::now() + BACK;
     loop {
@@ -135,7 +135,7 @@ fn victims(lab: &Lab, all: bool, random: &mut fastrand::Rng) -> Vec<ProcessName>
     victims
 }
 
-/// All of the state that only commands of people change: not what is observed, who owns, and what follows from a kill.
+/// Returns the part of the state that only operator commands change, without observations, owners and effects of a kill.
 fn lasting(state: &v1::State) -> v1::State {
     let mut lasting = state.clone();
     (lasting.revision, lasting.wall_ms) = (0, 0);
@@ -167,7 +167,7 @@ fn without_drains(mut state: v1::State) -> v1::State {
     state
 }
 
-/// What a kill may change only forwards: revision, tokens, and the history, which keeps what it held.
+/// Asserts that revision and tokens never decrease, and that the history keeps its entries.
 fn assert_grown(before: &v1::State, after: &v1::State, what: &str) {
     assert!(
         after.revision >= before.revision,

@@ -1,4 +1,4 @@
-//! The lab, from outside: a cluster on a network of its own, with a floating IP on real interfaces.
+//! The lab end to end: a cluster on a private network, with a floating IP on real interfaces.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -15,8 +15,8 @@ fn exercise(name: &str) -> Said {
     run(&["demo", "--lab", "--embedded", "--json", "--exercise", name])
 }
 
-/// What is seen of an address that moves between real interfaces. The exercises' own limits are for loopback, where who
-/// comes while nobody listens is told so; on a network that one hears nothing, and its kernel asks again after a second.
+/// An address moves between real interfaces. The scenarios' limits assume loopback, where a client is refused
+/// during the gap. On a network the client gets no response, and its kernel retries after a second.
 #[test]
 fn an_address_moves_between_hosts() {
     if !lab_is_possible("a floating IP in a lab") {
@@ -34,7 +34,7 @@ fn an_address_moves_between_hosts() {
         assert_ne!(run["owner_before"], run["owner_after"], "{name}: {report:#}");
         let gap = run["gap_ms"]["http"].as_u64().unwrap();
         assert!(gap < 5_000, "{name}: {report:#}");
-        // Every host that serves was asked, and both owners answered, one after the other.
+        // Every serving host was probed, and both owners answered in turn.
         let hosts = run["answering"]["hosts"].as_array().unwrap();
         assert!(hosts.iter().all(|host| host["probes"].as_u64() > Some(100)), "{name}: {report:#}");
         for owner in [&run["owner_before"], &run["owner_after"]] {
@@ -45,7 +45,7 @@ fn an_address_moves_between_hosts() {
     }
 }
 
-/// The kernel is asked without the program `nft`: it need not be there.
+/// twinsite uses netlink directly, so `nft` need not be installed.
 #[test]
 fn no_program_of_nftables_is_needed() {
     if !lab_is_possible("a lab without `nft`") {
@@ -68,7 +68,7 @@ fn no_program_of_nftables_is_needed() {
     assert!(run["owner_after"].is_string() && run["owner_before"] != run["owner_after"], "{report:#}");
 }
 
-/// One system, one cause, once.
+/// Runs the comparison once, for one system and one cause.
 fn compared(system: &str, cause: &str) -> serde_json::Value {
     let said = run(&["compare-failover", "--runs", "1", "--system", system, "--cause", cause]);
     assert_eq!(said.code, 0, "{said:?}");
@@ -78,8 +78,8 @@ fn compared(system: &str, cause: &str) -> serde_json::Value {
     cell.clone()
 }
 
-/// What `cargo xtask bench failover` does, once for each kind of system. A killed keepalived leaves its address behind,
-/// which the proof that two hosts never answer must find in a system that it is not made for.
+/// Runs `cargo xtask bench failover`'s comparison once for each kind of system. A killed keepalived leaves
+/// its address behind, and the audit for two answering hosts must detect that in a foreign system.
 #[test]
 fn systems_are_compared_and_two_hosts_at_once_are_found_where_they_are() {
     let what = "twinsite beside keepalived";
@@ -95,15 +95,15 @@ fn systems_are_compared_and_two_hosts_at_once_are_found_where_they_are() {
         return;
     }
     let killed = compared("keepalived-100ms", "killed");
-    // From when the other host takes the address until the repair, in a cause of six seconds.
+    // The overlap lasts from the takeover until the repair, in a fault of six seconds.
     assert!(killed["two_hosts_ms"]["max"].as_u64() > Some(1_000), "{killed:#}");
     assert_eq!(killed["trials"][0]["after"].as_array().unwrap().len(), 2, "{killed:#}");
 }
 
-/// As `twinsite help drill run` says.
+/// The exit code documented in `twinsite help drill run`.
 const CODE_DISTURBED: i32 = 5;
 
-/// Whatever becomes of the runner, nothing stays: the next lab takes away what it left.
+/// The next lab removes the leftovers of a killed runner.
 #[test]
 fn a_killed_lab_leaves_nothing_to_the_next_one() {
     if !lab_is_possible("what a killed lab leaves") {
@@ -117,12 +117,12 @@ fn a_killed_lab_leaves_nothing_to_the_next_one() {
     first.wait().unwrap();
     assert!(!lab_namespaces(first.id()).is_empty(), "nobody was there to remove them");
     let said = run(&["demo", "--lab", "--embedded", "--profile", "wan", "--exercise", "leader-lost"]);
-    // Also disturbed by a busy machine: it ran, and this is not about its times.
+    // A disturbed run counts too, because this test is not about timing.
     assert!(matches!(said.code, 0 | CODE_DISTURBED), "{said:?}");
     assert_eq!(lab_namespaces(first.id()), Vec::<String>::new());
     let names =
         fs::read_dir("/run/netns").unwrap().filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    // Labs of processes that live are others' business.
+    // Labs of live processes belong to other tests.
     let is_left = |name: &String| {
         let pid = name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
         pid.is_some_and(|pid| Life::of(pid).is_none())

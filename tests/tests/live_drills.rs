@@ -1,5 +1,4 @@
-//! Drills on a cluster that serves: there and back, refused, ended from another terminal, ended by itself, and left
-//! behind by a runner that died.
+//! Drills on a live cluster: a round trip, refusals, manual and automatic aborts, and a runner that dies.
 
 use serde_json::Value;
 use std::fs;
@@ -11,17 +10,17 @@ use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::Store;
 use twinsite_tests::{Lab, Said, owner, program};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
 
-/// The limits are wide: what is looked at here is not how fast a busy machine is.
+/// Generous limits, because these tests do not measure speed.
 const WIDE: &str = "[observe]\nsettle = \"20s\"\nhold = \"200ms\"\n[limits]\nhttp_gap = \"10s\"\n";
 const THERE: &str = "[[step]]\ndo.switchover = { to = \"other-site\" }\n\
                      [[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"20s\" }\n\
                      [[step]]\ndo.wait = { until = \"moves-ended\", within = \"20s\" }\n";
 const BACK: &str = "[[step]]\ndo.switchover = { to = \"owner-site\" }\n\
                     [[step]]\ndo.wait = { until = \"owner-at-owner-site\", within = \"20s\" }\n";
-/// Something that does not come.
+/// Waits for a condition that never holds.
 const STAY: &str = "[[step]]\ndo.wait = { until = \"owner-at-owner-site\", within = \"50s\" }\n";
 
 fn scenario(lab: &Lab, name: &str, rest: &str) -> String {
@@ -48,7 +47,7 @@ fn is_well(status: &Value) -> bool {
         && status["floating_ips"][0]["agree"] == true
 }
 
-/// Runs a drill. A cluster that has just settled may have an alarm for a moment more, and says so.
+/// Runs a drill. Retries while it is refused for a transient reason, such as an alarm just after start-up.
 fn run(lab: &Lab, arguments: &[&str]) -> Said {
     let deadline = Instant::now() + SOON;
     loop {
@@ -64,7 +63,7 @@ fn run(lab: &Lab, arguments: &[&str]) -> Said {
     }
 }
 
-/// Begins a drill on a node, and leaves it to itself.
+/// Starts a drill on a node in the background.
 fn watch(lab: &Lab, file: &str, on: &str) -> Child {
     let client = lab.cluster.directory().join("client.toml");
     let mut command = Command::new(program());
@@ -108,7 +107,7 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
     let moves = lab.ask(&["events", "--json"]).json();
     assert_eq!(moves.as_array().unwrap().iter().filter(|one| one["kind"] == "switchover").count(), 2);
 
-    // Every node remembers it by itself.
+    // Every node has the drill in its local state.
     let client = lab.client(&lab.cluster.layout().nodes);
     let deadline = Instant::now() + SOON;
     loop {
@@ -165,7 +164,7 @@ async fn what_must_not_be_done_to_people_is_refused_in_one_line() {
     assert_eq!(lab.ask(&["resume"]).code, 0);
     assert_eq!(history(&lab), Vec::<Value>::new(), "nothing of it was begun");
 
-    // A limit that nothing can keep: clients ask every 20 ms.
+    // An impossible limit: clients send a request every 20 ms.
     let before = owner_now(&lab);
     let impossible = WIDE.replace("10s", "1ms");
     let file = scenario(&lab, "impossible", &format!("{THERE}{STAY}{impossible}"));
@@ -211,7 +210,7 @@ async fn a_drill_ends_from_another_terminal_and_without_its_runner() {
     };
     let status = lab.wait("the witness is missed", SOON, unheard);
     assert_eq!(status["drill"]["outcome"], "running", "{status:#}");
-    // Nobody waits for a runner that is not heard.
+    // The abort does not wait for an unreachable runner.
     let stop = lab.ask(&["drill", "abort", "--live", "--reason", "its runner is dead"]);
     assert_eq!(stop.code, 0, "{stop:?}");
     assert_eq!(history(&lab).last().unwrap()["outcome"], "abandoned");

@@ -1,5 +1,5 @@
-//! People who are logged in at a real server of the service's kind (express-session, connect-redis, node-redis without a listener
-//! for errors), whose Redis is killed, frozen, restarted, exchanged and cut off.
+//! Logged-in users of a realistic server (express-session, connect-redis, node-redis without an error
+//! listener). Its Redis is killed, frozen, restarted, switched and cut off.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,12 +11,12 @@ use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
 use twinsite_tests::{Lab, PATIENCE, SocketIo, admitted, count};
 
-/// People at once; each request is two commands or three.
+/// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
-/// The pause between the requests of one.
+/// Pause between one user's requests.
 const PAUSE: Duration = Duration::from_millis(80);
 
-/// The server. It must live to the end.
+/// The login server, which must survive the whole test.
 struct Logins {
     process: Child,
     address: SocketAddr,
@@ -45,12 +45,12 @@ impl Drop for Logins {
     }
 }
 
-/// What a visitor saw.
+/// One visitor's results.
 #[derive(Debug, Default)]
 struct Visits {
     /// When each visit was confirmed, and its number.
     confirmed: Vec<(Instant, u64)>,
-    /// Confirmed visits that the server did not know of later.
+    /// Confirmed visits that the server later forgot.
     forgotten: Vec<Instant>,
     errors: usize,
     longest: Duration,
@@ -81,7 +81,7 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
     seen
 }
 
-/// Status, cookie and body.
+/// Reads a response: status, cookie and body.
 fn answer(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec<u8>) {
     let (mut status, mut cookie, mut length) = (0, None, 0);
     loop {
@@ -159,7 +159,7 @@ async fn people_stay_logged_in_whatever_happens_to_redis() {
     let Some(programs) = SocketIo::installed(what) else { return };
     let Some(mut lab) = Lab::start_with_managed_redis(what).await else { return };
     lab.redis_pair();
-    // On a host without a server, as most are.
+    // Use a host without a Redis server, like most hosts.
     let mut logins = Logins::start(&programs, lab.endpoint("sbg-2"));
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         for fault in [Fault::Killed, Fault::Frozen, Fault::Restarted, Fault::Exchanged, Fault::CutOff] {

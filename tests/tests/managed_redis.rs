@@ -1,5 +1,5 @@
-//! The managed Redis, as meeting servers see it through the endpoints of their hosts: while servers are killed, frozen, exchanged
-//! and cut off, nobody hangs, nothing that was acknowledged is lost without being said, and no two servers are ever used at once.
+//! The managed Redis, through the hosts' endpoints, while servers are killed, frozen, switched and cut off.
+//! No command hangs, every lost write is reported, and two servers are never used concurrently.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,13 +13,13 @@ use twinsite_testbed::wan;
 use twinsite_tests::{Lab, PATIENCE, RedisClient, admitted, count, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(20);
-/// What may come on top of the patience of the endpoints.
+/// Tolerance on top of the endpoints' timeout.
 const ON_TOP: Duration = Duration::from_millis(100);
 
 /// Number of the next key. A key of an earlier round would hide a lost write.
 static SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
-/// A write that was acknowledged.
+/// An acknowledged write.
 #[derive(Debug, Clone)]
 struct Written {
     key: String,
@@ -27,14 +27,14 @@ struct Written {
     acknowledged: Instant,
 }
 
-/// A key that was not found, although it had been acknowledged before the question.
+/// A key that was not found, although it was acknowledged before the read.
 #[derive(Debug)]
 struct Missed {
     key: String,
     asked: Instant,
 }
 
-/// Clients on every host that write, and look for what others have written.
+/// Clients on every host that write keys and read each other's.
 struct Clients {
     stop: Arc<AtomicBool>,
     written: Arc<Mutex<Vec<Written>>>,
@@ -60,7 +60,7 @@ impl Clients {
         clients
     }
 
-    /// Gives the longest time that a command took.
+    /// Starts a writer, which returns its longest command latency.
     fn writer(&self, number: usize, endpoint: SocketAddr) -> JoinHandle<Duration> {
         let (stop, written, errors) =
             (Arc::clone(&self.stop), Arc::clone(&self.written), Arc::clone(&self.errors));
@@ -104,8 +104,8 @@ impl Clients {
         })
     }
 
-    /// Ends the clients, looks for everything that was written, and says how much is lost: nothing but what the last change of the
-    /// primary admits.
+    /// Stops the clients, reads back every write, and returns the number lost. Asserts that the changes of
+    /// primary reported those losses.
     fn end(self, lab: &Lab, endpoint: SocketAddr) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
@@ -138,7 +138,7 @@ impl Clients {
                 "{missed:?} is there, so another server was asked than the one that had it"
             );
         }
-        // What one server lost is the end of what it did. Had it done something after another one did, both were used.
+        // A server loses only its last writes. A lost write after another server's kept write shows that both were in use.
         for (first, write) in lost.iter().flat_map(|first| kept.iter().map(move |write| (first, write))) {
             let of_other = write.began > first.acknowledged;
             let later = lost.iter().find(|later| of_other && later.began > write.acknowledged);
@@ -148,7 +148,7 @@ impl Clients {
     }
 }
 
-/// The answer of an endpoint, which never closes the connection.
+/// Returns the response of an endpoint, which never closes the connection.
 fn ask(client: &mut RedisClient, words: &[&str]) -> String {
     client.ask(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
 }
@@ -239,7 +239,7 @@ async fn a_planned_change_of_the_primary_redis_loses_nothing() {
     }
 }
 
-/// Cuts a site off, or joins it again.
+/// Disconnects or reconnects a site.
 fn cut_off(lab: &Lab, site: &SiteName, cut: bool) {
     for other in lab.cluster.layout().sites.iter().filter(|other| *other != site) {
         let shape = wan::Shape { cut, ..wan::Shape::default() };
@@ -248,7 +248,7 @@ fn cut_off(lab: &Lab, site: &SiteName, cut: bool) {
     }
 }
 
-/// An endpoint without its node asks all other nodes in turn.
+/// An endpoint without its node queries all other nodes in turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
     let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };

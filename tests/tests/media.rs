@@ -1,5 +1,4 @@
-//! Media through a floating IP: from a client on a network of its own to the instance whose ports they are, wherever that runs
-//! and whoever holds the address.
+//! Media through a floating IP reaches the instance that owns the port, on any host and through any owner.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -20,7 +19,7 @@ impl Cluster {
         self.0.ask(&["apply", file.to_str().unwrap()]).assert_success();
     }
 
-    /// Answers at every port of an instance that is asked: with its name to clients, and as its config.js does to nodes.
+    /// Responds on an instance's ports with its name: to clients, and to the nodes' probes as config.js would.
     fn receive_media(&self, upstream: &UpstreamName, ports: [u16; 2]) {
         for port in ports {
             let name = upstream.to_string();
@@ -36,7 +35,7 @@ impl Cluster {
         }
     }
 
-    /// Who answers a client at a port of the floating IP.
+    /// Returns the instance that responds to a client at a port of the floating IP.
     fn answer(&self, to: SocketAddr) -> Option<String> {
         in_namespace(&self.0.namespace("clients"), move || {
             let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
@@ -49,7 +48,7 @@ impl Cluster {
         })
     }
 
-    /// Every instance gets what is meant for it, and the nodes of the other sites have found so too.
+    /// Asserts that every instance receives its media, and that the other sites' probes confirm it.
     #[track_caller]
     fn media_arrives(&self, when: &str, floating: IpAddr, plan: &MediaPlan) {
         for (upstream, ports) in plan.iter() {
@@ -89,7 +88,7 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     assert_eq!(cluster.answer(to), None, "nobody has asked for it yet");
     let nodes: Vec<_> = spec.nodes.iter().filter(|node| node.kind.may_own()).collect();
     for node in &nodes {
-        // What `twinsite render systemd` has an operator write into sysctl.d.
+        // The setting that `twinsite render systemd` asks operators to put in sysctl.d.
         let set = || fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
         in_namespace(&lab.namespace(node.name.as_str()), set);
     }

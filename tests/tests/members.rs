@@ -1,4 +1,4 @@
-//! Members that go: never the quorum with them, and from then on without any right.
+//! Removing members: the quorum always survives, and a removed node loses all access.
 
 use serde_json::Value;
 use std::fs;
@@ -20,7 +20,7 @@ fn members(lab: &Lab) -> Vec<Value> {
     if said.code == 0 { said.json().as_array().unwrap().clone() } else { Vec::new() }
 }
 
-/// A command with the certificate of a node.
+/// Runs a command with a node's certificate.
 fn ask_as(lab: &Lab, node: &str, arguments: &[&str]) -> Said {
     let folder = lab.cluster.directory();
     let client = fs::read_to_string(folder.join("client.toml")).unwrap();
@@ -55,7 +55,7 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     let log = fs::read_to_string(lab.cluster.log(&Lab::node(&name("gra-2")))).unwrap();
     assert!(log.contains("removed from the cluster: stop this node"), "{log}");
 
-    // One of the four that are left is lost. Two may go, and no third one.
+    // One of the four remaining nodes is lost. Only removals that keep a quorum are allowed.
     lab.cluster.kill(&Lab::node(&name("sbg-2"))).await.unwrap();
     wait_until("sbg-2 is not heard", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
@@ -66,7 +66,7 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
     refused.assert_one_line(&["sbg-1 cannot be removed", "lose its quorum", "Not heard: sbg-2"]);
     lab.ask(&["members", "remove", "sbg-2"]).assert_success();
 
-    // The owner of the address, which leads, too.
+    // Remove the address's owner, which is also the leader.
     let status = lab.wait("an owner", SOON, |status| owner(status).is_some());
     let gone = owner(&status).unwrap();
     lab.ask(&["members", "lead", &gone]);
@@ -95,7 +95,7 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
     wait_until("all certificates are reported", SOON, || serial("wit-1").is_some());
     let serial = serial("wit-1").unwrap();
     lab.ask(&["certificates", "withdraw", &serial]).assert_one_line(&["wit-1 uses this certificate now"]);
-    // Not before every node has reported that it reads the format.
+    // Succeeds only after every node has reported support for the format.
     wait_until("the withdrawal", SOON, || {
         lab.ask(&["certificates", "withdraw", &serial, "--force", "--reason", "a test"]).code == 0
     });

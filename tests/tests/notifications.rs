@@ -1,4 +1,4 @@
-//! Notifications over HTTPS, with the authorities of the host.
+//! Notifications over HTTPS, with the host's CA certificates.
 
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};

@@ -1,5 +1,4 @@
-//! More than a node can serve, and more than it has descriptors for. One node by itself, with one upstream that takes its
-//! time for every answer.
+//! A single node with more clients than it can serve or has descriptors for. Its one upstream is slow.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -23,13 +22,13 @@ use twinsite_testbed::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
 use twinsite_tests::{LoneNode, Said, count, metric, program, run};
 
 const SOON: Duration = Duration::from_secs(20);
-/// What the upstream takes for an answer.
+/// The upstream's response time.
 const WORK: Duration = Duration::from_millis(100);
-/// How long a client waits.
+/// The clients' timeout.
 const PATIENCE: Duration = Duration::from_secs(5);
 const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nHost: meet.example.org\r\n\r\n";
 
-/// A node with its guardian. Both end with this.
+/// A node with its guardian. Both stop on drop.
 struct Node {
     files: LoneNode,
     guardian: Child,
@@ -38,18 +37,18 @@ struct Node {
     metrics: SocketAddr,
 }
 
-/// What came of one client.
+/// The outcome for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Got {
     Answer(u16),
-    /// The end, without a word.
+    /// The connection closed without a response.
     Silence,
-    /// Nothing, for as long as it waited.
+    /// The client timed out.
     Nothing,
 }
 
 impl Node {
-    /// Starts it, with so many descriptors, and waits until it serves.
+    /// Starts a node with this descriptor limit, and waits until it serves.
     async fn start(descriptors: u64, connections_max: u32) -> Self {
         let files = LoneNode::single(Profile::Wan);
         tokio::spawn(work_slowly(TcpListener::bind(files.layout.instances[0].address).await.unwrap()));
@@ -74,7 +73,7 @@ impl Node {
         this
     }
 
-    /// One of the addresses that clients come from: one alone would run out of ports.
+    /// Returns one of several client addresses, because a single one would run out of ports.
     fn client(&self, number: usize) -> IpAddr {
         self.files.layout.client(number % 50)
     }
@@ -95,19 +94,19 @@ impl Node {
         metric(self.metrics, name).unwrap_or_default()
     }
 
-    /// What an operator is told.
+    /// Runs `status` as an operator.
     fn status(&self) -> Said {
         run(&["status", "--json", "--client", &self.files.path("client.toml").display().to_string()])
     }
 
-    /// A line of what the kernel says of the process, in kB.
+    /// Returns a value from `/proc/PID/status`, in kB.
     fn memory(&self, line: &str) -> u64 {
         let status = fs::read_to_string(format!("/proc/{}/status", self.process.id())).unwrap();
         let line = status.lines().find_map(|text| text.strip_prefix(line)).unwrap();
         line.trim_matches([':', ' ', '\t', 'k', 'B']).parse().unwrap()
     }
 
-    /// The time that it has been on processors.
+    /// Returns the process's CPU time.
     fn on_processor(&self) -> Duration {
         let threads = fs::read_dir(format!("/proc/{}/task", self.process.id())).unwrap();
         let times = threads.filter_map(|thread| {
@@ -117,14 +116,14 @@ impl Node {
         Duration::from_nanos(times.sum())
     }
 
-    /// How much of the time to come it is on them.
+    /// Returns the CPU time that the process uses during the next `time`.
     async fn busy_for(&self, time: Duration) -> Duration {
         let before = self.on_processor();
         sleep(time).await;
         self.on_processor().saturating_sub(before)
     }
 
-    /// Changes how many descriptors it may have; returns what it could before.
+    /// Sets the descriptor limit, and returns the previous one.
     fn set_descriptors(&self, limit: Rlimit) -> Rlimit {
         prlimit(Some(Pid::from_child(&self.process)), Resource::Nofile, limit).unwrap()
     }
@@ -139,7 +138,7 @@ impl Drop for Node {
     }
 }
 
-/// Answers every request after [`WORK`], however many there are at a time.
+/// Responds to every request after [`WORK`], with unlimited concurrency.
 async fn work_slowly(listener: TcpListener) {
     loop {
         let (mut stream, _) = listener.accept().await.unwrap();
@@ -154,7 +153,7 @@ async fn work_slowly(listener: TcpListener) {
     }
 }
 
-/// A head, and whatever came with it.
+/// Reads an HTTP head, with any data that arrives with it.
 async fn read_head(stream: &mut TcpStream) -> Option<Vec<u8>> {
     let (mut head, mut bytes) = (Vec::new(), [0; 4_096]);
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
@@ -170,7 +169,7 @@ async fn connect(to: SocketAddr, from: IpAddr) -> Option<TcpStream> {
     timeout(PATIENCE, socket.connect(to)).await.ok()?.ok()
 }
 
-/// One request on this connection; also the whole head of the answer.
+/// Sends one request on this connection. Returns the outcome and the response head.
 async fn ask_on(stream: &mut TcpStream) -> (Got, String) {
     let exchange = async {
         stream.write_all(REQUEST).await.ok()?;
@@ -187,7 +186,7 @@ async fn ask_on(stream: &mut TcpStream) -> (Got, String) {
     }
 }
 
-/// One request on a connection of its own.
+/// Sends one request on a new connection.
 async fn ask(to: SocketAddr, from: IpAddr) -> (Got, String) {
     match connect(to, from).await {
         Some(mut stream) => ask_on(&mut stream).await,
@@ -195,7 +194,7 @@ async fn ask(to: SocketAddr, from: IpAddr) -> (Got, String) {
     }
 }
 
-/// So many new clients in each second, however slowly those before them are answered.
+/// Starts new clients at a fixed rate, regardless of the response times.
 async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(Got, Duration)> {
     const TICKS: usize = 200;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / TICKS as u32);
@@ -214,7 +213,7 @@ async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(Got, Dur
     clients.join_all().await
 }
 
-/// Those who got this: how many, and how long half and nearly all of them waited.
+/// Returns count, median and 99th percentile of the latencies with this outcome.
 fn waited(of: &[(Got, Duration)], wanted: Got) -> (usize, Duration, Duration) {
     let mut times: Vec<_> = of.iter().filter(|(got, _)| *got == wanted).map(|(_, took)| *took).collect();
     times.sort_unstable();
@@ -222,7 +221,7 @@ fn waited(of: &[(Got, Duration)], wanted: Got) -> (usize, Duration, Duration) {
     (times.len(), at(50), at(99))
 }
 
-/// Keeps what was measured, where `cargo xtask accept` looks for it.
+/// Records measurements for `cargo xtask accept`.
 fn note(numbers: &Value) {
     println!("{numbers}");
     let Some(path) = std::env::var_os("TWINSITE_MEASURED") else { return };
@@ -230,13 +229,13 @@ fn note(numbers: &Value) {
     writeln!(file, "{numbers}").unwrap();
 }
 
-/// Everything is bounded by what is allowed, whoever is served is served as always, and the others soon know.
+/// Resource use stays within its limits, admitted clients are served as usual, and the others are rejected quickly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn ten_times_as_many_clients_as_there_is_room_for() {
     const ROOM: u32 = 20;
-    /// With 4,096 descriptors.
+    /// Number of concurrent overload responses with 4,096 descriptors.
     const GOODBYES: u32 = 256;
-    /// A head may be as long, by default.
+    /// The default size limit of a request head.
     const KB_EACH: u64 = 64;
     let node = Node::start(4_096, ROOM).await;
     let seconds = count("TWINSITE_OVERLOAD_SECONDS", 4);
@@ -268,7 +267,7 @@ async fn ten_times_as_many_clients_as_there_is_room_for() {
     node.until("nothing is left of it", async || node.metric("twinsite_proxy_open_connections") == 0.0).await;
 }
 
-/// Clients who say nothing hold all that they can get. What the node needs for itself is not among it.
+/// Idle clients hold as many descriptors as they can get, but the node keeps its own reserve.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_leave_descriptors_to_the_node() {
     const DESCRIPTORS: u64 = 400;
@@ -277,7 +276,7 @@ async fn clients_leave_descriptors_to_the_node() {
     for number in 0..DESCRIPTORS as usize * 2 {
         held.push(connect(node.own, node.client(number)).await);
     }
-    // A quarter is the node's, and a client needs two.
+    // A quarter is reserved for the node, and a client needs two.
     let clients = (DESCRIPTORS - DESCRIPTORS / 4) / 2;
     node.until("as many as there is room for are served, and the others have been sent away", async || {
         (node.metric("twinsite_proxy_open_connections") - clients as f64).abs() < 0.5
@@ -301,7 +300,7 @@ async fn clients_leave_descriptors_to_the_node() {
         .await;
 }
 
-/// Something else has used up the very last one: nothing turns in circles, and all goes on when there are some again.
+/// With no descriptor left the node does not spin, and it recovers when descriptors are available again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn clients_wait_when_no_descriptor_is_left() {
     let mut node = Node::start(400, 10_000).await;

@@ -1,5 +1,5 @@
-//! The Debian package: packed, checked by lintian, installed on a small Debian under a systemd of its own, run there as an
-//! operator would, upgraded, and taken away without a trace.
+//! The Debian package: built, checked by lintian, and installed in a small Debian container with systemd. It
+//! is then run as an operator would, upgraded, and purged without a trace.
 
 use std::collections::HashSet;
 use std::fs;
@@ -51,7 +51,7 @@ path = "/*"
 store = "embedded"
 "#;
 
-/// As root types commands on a host.
+/// The client file with which root runs commands on a host.
 const CLIENT: &str = r#"
 cluster = "meet"
 endpoints = ["10.1.0.1:7101"]
@@ -68,15 +68,15 @@ const DEMO: &str = "twinsite demo --profile wan > /tmp/demo.log & \
                     twinsite switchover --to sbg; moved=$?; kill $!; wait; exit $moved";
 
 const SERVICES: [&str; 2] = ["twinsite-guardian", "twinsite-node"];
-/// For who has the cluster manage a Redis.
+/// The service for clusters with a managed Redis.
 const REDIS_ENDPOINT: &str = "twinsite-redis-endpoint";
-/// `systemd-analyze security`: a tenth is its unit.
+/// Limit for `systemd-analyze security`, in tenths.
 const EXPOSURE_MAX: &str = "30";
-/// Every file there is, but for what is made anew with each start.
+/// Lists all files, except those recreated at each boot.
 const FILES: &str = "find / -xdev \\( -path /proc -o -path /run -o -path /tmp -o -path /mnt -o -path /sys -o -path /dev \
                      -o -path /var/log/journal \\) -prune -o -print | sort";
 
-/// Packs the program that the other tests run, once for all tests of a run. Copies the package to a folder.
+/// Packages the program under test, once per test run, and copies the package to a folder.
 pub(crate) fn pack(to: &Path) -> PathBuf {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("package");
     let lock = fs::File::create(folder.with_extension("lock")).unwrap();
@@ -94,7 +94,7 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
     fs::copy(package, &copy).map(|_| copy).unwrap()
 }
 
-/// What an operator writes, beside the example.
+/// Writes the files that an operator adds to the example.
 fn write_configuration(folder: &Path) {
     let cluster = ClusterName::new("meet").unwrap();
     let authority = Authority::new(&cluster).unwrap();
@@ -191,7 +191,7 @@ fn installed_without_a_start(machine: &Machine, package: &str) {
     assert!(said.contains("nothing runs yet"), "{said}");
     for service in SERVICES.into_iter().chain([REDIS_ENDPOINT]) {
         assert_eq!(machine.run(&format!("systemctl is-enabled {service}")).out.trim(), "disabled");
-        // Started without a configuration it does nothing, and is no failure.
+        // Without a configuration the service stays inactive, and does not fail.
         machine.must(&format!("systemctl start {service}"));
         assert_eq!(machine.run(&format!("systemctl is-active {service}")).out.trim(), "inactive");
         let verified = machine.run(&format!("systemd-analyze verify --man=no {service}.service"));
@@ -220,7 +220,7 @@ fn configured_and_started(machine: &Machine) {
     assert!(closed.code == 1 && closed.out.contains("chmod g+rx /etc/twinsite"), "{closed:?}");
     machine.must("chmod 750 /etc/twinsite && twinsite check --config /etc/twinsite/node.toml");
     machine.must("systemctl enable --now twinsite-guardian twinsite-node");
-    // A meeting instance is somebody else, and reads what it is to announce.
+    // A meeting instance runs as another user, and must be able to read its announcement.
     machine.must(
         "systemd-run --unit=meet --property=DynamicUser=yes twinsite meeting-instance --listen 10.1.0.1:3443 \
          --name gra-meet-1 --announced-file /run/twinsite/announced/gra-meet-1",
@@ -230,7 +230,8 @@ fn configured_and_started(machine: &Machine) {
     assert_eq!(announced, "192.0.2.10");
 }
 
-/// Of every user, at the socket as at the port; and the socket's folder stays for containers that have it mounted.
+/// Every user can reach the Redis endpoint, by socket and by port. The socket's folder persists for
+/// containers that mount it.
 fn is_the_redis_of_the_host(machine: &Machine) {
     machine.must("cp --archive /etc/twinsite /var/tmp/before");
     for (file, lines) in [
@@ -250,7 +251,7 @@ fn is_the_redis_of_the_host(machine: &Machine) {
     machine.must("cp --archive /var/tmp/before/*.toml /etc/twinsite && rm --recursive /var/tmp/before");
 }
 
-/// Without being root: the port, the address on the interface and its rules are by capabilities.
+/// The node is not root: capabilities grant the port, the address and its rules.
 fn holds_the_address(machine: &Machine) {
     let status = "twinsite status --json | tr --delete ' \\n' | grep --quiet";
     machine.wait(&format!("{status} '\"quorum\":true'"));
@@ -297,7 +298,7 @@ fn removed_and_purged(machine: &Machine, before: &str) {
     machine.must("test -e /etc/twinsite/node.toml && test -e /var/lib/twinsite/lives");
     machine.must("dpkg --purge twinsite");
     let after = machine.must(FILES);
-    // System users stay, because their files may be anywhere. So does the log of dpkg.
+    // System users remain, because their files may be anywhere. So does dpkg's log.
     let kept = ["/etc/group-", "/etc/gshadow-", "/etc/passwd-", "/etc/shadow-", "/var/log/dpkg.log"];
     let known: HashSet<_> = before.lines().chain(kept).collect();
     let left: Vec<_> = after.lines().filter(|file| !known.contains(file)).collect();

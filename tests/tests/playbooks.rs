@@ -1,5 +1,5 @@
-//! The playbooks, with the inventory and the cluster that are shipped as examples: five bare machines become a cluster, which is
-//! then upgraded node by node while somebody uses it.
+//! The playbooks with the example inventory and cluster: five bare machines become a cluster, which is
+//! upgraded node by node under load.
 
 use std::fs;
 use std::io::{self, Read, Write};
@@ -51,7 +51,7 @@ fn the_playbooks_are_well_formed() {
     }
 }
 
-/// The machines on one switch, which is a network namespace.
+/// The machines on one switch, which runs in a network namespace.
 struct Network {
     machines: Vec<(&'static str, Machine)>,
     switch: String,
@@ -106,7 +106,7 @@ fn ip(arguments: &[&str]) {
     assert_eq!(said.code, 0, "{arguments:?}: {said:?}");
 }
 
-/// What operators put beside the playbooks.
+/// Writes the files that operators put beside the playbooks.
 fn write_files(shared: &Path) {
     let package = crate::package::pack(shared);
     fs::rename(package, shared.join("twinsite.deb")).unwrap();
@@ -123,14 +123,14 @@ fn write_files(shared: &Path) {
     }
     fs::write(shared.join("credentials/ca.pem"), authority.pem()).unwrap();
 
-    // In place of ssh, whose last two arguments are the host and the command: the way into a machine without a server.
+    // Replaces ssh, whose last two arguments are the host and the command, because the machines run no SSH server.
     let enter = "#!/bin/sh\nfor argument; do host=$command; command=$argument; done\n\
                  exec nsenter --target \"$(cat \"$(dirname \"$0\")/$host\")\" --all -- /bin/sh -c \"$command\"\n";
     fs::write(shared.join("enter"), enter).unwrap();
     fs::set_permissions(shared.join("enter"), fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// Plays one of the playbooks to its end.
+/// Runs a playbook to completion.
 #[track_caller]
 fn play(playbook: &str, shared: &Path) -> Said {
     let path = |file: &str| shared.join(file).display().to_string();
@@ -159,7 +159,7 @@ fn play(playbook: &str, shared: &Path) -> Said {
     said
 }
 
-/// One request on a connection of its own through the floating IP.
+/// Sends one request through the floating IP on a new connection.
 fn ask() -> io::Result<String> {
     let address: SocketAddr = format!("{FLOATING}:80").parse().map_err(io::Error::other)?;
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2))?;

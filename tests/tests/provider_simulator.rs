@@ -1,4 +1,4 @@
-//! `twinsite simulate-provider`, from outside: started as a person does, looked at, troubled, and ended.
+//! `twinsite simulate-provider` end to end: starting it, querying it, injecting faults, and stopping it.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -8,14 +8,14 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use twinsite_tests::{Said, program, run, wait_until};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
 
-/// A simulator of this test. It goes with it.
+/// A simulator process, killed on drop.
 struct Simulator {
     process: Child,
     folder: tempfile::TempDir,
-    /// The line of JSON that it began with.
+    /// Its first output line, as JSON.
     said: Value,
 }
 
@@ -109,7 +109,7 @@ fn the_configuration_that_is_printed_is_good_and_a_wrong_one_is_explained() {
     let directory = folder.path().to_str().unwrap();
     let start = |file: &Path| {
         let file = file.to_str().unwrap();
-        // Nobody can listen there, so it ends by itself.
+        // The address cannot be bound, so the simulator exits.
         run(&[
             "simulate-provider",
             "--directory",

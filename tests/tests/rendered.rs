@@ -1,4 +1,4 @@
-//! What `twinsite render` prints is taken by the programs that it is for.
+//! The output of `twinsite render` is accepted by the programs it is meant for.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -22,7 +22,7 @@ fn feed(command: &mut Command, text: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// On a host of its own. Loaded twice, as after a change.
+/// Loads the rules twice in a private namespace, as after a change.
 #[test]
 fn a_firewall_is_loaded_and_loaded_again() {
     let namespace = format!("twrender{}", std::process::id());
@@ -94,7 +94,7 @@ fn node_reads_the_configuration_of_a_meeting_server() {
     assert_eq!(config["mediasoup"]["router"]["mediaCodecs"].as_array().unwrap().len(), 5);
 }
 
-/// As a reader sees it: a command of the examples can be copied.
+/// The examples in the rendered page can be copied as commands.
 #[test]
 fn a_man_page_shows_its_examples_as_they_are_typed() {
     if Command::new("groff").arg("--version").output().is_err() {

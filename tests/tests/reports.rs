@@ -1,4 +1,4 @@
-//! What nobody planned is reported by itself, by every node that is left, and is in the ledger.
+//! Every surviving node automatically reports an unplanned failover, which also enters the failover statistics.
 
 use serde_json::Value;
 use std::fs;
@@ -8,15 +8,15 @@ use twinsite_model::{NodeName, Profile};
 use twinsite_testbed::layout::Store;
 use twinsite_tests::{Lab, owner, retry};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
 
-/// The reports of a node, by what they are about.
+/// Returns a node's reports with their folders.
 fn reports(lab: &Lab, node: &NodeName) -> Vec<(PathBuf, Value)> {
     let folder = lab.cluster.directory().join(node.as_str()).join("data/reports");
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let report = |entry: fs::DirEntry| {
-        // One that is being written is not there yet under its name.
+        // A report that is still being written does not have its final name yet.
         let text = fs::read_to_string(entry.path().join("report.json")).ok()?;
         Some((entry.path(), serde_json::from_str(&text).unwrap()))
     };

@@ -20,7 +20,7 @@ fn rooms_stay_whole(exercise: &[&str]) {
     let rounds = count("TWINSITE_ROUNDS", 1).to_string();
     let report = run_for_long(&[&["demo", "--json", "--runs", &rounds, "--exercise"], exercise].concat());
     assert_eq!(report["audit"]["split_rooms"], 0, "{report:#}");
-    // Also on a machine that stood still: an owner that loses its lease to that splits no room either.
+    // A stalled machine is acceptable: an owner that loses its lease to a stall must not split a room either.
     assert!(report["verdict"] == "pass" || report["verdict"] == "disturbed", "{report:#}");
 }
 

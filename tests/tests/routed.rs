@@ -1,5 +1,5 @@
-//! An address that a provider routes, from outside: in a lab whose clients have a routing table that says where the address
-//! is, and a program of the operators' that changes it, slowly, as providers do.
+//! A routed address end to end. The routing table of the lab's clients locates the address, and an operator's
+//! program changes it slowly, like a provider.
 
 use serde_json::Value;
 use std::fs;
@@ -16,7 +16,7 @@ use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
 use twinsite_tests::{StandingLab, in_namespace, lab_is_possible, retry};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(60);
 const ADDRESS: &str = "198.51.100.7";
 
@@ -29,7 +29,7 @@ fn wait_for_address(lab: &StandingLab, what: &str, wanted: impl Fn(&Value) -> bo
     find(&lab.wait(what, |status| find(status).is_some())).unwrap()
 }
 
-/// The provider: a program takes calls, and this thread carries them out, a second later, where the clients are.
+/// A fake provider: a script accepts calls, and a thread applies them a second later in the clients' namespace.
 struct Provider {
     program: PathBuf,
     over: Arc<AtomicBool>,
@@ -82,7 +82,7 @@ impl Drop for Provider {
     }
 }
 
-/// Who answers at the address, asked once on a new connection by a client.
+/// Returns the node that responds to a new connection at the address.
 fn who() -> Option<String> {
     let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
@@ -94,7 +94,7 @@ fn who() -> Option<String> {
     Some(body["node"].as_str()?.to_owned())
 }
 
-/// Asks all the time, and says who answered, and how often nobody did.
+/// Probes the address continuously. Reports the nodes that responded, and the number of failed probes.
 struct Client {
     over: Arc<AtomicBool>,
     asks: JoinHandle<(Vec<String>, u32)>,
@@ -127,7 +127,7 @@ impl Client {
     }
 }
 
-/// Adds the address to what is agreed, with the main address of each host as the name of its server.
+/// Adds the address to the specification, with each host's main address as its server name.
 fn add_address(lab: &StandingLab) -> ClusterSpec {
     let shown = lab.ask(&["spec", "show"]);
     let mut spec = spec::from_toml(&shown.out).unwrap();
@@ -143,7 +143,7 @@ fn add_address(lab: &StandingLab) -> ClusterSpec {
     spec.floating_ips.push(ip);
     let file = lab.directory().join("routed.toml");
     fs::write(&file, spec::to_toml(&spec).unwrap()).unwrap();
-    // A young cluster first agrees on the newest format.
+    // A new cluster first commits the newest format.
     retry("apply", SOON, || {
         let said = lab.ask(&["apply", file.to_str().unwrap()]);
         if said.code == 0 { Ok(()) } else { Err(said.out + &said.err) }
@@ -176,14 +176,14 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
         &[],
     );
     let provider = Provider::start(&lab);
-    // The witness calls for everybody: none of the owners has credentials.
+    // The witness makes all provider calls, because no owner has credentials.
     let file = lab.directory().join("wit-1/node.toml");
     let credentials = format!("\n[provider.exec]\nprogram = \"{}\"\n", provider.program.display());
     fs::write(&file, fs::read_to_string(&file).unwrap() + &credentials).unwrap();
     lab.done("kill", &["wit-1"]);
     lab.done("start", &["wit-1"]);
     let spec = add_address(&lab);
-    // The witness sees the address as strangers do: through the network of the clients.
+    // The witness probes the address from outside, through the clients' network.
     let gateway = in_namespace(&lab.namespace("clients"), || {
         let shown = Command::new("ip").args(["-oneline", "-4", "address", "show", "br0"]).output().unwrap();
         fs::write("/proc/sys/net/ipv4/ip_forward", "1").unwrap();
@@ -203,7 +203,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     let other = spec.nodes.iter().find(|node| node.kind.may_own() && *node.name.as_str() != first).unwrap();
     let other = other.name.to_string();
 
-    // A planned move: whoever had it serves until the provider has changed its routes.
+    // A planned move: the old owner serves until the provider has changed its routes.
     let client = Client::start(&lab);
     lab.ask(&["switchover", "--ip", "routed", "--to", &other]).assert_success();
     wait_for_address(&lab, "it is routed to the other site, and everybody sees so", |ip| {
@@ -213,7 +213,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     assert_eq!(answered, [first.clone(), other.clone()]);
     assert!(silent <= 1, "only what was under way at that moment is lost: {silent}");
 
-    // Without a quorum: its owner serves whom it has and whoever comes, long after its lease has ended.
+    // Without a quorum, the owner serves old and new clients long after its lease has expired.
     let client = Client::start(&lab);
     for node in [first.as_str(), "wit-1"] {
         lab.done("freeze", &[node]);
@@ -221,14 +221,14 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     sleep(Duration::from_secs(5));
     assert_eq!(client.end(), (vec![other.clone()], 0));
     for node in [first.as_str(), "wit-1"] {
-        // Whoever held the lab's own address has been ended by its guardian.
+        // The holder of the lab's own floating IP has been killed by its guardian.
         for verb in ["thaw", "start"] {
             lab.control(verb, &[node]);
         }
     }
     wait_for_address(&lab, "it is well again", is_routed_to_its_owner);
 
-    // The owner's host dies: the other one is made the owner, and the provider follows.
+    // The owner's host dies: the other node becomes the owner, and the provider follows.
     lab.done("kill", &[&format!("{other}/guardian")]);
     lab.done("kill", &[&other]);
     wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));

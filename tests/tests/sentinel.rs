@@ -1,4 +1,4 @@
-//! An endpoint of meeting servers in front of somebody else's Redis, whose primary Sentinels name.
+//! A Redis endpoint in front of an external Redis, whose primary Sentinels elect.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -10,7 +10,7 @@ use twinsite_tests::{LoneNode, RedisClient, left_out};
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A process that ends with this.
+/// A process that is killed on drop.
 struct Running(Child);
 
 impl Drop for Running {
@@ -64,7 +64,7 @@ fn the_endpoint_goes_where_the_sentinels_say() {
     let _sentinel = redis(&[&config, "--sentinel"], sentinel);
 
     let cluster = lone.read("cluster.toml");
-    let silent = free_port(); // one of them is away
+    let silent = free_port(); // one Sentinel is down
     lone.write(
         "cluster.toml",
         &format!(
@@ -78,7 +78,7 @@ fn the_endpoint_goes_where_the_sentinels_say() {
         &format!("{node}\n[redis]\nlisten = \"127.0.0.1:{listen}\"\nsocket = \"redis.sock\"\n"),
     );
     let socket = lone.path("redis.sock");
-    drop(UnixListener::bind(&socket).unwrap()); // as an endpoint that was killed leaves it
+    drop(UnixListener::bind(&socket).unwrap()); // a stale socket, as a killed endpoint leaves it
     let _endpoint = Running(lone.spawn("redis-endpoint"));
     let address: SocketAddr = ([127, 0, 0, 1], listen).into();
     wait("an endpoint", || TcpStream::connect(address).is_ok());
@@ -96,7 +96,7 @@ fn the_endpoint_goes_where_the_sentinels_say() {
     beside.read_exact(&mut answer).unwrap();
     assert_eq!(&answer, b"$1\r\n1\r\n");
     drop(primary);
-    // The same connection, as a meeting server has it.
+    // The connection stays the same, as for a meeting server.
     assert_eq!(client.ask(&["SET", "a", "2"]).unwrap(), "+OK");
     assert_eq!(asked(second, &["GET", "a"]), "2");
 }

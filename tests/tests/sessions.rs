@@ -1,4 +1,4 @@
-//! Rooms that are taken to another site before the first one is worked on.
+//! Rooms are moved to another site before maintenance of the first.
 
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -30,7 +30,7 @@ fn participants() -> LoadPlan {
     }
 }
 
-/// At how many people `sessions` sees each site, and in how many rooms.
+/// Returns the numbers of participants and rooms that `sessions` shows at a site.
 fn seen(lab: &Lab, site: &str) -> (u64, usize) {
     let shown = lab.ask(&["sessions", "--json"]).json();
     let rooms = shown["rooms"].as_array().unwrap().iter();
@@ -70,7 +70,7 @@ async fn rooms_go_to_the_other_site_one_after_the_other() {
         assert_eq!(instances.len(), 1, "room {room} is in {instances:?}");
     }
 
-    // Nothing is left to do, and nobody new comes to the first site until that is undone.
+    // A repeated move is a no-op, and the first site takes no new rooms until `sessions stay`.
     let again = lab.ask(&moving).json();
     assert_eq!((&again["moved"], &again["ended"]), (&Value::from(0), &Value::from(0)));
     let draining = || {

@@ -1,4 +1,4 @@
-//! `twinsite shadow`: beside a service that stands there, it says what a cluster would have done, and touches nothing.
+//! `twinsite shadow` runs beside an existing service, reports how a cluster would have acted, and makes no changes.
 
 use serde_json::Value;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -9,10 +9,10 @@ use tokio::process::{ChildStdout, Command};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-/// Far longer than anything here takes.
+/// A generous timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A service that answers that it is well, until it is aborted.
+/// A service that reports itself healthy until it is aborted.
 async fn service(address: SocketAddr) -> JoinHandle<()> {
     let listener = tokio::net::TcpListener::bind(address).await.unwrap();
     tokio::spawn(async move {
@@ -27,7 +27,7 @@ async fn service(address: SocketAddr) -> JoinHandle<()> {
     })
 }
 
-/// An address where nobody listens.
+/// Returns an unused address.
 fn free() -> SocketAddr {
     TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap().local_addr().unwrap()
 }

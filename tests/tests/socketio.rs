@@ -1,5 +1,5 @@
-//! Real Socket.IO clients on real Socket.IO meeting instances, in a lab, when the host of the floating IP's owner is cut off
-//! without a word: all are back in their rooms, and soon, because the next owner ends their dead connections.
+//! Real Socket.IO clients and instances in a lab, when the owner's host is silently disconnected. All clients
+//! soon return to their rooms, because the next owner resets their dead connections.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -27,7 +27,7 @@ const PARTICIPANTS: usize = 24;
 /// The lease of `wan`, and 3 s for the client's reconnection.
 const GAP_MAX_MS: u64 = 6_000;
 
-/// What a participant says of itself.
+/// An event that a participant reports.
 #[derive(Debug, Clone, Deserialize)]
 struct Event {
     at_ms: u64,
@@ -73,7 +73,7 @@ impl Service {
         Self { lab, layout: Layout::on(Ground::Lab, 0, Profile::Wan, &shape, Store::Embedded) }
     }
 
-    /// The connections on other nodes that a node knows of.
+    /// Number of other nodes' connections that a node tracks.
     fn noted_at(&self, metrics: SocketAddr) -> f64 {
         in_namespace(&self.lab.namespace("clients"), move || connections_noted(metrics)).unwrap_or_default()
     }
@@ -83,7 +83,7 @@ impl Service {
         command.args(["netns", "exec", &self.lab.namespace("clients"), "node"]).arg(programs.participants());
         command.args(["--url", &format!("http://{}", self.layout.floating)]);
         command.args(["--participants", &PARTICIPANTS.to_string(), "--rooms", &ROOMS.to_string()]);
-        // By their addresses alone, those of one room would be spread over the instances.
+        // Balancing by client address alone would spread one room over several instances.
         let from: Vec<_> = (0..PARTICIPANTS).map(|n| self.layout.client(n).to_string()).collect();
         command.args(["--from", &from.join(",")]);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
@@ -100,7 +100,7 @@ impl Service {
     }
 }
 
-/// They end with this.
+/// The participants' process, killed on drop.
 struct Participants {
     child: Child,
     events: Arc<Mutex<Vec<Event>>>,
@@ -111,14 +111,14 @@ impl Participants {
         self.events.lock().unwrap().clone()
     }
 
-    /// Waits until this is so of all that has happened.
+    /// Waits until the events so far meet a condition.
     fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&[Event]) -> bool) {
         retry(what, within, || {
             wanted(&self.events()).then_some(()).ok_or_else(|| format!("{:#?}", self.last()))
         });
     }
 
-    /// What each participant said last that is not about words.
+    /// Returns each participant's last connect or disconnect event.
     fn last(&self) -> BTreeMap<usize, Event> {
         let events = self.events().into_iter();
         events
@@ -127,12 +127,12 @@ impl Participants {
             .collect()
     }
 
-    /// Has each say a word, until each has heard all that are in its room, since then.
+    /// Has every participant send messages until each has received one from its whole room.
     fn roll_call(&mut self) {
         let since = now_ms();
         let deadline = Instant::now() + SOON;
         loop {
-            // A word that is said in the moment when a transport is upgraded is lost, as its sender allows.
+            // A volatile message sent during a transport upgrade is lost.
             self.child.stdin.as_mut().unwrap().write_all(b"\n").unwrap();
             thread::sleep(Duration::from_millis(250));
             let events = self.events();
@@ -166,7 +166,7 @@ fn now_ms() -> u64 {
     u64::try_from(now.as_millis()).unwrap()
 }
 
-/// The moment at which each was in its room again after `cut`.
+/// Returns the time at which each participant rejoined its room after `cut`.
 fn returns(events: &[Event], cut: u64) -> BTreeMap<usize, u64> {
     let mut returns = BTreeMap::new();
     for event in events.iter().filter(|event| event.at_ms >= cut && event.is_connected()) {
@@ -175,8 +175,8 @@ fn returns(events: &[Event], cut: u64) -> BTreeMap<usize, u64> {
     returns
 }
 
-/// Rooms of which two participants had a sign of life of two instances in the same time: from entering the one until the
-/// last that was heard there.
+/// Returns the rooms with participants on two instances in overlapping periods. A period lasts from the
+/// connect to the last message received there.
 fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
     let mut stays: Vec<(usize, usize, &str, u64, u64)> = Vec::new();
     for event in events {
@@ -194,7 +194,7 @@ fn split_rooms(events: &[Event]) -> BTreeSet<usize> {
     split.map(|(one, _)| one.0).collect()
 }
 
-/// How long each was without its room after the host of the owner was cut off, sorted, in milliseconds.
+/// Disconnects the owner's host. Returns each participant's time without its room, sorted, in milliseconds.
 fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let service = Service::start(programs, tickle_acks);
     let lost = service.lab.owner();

@@ -1,4 +1,4 @@
-//! `twinsite lab`, from outside: labs that stand by themselves, are looked at, entered, broken and taken down.
+//! `twinsite lab` end to end: persistent labs are created, inspected, entered, broken and shut down.
 
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -17,9 +17,9 @@ use twinsite_tests::{
     StandingLab as Lab, is_heard, lab_is_possible, lab_namespaces, program, run, run_command, wait_until,
 };
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(60);
-/// Where labs are noted.
+/// Directory in which labs are registered.
 const ROOT: &str = "/run/twinsite-lab";
 
 fn keeper_pid(lab: &Lab) -> u32 {
@@ -56,7 +56,7 @@ fn process<'a>(status: &'a Value, name: &str) -> &'a Value {
     processes(status).into_iter().find(|process| process["name"] == name).unwrap()
 }
 
-/// The hosts that have the floating address, with what their kernels say.
+/// Returns the hosts that have the floating IP, with their kernel state.
 fn holders(status: &Value) -> Vec<(&str, &Value)> {
     let hosts = status["hosts"].as_array().unwrap().iter();
     let holders = hosts.filter(|host| host["floating"]["present"] == true);
@@ -68,7 +68,7 @@ fn link<'a>(status: &'a Value, from: &str, to: &str) -> &'a Value {
     links.find(|link| link["from"] == from && link["to"] == to).unwrap()
 }
 
-/// Nothing of a lab is there any more.
+/// Asserts that no process, namespace or file of a lab remains.
 #[track_caller]
 fn assert_gone(name: &str, pid: u32, lived: &[Life]) {
     assert_eq!(lab_namespaces(pid), Vec::<String>::new());
@@ -111,7 +111,7 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     files_are_applied(&lab);
 
     let lived = lives(&lab);
-    // A shell that somebody has left open there.
+    // A shell that a user has left open in the lab.
     let mut shell = Command::new(program());
     shell.args(["lab", "shell", "--name", &name, "sbg-1", "--", "sleep", "1000"]);
     let mut shell = shell.stdin(Stdio::null()).spawn().unwrap();
@@ -135,7 +135,7 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     assert_ne!(run(&["status", "--client", client]).code, 0);
 }
 
-/// A colleague applies a change. Then comes a file from before that, and one that the cluster refuses.
+/// Applies a colleague's change, then an outdated file, and then one that the cluster refuses.
 fn files_are_applied(lab: &Lab) {
     let client = lab.up["client_file"].as_str().unwrap();
     let ask = |arguments: &[&str]| run(&[arguments, &["--client", client]].concat());
@@ -312,7 +312,7 @@ fn a_lab_whose_keeper_was_killed_says_so_and_is_removed() {
     assert!(lab.done("down", &[]).contains("no lab called"));
 }
 
-/// Who stops the command while the lab starts, and a lab that cannot start, leave nothing.
+/// An interrupted start and a failed start are both cleaned up completely.
 #[test]
 fn a_lab_that_does_not_come_up_leaves_nothing() {
     if !lab_is_possible("a lab that does not come up") {

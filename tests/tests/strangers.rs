@@ -1,5 +1,5 @@
-//! Strangers on the network of the nodes: without a certificate, with another cluster's, with a person's where only nodes belong, with
-//! words that somebody else said, and with connections without end. They get nothing, and the cluster holds.
+//! Unauthorised clients on the nodes' network: no certificate, another cluster's, a user's on the peer port,
+//! a replayed call, and a connection flood. All are rejected, and the cluster keeps working.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -17,14 +17,14 @@ use twinsite_testbed::layout::{PEER_PORT, Store};
 use twinsite_tests::{Lab, all_are_heard, owner};
 
 const SOON: Duration = Duration::from_secs(20);
-/// How long somebody opens connections, as fast as that goes.
+/// Duration of the connection flood.
 const FLOOD: Duration = Duration::from_secs(6);
 
 const OF_NODES: [&str; 2] =
     ["/twinsite.internal.v1.NodeService/Ping", "/twinsite.internal.v1.RaftService/Exchange"];
 const OF_PEOPLE: &str = "/twinsite.v1.ClusterService/GetState";
 
-/// Asks for something with an empty message.
+/// Calls a gRPC method with an empty message.
 async fn ask(lab: &Lab, at: SocketAddr, who: Option<Identity>, what: &'static str) -> Result<(), Status> {
     let mut tls =
         ClientTlsConfig::new().ca_certificate(Certificate::from_pem(lab.tls().ca)).domain_name(lab.domain());
@@ -53,7 +53,7 @@ async fn strangers_get_nothing_and_the_cluster_holds() {
 async fn foreign_certificates_get_no_answer(lab: &Lab) {
     let node = lab.cluster.layout().nodes[0].clone();
     let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
-    // Everything is named as it should be, by an authority that nobody here knows.
+    // The names are correct, but the CA is unknown.
     let stranger = Authority::new(&lab.cluster.layout().cluster).unwrap();
     let identity = |made: twinsite_certificates::Identity| Identity::from_pem(made.certificate, made.key);
     let node_elsewhere = || identity(stranger.node(NodeId(1), &[node.ip]).unwrap());
@@ -62,14 +62,14 @@ async fn foreign_certificates_get_no_answer(lab: &Lab) {
     for (at, what) in [(peer, OF_NODES[0]), (peer, OF_NODES[1]), (api, OF_PEOPLE)] {
         for who in [None, Some(node_elsewhere()), Some(admin_elsewhere())] {
             let refused = ask(lab, at, who, what).await.unwrap_err();
-            // The handshake ends it: nothing of the service is heard, not even that it says no.
+            // The handshake fails, so the service does not even send a rejection.
             assert!(
                 ![Code::PermissionDenied, Code::InvalidArgument].contains(&refused.code()),
                 "{what}: {refused:?}"
             );
         }
     }
-    // A person of this cluster, whose certificate is good for the API, is no node.
+    // A user's certificate is valid for the API, but not for the peer port.
     let tls = lab.tls();
     let person = || Some(Identity::from_pem(&tls.cert, &tls.key));
     ask(lab, api, person(), OF_PEOPLE).await.unwrap();
@@ -82,7 +82,7 @@ async fn foreign_certificates_get_no_answer(lab: &Lab) {
     }
 }
 
-/// Passes on what one client says, and writes it down.
+/// Relays one connection, and records the client's bytes.
 async fn overheard(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
@@ -125,14 +125,14 @@ async fn a_replayed_call_has_no_effect(lab: &Lab) {
     let mut again = TcpStream::connect(api).await.unwrap();
     let words = said.lock().unwrap().clone();
     assert!(words.len() > 1_000, "{}", words.len());
-    drop(again.write_all(&words).await); // it may be closed before its end
+    drop(again.write_all(&words).await); // the server may close the connection early
     let mut answer = Vec::new();
     drop(timeout(SOON, again.read_to_end(&mut answer)).await.unwrap());
     let after = lab.status().unwrap();
     assert_eq!((&after["paused"], owner(&after)), (&before["paused"], owner(&before)), "{after:#}");
 }
 
-/// Opens connections as fast as that goes, says something that means nothing on every other one, and keeps them.
+/// Opens connections as fast as possible, sends junk on every second one, and keeps them open.
 async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
     let mut kept = Vec::new();
     let mut opened = 0;

@@ -1,4 +1,4 @@
-//! What a running cluster meets: a port that somebody else has, a stranger that wants to be a node, a disk that fills.
+//! Problems around a running cluster: a port in use, a node with a foreign certificate, a full disk.
 
 use serde_json::Value;
 use std::fs;
@@ -12,7 +12,7 @@ use twinsite_testbed::layout::{NodePlace, Store};
 use twinsite_testbed::process::ProcessName;
 use twinsite_tests::{Lab, all_are_heard, is_heard, left_out, owner, retry};
 
-/// How long anything may take to be seen.
+/// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
 
 fn incarnation(status: &Value, name: &str) -> String {
@@ -25,7 +25,7 @@ fn log(lab: &Lab, node: &NodePlace) -> PathBuf {
     lab.cluster.directory().join(node.name.as_str()).join("node.log")
 }
 
-/// Waits for a line of a log, beyond what it held before, that has all these parts.
+/// Waits for a log line after offset `beyond` that contains all these parts.
 #[track_caller]
 fn wait_for_line(path: &Path, beyond: usize, parts: &[&str]) -> String {
     retry(&format!("{parts:?} in {}", path.display()), SOON, || find_line(path, beyond, parts))
@@ -66,7 +66,7 @@ async fn a_floating_port_that_somebody_else_has() {
         assert!(said.contains(part), "{part:?} is not in {said}");
     }
     drop(taken);
-    // Nothing was damaged, and nobody has to do more than to free the port.
+    // Freeing the port is the only repair needed.
     lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_heard(status));
     retry(&address, SOON, || std::net::TcpStream::connect(layout.floating));
     lab.cluster.stop().await;
@@ -81,7 +81,7 @@ async fn a_node_without_a_valid_certificate() {
     let before = lab.wait("all is well", SOON, all_are_heard);
     lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
 
-    // The right name and number, signed by somebody else.
+    // The right name and ID, signed by another CA.
     let home = lab.cluster.directory().join(place.name.as_str());
     let files = ["ca.pem", "node.pem", "node.key"];
     let good: Vec<_> = files.iter().map(|file| fs::read(home.join(file)).unwrap()).collect();
@@ -94,7 +94,7 @@ async fn a_node_without_a_valid_certificate() {
     lab.cluster.start_process(&process).unwrap();
     wait_for_line(&log(&lab, &place), beyond, &["starting"]);
     lab.wait("it is not heard", SOON, |status| !is_heard(status, place.name.as_str()));
-    // Many times as long as an election takes, so that it had every chance to come in.
+    // Wait for many election timeouts, so that the node has every chance to join.
     let until = Instant::now() + 20 * twinsite_model::Timing::of(layout.profile).election_max;
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
@@ -113,11 +113,11 @@ async fn a_node_without_a_valid_certificate() {
     lab.cluster.stop().await;
 }
 
-/// A small file system in memory, at a folder; unmounted at the end.
+/// A small tmpfs, unmounted on drop.
 struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// None where this user may not mount.
+    /// Mounts it; `None` if this user may not mount.
     fn mount(at: &Path, kilobytes: u64) -> Option<Self> {
         let mut mount = Command::new("mount");
         mount.args(["-t", "tmpfs", "-o", &format!("size={kilobytes}k,mode=700"), "tmpfs"]).arg(at);
@@ -125,7 +125,7 @@ impl SmallDisk {
         mount.status().is_ok_and(|status| status.success()).then(|| Self(at.to_owned()))
     }
 
-    /// Fills what is left of it with one file.
+    /// Fills the free space with one file.
     fn fill(&self) -> PathBuf {
         let path = self.0.join("filler");
         let mut file = fs::File::create(&path).unwrap();
@@ -151,12 +151,12 @@ async fn a_disk_that_fills_while_the_node_runs() {
     let mut others = layout.nodes.iter().filter(|node| node.kind.serves() && node.name.as_str() != holder);
     let place = others.next().unwrap().clone();
     let process = Lab::node(&place.name);
-    // The guardian too, whose socket lies beside the data.
+    // Kill the guardian too, because its socket is in the data directory.
     let guardian = ProcessName::Guardian(place.name.clone());
     lab.cluster.kill_all(&[guardian.clone(), process.clone()]).await.unwrap();
     lab.wait("it is not heard", SOON, |status| !is_heard(status, place.name.as_str()));
 
-    // Its data goes on a disk with room for little more than what is there.
+    // Move the data to a disk with little spare room.
     let data = lab.cluster.directory().join(place.name.as_str()).join("data");
     let kept = lab.cluster.directory().join("kept");
     copy(&data, &kept);
@@ -227,7 +227,7 @@ async fn a_recovery_is_rejected_while_a_quorum_lives_and_raises_the_generation_o
     let refused = lab.cluster.recover(&survivor.name, &lost, false).await.unwrap_err().to_string();
     assert!(refused.contains("they are a quorum, and nothing is lost"), "{refused}");
     lab.start_missing();
-    // What it said in its earlier life may still stand in the state.
+    // The state may still hold the report of the previous incarnation.
     lab.wait("the cluster is whole again", SOON, |status| {
         all_are_heard(status) && incarnation(status, survivor.name.as_str()) != before
     });

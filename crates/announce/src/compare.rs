@@ -1,39 +1,39 @@
-//! What has to be written, given what is there.
+//! Compares the stored announcement with the wanted one.
 
 use crate::decide::Announcement;
 use std::net::IpAddr;
 use twinsite_model::{Fault, Faults, Token};
 
-/// What an instance is told now. What cannot be read as such is nothing.
+/// The announcement stored for an instance. A field that cannot be parsed is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct There {
     /// The address.
     pub address: Option<IpAddr>,
-    /// The token beside it.
+    /// The token stored beside the address.
     pub token: Option<Token>,
 }
 
-/// What has to be written, the token first: ended between the two, the address is put right next time, and nothing older
-/// gets in meanwhile.
+/// Fields to write, token first. After a crash between the writes, the next pass writes the address, and the
+/// token already keeps older announcements out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Missing {
-    /// Whether the token has.
+    /// Whether the token must be written.
     pub token: bool,
-    /// Whether the address has.
+    /// Whether the address must be written.
     pub address: bool,
 }
 
-/// What is announced follows from a newer token.
+/// The stored announcement has a newer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it was written under token {written}, which is newer than {given}")]
 pub struct Stale {
-    /// The token of what is there.
+    /// The stored token.
     pub written: Token,
-    /// The token that was refused.
+    /// The rejected token.
     pub given: Token,
 }
 
-/// Compares what is there with what should be.
+/// Returns the fields of the stored announcement that differ from the wanted one.
 pub fn compare(there: There, wanted: &Announcement) -> Result<Missing, Stale> {
     if let Some(written) = there.token.filter(|written| *written > wanted.token)
         && !Faults::here().has(Fault::OlderAnnouncementReplaces)

@@ -1,4 +1,4 @@
-//! Which address a site's meeting instances should announce.
+//! Chooses the address that a site's meeting instances should announce.
 
 use std::net::IpAddr;
 use twinsite_model::Token;
@@ -9,21 +9,21 @@ use twinsite_model::spec::AnnounceMode;
 pub enum Seen {
     /// A node of this site answers for it.
     Here,
-    /// One of another site does.
+    /// A node of another site answers for it.
     Elsewhere,
-    /// Nobody does, or not as freshly as what the cluster agreed on.
+    /// No node answers, or only under an older token than the committed one.
     Nowhere {
-        /// Whether its agreed owner is at this site, so that it may answer any moment.
+        /// Whether the committed owner is at this site, so that it may answer at any moment.
         expected_here: bool,
     },
 }
 
-/// What was observed of a floating IP.
+/// An observation of a floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FloatingObserved {
     /// The address.
     pub address: IpAddr,
-    /// Where it is.
+    /// Its observed location.
     pub seen: Seen,
 }
 
@@ -32,15 +32,17 @@ pub struct FloatingObserved {
 pub struct Announcement {
     /// The address.
     pub address: IpAddr,
-    /// How much of what the cluster agreed on it was judged by: a token that grows with every change of the owner of
-    /// any floating IP. (Those of two addresses cannot be compared.) An announcement under an older one never replaces it.
+    /// Version of the cluster state behind this decision. It grows with every owner change of any floating
+    /// IP, because the tokens of two addresses are not comparable. An announcement with an older token never
+    /// replaces this one.
     pub token: Token,
 }
 
-/// What to announce. `None`: nothing that was observed allows a decision, so what is announced stays.
+/// Returns the address to announce. `None` if the observations allow no decision, so the current announcement stays.
 ///
-/// With `mode = site` the site's own address, always. With `mode = floating` the first floating address that this site
-/// was freshly seen to answer for, and the site's own one while it was seen to answer for none.
+/// With `mode = site` this is always the site's own address. With `mode = floating` it is the first floating
+/// IP that this site was recently seen to answer for. If the site answers for none, it is the site's own
+/// address.
 pub fn decide(
     mode: AnnounceMode,
     site_address: Option<IpAddr>,
@@ -52,7 +54,7 @@ pub fn decide(
     for floating in observed {
         match floating.seen {
             Seen::Here => return Some(floating.address),
-            // Were another one announced for as long as this one is silent, every hiccup would change the address.
+            // Announcing another address while this one is silent would change the announcement on every short outage.
             Seen::Nowhere { expected_here: true } => return None,
             Seen::Elsewhere | Seen::Nowhere { .. } => {}
         }

@@ -1,4 +1,4 @@
-//! Delivers an address to the meeting servers of this node: a file for each, replaced whole.
+//! Delivers an address to this node's meeting servers, through one atomically replaced file each.
 
 use crate::compare::{Missing, Stale, There, compare};
 use crate::decide::Announcement;
@@ -11,25 +11,25 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
-/// How long another process is let write first.
+/// Timeout for acquiring the file lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
-/// How soon the lock is tried again.
+/// Interval between attempts to acquire the lock.
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 
 /// Why an announcement was not delivered.
 #[derive(Debug, thiserror::Error)]
 pub enum AnnounceError {
-    /// The file system refused.
+    /// A file operation failed.
     #[error("cannot {what} {path}: {source}")]
     File {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On which file.
+        /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// What is announced follows from a newer token.
+    /// The stored announcement has a newer token.
     #[error("cannot write {path}: {why}; if it is of an earlier cluster on this host, remove {path}.token")]
     Stale {
         /// The file.
@@ -41,13 +41,13 @@ pub enum AnnounceError {
 }
 
 impl AnnounceError {
-    /// Whether trying again may help.
+    /// Whether a retry may succeed.
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::File { .. })
     }
 }
 
-/// What came of one instance.
+/// Result of reconciling the file of one instance.
 #[derive(Debug)]
 pub struct Reconciled {
     /// The instance.
@@ -56,20 +56,20 @@ pub struct Reconciled {
     pub result: Result<bool, AnnounceError>,
 }
 
-/// Keeps the files of this node's meeting instances as they should be.
+/// Keeps the files of this node's meeting instances up to date.
 #[derive(Debug)]
 pub struct Announcer {
     files: Vec<(UpstreamName, PathBuf)>,
 }
 
 impl Announcer {
-    /// For these instances and their files.
+    /// Creates an announcer for these instances and their files.
     pub const fn new(files: Vec<(UpstreamName, PathBuf)>) -> Self {
         Self { files }
     }
 
-    /// Compares every file with the announcement and writes what differs: the address, or the name that stands for it. What is
-    /// there is read, not remembered: whatever changed a file, it is put right.
+    /// Compares every file with the announcement and rewrites those that differ, with the address or its host
+    /// name. Files are read each time, so that outside changes are repaired.
     pub fn reconcile(&mut self, wanted: &Announcement, name: Option<&str>) -> Vec<Reconciled> {
         let each = self.files.iter().map(|(upstream, path)| Reconciled {
             upstream: upstream.clone(),
@@ -80,8 +80,8 @@ impl Announcer {
 }
 
 fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<bool, AnnounceError> {
-    // Several nodes of a site may keep the same file right: between one's look at the token and its writing, no other
-    // may write.
+    // Several nodes of a site may maintain the same file. No other node may write between reading the token
+    // and writing the file.
     let _lock = lock(path)?;
     let token_path = token_path(path);
     let there = There {
@@ -102,12 +102,12 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
     Ok(address)
 }
 
-/// Removes the tokens beside these files, so that the next announcement is written under whatever token. For a host whose
-/// node has no data yet: the files may be of an earlier cluster, whose tokens are unrelated to those of the new one.
+/// Removes the token files, so that the next announcement is accepted with any token. Meant for a node
+/// without data: its files may come from an earlier cluster with unrelated tokens.
 ///
 /// # Errors
 ///
-/// If a token is there and cannot be removed.
+/// If a token file exists and cannot be removed.
 pub fn forget_tokens<'a>(files: impl IntoIterator<Item = &'a Path>) -> Result<(), AnnounceError> {
     for path in files {
         let path = token_path(path);
@@ -121,7 +121,7 @@ pub fn forget_tokens<'a>(files: impl IntoIterator<Item = &'a Path>) -> Result<()
     Ok(())
 }
 
-/// Beside the announcement, the token that it follows from.
+/// Path of the token file beside an announcement file.
 fn token_path(path: &Path) -> PathBuf {
     beside(path, ".token")
 }
@@ -132,10 +132,10 @@ fn beside(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// The lock of a file, held until what is returned is dropped; the system frees it at the end of the process.
+/// Locks a file until the result is dropped or the process exits.
 ///
-/// `None` after [`LOCK_PATIENCE`]: its holder stands still, and must not keep everybody's address wrong. Should it write
-/// something old when it wakes, the next comparison repairs that.
+/// Returns `None` after [`LOCK_PATIENCE`], because a stalled lock holder must not block all updates. If that
+/// holder later writes a stale value, the next comparison repairs it.
 fn lock(path: &Path) -> Result<Option<File>, AnnounceError> {
     let path = beside(path, ".lock");
     let failed = |source: io::Error| AnnounceError::File { what: "lock", path: path.clone(), source };
@@ -160,11 +160,11 @@ fn read(path: &Path) -> Result<Option<String>, AnnounceError> {
     }
 }
 
-/// A reader sees the old text or the new one, never a part; after a power loss too.
+/// Replaces a file atomically and durably: a reader sees the old text or the new one, even after a power loss.
 fn replace(path: &Path, text: &str) -> Result<(), AnnounceError> {
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let write = || {
-        // Under a name of its own, and readable by the meeting server as any new file is.
+        // A unique name, and the usual mode of a new file, so that the meeting server can read it.
         let permissions = Permissions::from_mode(0o644);
         let mut new = tempfile::Builder::new()
             .prefix(path.file_name().unwrap_or_default())
@@ -255,7 +255,7 @@ mod tests {
         assert!(error.to_string().contains("missing") && error.retryable(), "{error}");
     }
 
-    /// Everybody announces a token of their own at the same time, again and again, as the nodes of a site may.
+    /// Writers announce different tokens concurrently and repeatedly, as the nodes of a site may.
     #[test]
     fn of_many_writers_the_newest_token_and_its_own_address_stay() {
         let folder = tempfile::tempdir().unwrap();

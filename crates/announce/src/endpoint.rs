@@ -1,8 +1,9 @@
-//! Where a meeting instance of this host learns over HTTP what it should announce, waits for the next change, and says what it
-//! announces now.
+//! HTTP endpoint from which a local meeting instance gets the address to announce. The instance can also wait
+//! for a change and report its current address.
 //!
-//! `GET /v1/announced-ip?upstream=NAME` answers at once; with `after=REVISION&wait=30s` only when there is something newer than
-//! what was answered under that revision, or after that time. `announces=ADDRESS` tells what the instance announces.
+//! `GET /v1/announced-ip?upstream=NAME` responds immediately. With `after=REVISION&wait=30s` it responds when
+//! the address differs from that revision, or when the wait ends. `announces=ADDRESS` reports the address
+//! that the instance announces.
 
 mod question;
 
@@ -28,23 +29,23 @@ use twinsite_model::UpstreamName;
 
 pub use question::WAIT_MAX;
 
-/// The path that is answered.
+/// The path of the endpoint.
 pub const ANNOUNCED_PATH: &str = "/v1/announced-ip";
-/// Connections at once; further ones are closed.
+/// Maximum number of concurrent connections; further ones are closed.
 pub const CONNECTIONS_MAX: usize = 64;
-/// The longest wait for a request, and between requests.
+/// Timeout for a request head, and between requests.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// So long after it was to ask again, what an instance said still counts.
+/// How long an instance's report stays valid after its next request was due.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What each instance should announce, and what it says that it does.
+/// The wanted and the reported address of each instance.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     published: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
     told: watch::Sender<BTreeMap<UpstreamName, Told>>,
 }
 
-/// What an instance said that it announces.
+/// The address that an instance reported it announces.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
     announces: String,
@@ -52,20 +53,20 @@ pub struct Told {
 }
 
 impl Told {
-    /// It, an address or the name of one, while the instance is not silent; empty for nothing.
+    /// The address or host name, empty if the instance announces none. `None` once the report has expired.
     pub fn announces(&self) -> Option<&str> {
         (self.until > Instant::now()).then_some(&self.announces)
     }
 }
 
 impl Endpoint {
-    /// For these instances; there is nothing to tell them yet.
+    /// Creates an endpoint for these instances, with no address published yet.
     pub fn new(instances: impl IntoIterator<Item = UpstreamName>) -> Self {
         let published = instances.into_iter().map(|upstream| (upstream, None)).collect();
         Self { published: watch::Sender::new(published), told: watch::Sender::default() }
     }
 
-    /// An instance should announce this from now on: an address, or the name of one.
+    /// Sets the address or host name that an instance should announce.
     pub fn publish(&self, upstream: &UpstreamName, announced: &str) {
         self.published.send_if_modified(|all| {
             let Some(known) = all.get_mut(upstream) else { return false };
@@ -77,17 +78,17 @@ impl Endpoint {
         });
     }
 
-    /// What an instance should announce now, if that is known.
+    /// Returns the address that an instance should announce, if known.
     pub fn published(&self, upstream: &UpstreamName) -> Option<String> {
         self.published.borrow().get(upstream).cloned().flatten()
     }
 
-    /// What instances say that they announce.
+    /// Subscribes to the instances' reports.
     pub fn told(&self) -> watch::Receiver<BTreeMap<UpstreamName, Told>> {
         self.told.subscribe()
     }
 
-    /// Takes down what an instance announces, for as long as it is not said again.
+    /// Records the address that an instance announces. The report expires after `within`.
     pub fn tell(&self, upstream: &UpstreamName, announces: String, within: Duration) {
         let told = Told { announces, until: Instant::now() + within };
         self.told.send_if_modified(|all| {
@@ -98,7 +99,7 @@ impl Endpoint {
         });
     }
 
-    /// Answers until cancelled.
+    /// Serves requests until cancelled.
     pub fn serve(self, listener: TcpListener, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(self.accept(listener, stop))
     }
@@ -112,7 +113,7 @@ impl Endpoint {
                 accepted = listener.accept() => accepted,
             };
             let Ok((stream, _)) = accepted else {
-                sleep(Duration::from_millis(100)).await; // out of descriptors: it waits in the kernel
+                sleep(Duration::from_millis(100)).await; // out of descriptors: the connection stays in the backlog
                 continue;
             };
             let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
@@ -135,7 +136,7 @@ impl Endpoint {
             .max_buf_size(16 * 1024)
             .serve_connection(TokioIo::new(stream), service);
         if let Err(error) = connection.await {
-            tracing::debug!(%error, "a connection of a meeting instance ended early");
+            tracing::debug!(%error, "meeting instance connection failed");
         }
     }
 
@@ -161,7 +162,7 @@ impl Endpoint {
         answer
     }
 
-    /// What is newer than what the asker has, or whatever there is after the time that it wants to wait.
+    /// Waits for an address newer than the client's revision. Returns the current one when the wait ends.
     async fn newer(&self, question: &Question) -> Option<String> {
         let mut published = self.published.subscribe();
         let is_newer = |all: &BTreeMap<_, Option<String>>| {
@@ -172,7 +173,7 @@ impl Endpoint {
     }
 }
 
-/// What is asked, and whether plain text is wanted; or why it is no question.
+/// Returns the query and whether the client wants plain text, or an error status and message.
 fn read<B>(request: &Request<B>) -> Result<(Question, bool), (StatusCode, String)> {
     if request.uri().path() != ANNOUNCED_PATH {
         return Err((StatusCode::NOT_FOUND, format!("try {ANNOUNCED_PATH}?upstream=NAME")));
@@ -190,7 +191,7 @@ fn found(upstream: &UpstreamName, announced: &str, as_text: bool) -> Response<Fu
     if as_text {
         return response(StatusCode::OK, "text/plain", format!("{announced}\n"));
     }
-    // What was announced last is all that one needs to know to ask for what comes next.
+    // The address itself serves as the revision.
     let answer = json!({ "upstream": upstream, "announcedIp": announced, "revision": announced });
     response(StatusCode::OK, "application/json", answer.to_string())
 }

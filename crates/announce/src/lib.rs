@@ -1,6 +1,6 @@
-//! `announcedIp`: the address that meeting servers tell their clients for media. Which one it should be is decided
-//! from what is *observed*, never from what is intended, and delivered as a file that each server reads at every join,
-//! and at an address of the host beside it.
+//! `announcedIp`: the media address that meeting servers give to their clients. It is chosen from *observed*
+//! state, never from intended state. It is delivered as a file that each server reads at every join, and
+//! through a local HTTP endpoint.
 //!
 //! See `OVERVIEW.md`.
 

@@ -1,9 +1,9 @@
-//! Which instance may be restarted now, of those that learn a new address only at their start.
+//! Orders the restarts of instances that read their address only at start-up.
 
 use std::time::Duration;
 use twinsite_model::UpstreamName;
 
-/// One that is down for longer is broken, and not on its way back from a restart: nobody waits for it.
+/// An instance that is down for longer counts as broken rather than restarting, and is not waited for.
 const COMES_BACK_WITHIN: Duration = Duration::from_mins(2);
 
 /// An instance of a site.
@@ -11,16 +11,16 @@ const COMES_BACK_WITHIN: Duration = Duration::from_mins(2);
 pub struct Instance {
     /// Its name.
     pub upstream: UpstreamName,
-    /// Whether it announces another address than it should.
+    /// Whether it announces the wrong address.
     pub is_wrong: bool,
-    /// For how long it has been down; none while it serves.
+    /// How long it has been down; `None` while it serves.
     pub down_for: Option<Duration>,
-    /// How many people are on it.
+    /// Number of its participants.
     pub people: u32,
 }
 
-/// The instance whose turn it is: one after the other, empty ones first, then by how many would have to come again. Every
-/// node finds the same one, so that nobody has to be asked.
+/// Returns the instance to restart next: one at a time, fewest participants first. Every node computes the
+/// same result, so no coordination is needed.
 pub fn next_to_restart(instances: &[Instance]) -> Option<&UpstreamName> {
     let wrong = instances.iter().filter(|instance| instance.is_wrong);
     let next = wrong.min_by_key(|instance| (instance.people, &instance.upstream))?;

@@ -1,11 +1,11 @@
-//! The clock of the lease, and the deadline that everything on the data path asks.
+//! The lease clock, and the lease deadline that the data path checks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use twinsite_model::{BootTime, Token};
 
-/// Now, on the clock that counts through suspend.
+/// Returns the current time of `CLOCK_BOOTTIME`, which keeps counting during suspend.
 pub fn boot_now() -> BootTime {
     let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
     let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
@@ -13,20 +13,20 @@ pub fn boot_now() -> BootTime {
     BootTime(Duration::new(seconds, nanos))
 }
 
-/// The lease under one token, as seen by everything that answers under it. One atomic load and one reading of the
-/// clock tell whether a byte may still be sent: a process that was frozen and goes on finds its lease ended.
+/// The lease for one token, shared by all code that answers under it. One atomic load and one clock read
+/// decide whether a byte may be sent. A frozen process that resumes finds its lease expired.
 #[derive(Debug, Clone)]
 pub struct Lease(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     token: Token,
-    /// Nanoseconds of `CLOCK_BOOTTIME`; zero: over for good.
+    /// Deadline in nanoseconds of `CLOCK_BOOTTIME`; zero once ended permanently.
     until: AtomicU64,
 }
 
 impl Lease {
-    /// A lease until then.
+    /// Creates a lease that expires at `until`.
     pub fn new(token: Token, until: BootTime) -> Self {
         Self(Arc::new(Inner { token, until: AtomicU64::new(nanos(until)) }))
     }
@@ -36,28 +36,28 @@ impl Lease {
         self.0.token
     }
 
-    /// Moves the end. A lease that was ended stays so.
+    /// Extends the deadline. An ended lease stays ended.
     pub fn extend(&self, until: BootTime) {
         let until = nanos(until);
         let _extended = self.0.until.fetch_update(Ordering::AcqRel, Ordering::Acquire, |known| match known {
             0 => None,
             known => Some(known.max(until)),
         });
-        // `Err` means that it was ended, which is what counts.
+        // `Err` means that the lease was ended, which takes precedence.
     }
 
-    /// Ends it for good.
+    /// Ends the lease permanently.
     pub fn end(&self) {
         self.0.until.store(0, Ordering::Release);
     }
 
-    /// Whether it still runs.
+    /// Whether the lease is still valid.
     pub fn holds(&self) -> bool {
         let until = self.0.until.load(Ordering::Acquire);
         until != 0 && nanos(boot_now()) < until
     }
 
-    /// Its end.
+    /// The deadline.
     pub fn until(&self) -> BootTime {
         BootTime(Duration::from_nanos(self.0.until.load(Ordering::Acquire)))
     }

@@ -1,11 +1,11 @@
-//! A client's connection to a floating IP, as nodes tell each other of it.
+//! A client connection to a floating IP, as replicated between nodes.
 
 use std::net::{IpAddr, SocketAddr};
 
-/// Both ends of a TCP connection whose one end is a floating IP.
+/// The endpoints of a TCP connection to a floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Connection {
-    /// The client, as the network shows it to the holder.
+    /// The client's address, as the owner sees it.
     pub client: IpAddr,
     /// The client's port.
     pub client_port: u16,
@@ -14,7 +14,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// The connection of a client to a port of the floating IP.
+    /// Creates the record of a client's connection to a port of the floating IP.
     pub const fn new(client: SocketAddr, port: u16) -> Self {
         Self { client: client.ip(), client_port: client.port(), port }
     }

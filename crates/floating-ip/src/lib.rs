@@ -1,11 +1,10 @@
-//! Floating IPs on a host: how they are held, how they are let go, and how a hung holder is made to.
+//! Holds and releases floating IPs on a host, and fences a holder that hangs.
 //!
-//! * [`Provider`] is what every way of holding an address can do; [`Loopback`] is the one for one machine,
-//!   [`Netlink`] the one for hosts that share a network.
-//! * [`routed`] is for addresses that a provider routes: the ways to the providers, and what a host does with such an
-//!   address.
-//! * [`Lease`] is the deadline that everything on the data path asks before it answers.
-//! * [`guardian`] is the process that outlives the node, ends it when it hangs, and says so.
+//! * [`Provider`] is the interface for holding an address. [`Loopback`] implements it for one machine,
+//!   [`Netlink`] for hosts that share a network.
+//! * [`routed`] is for addresses that a hosting provider routes: the API clients, and the host's side.
+//! * [`Lease`] is the deadline that the data path checks before it sends.
+//! * [`guardian`] is the process that outlives the node, kills it when it hangs, and reports the release.
 //!
 //! See `OVERVIEW.md`.
 

@@ -1,4 +1,4 @@
-//! The listener of one address: a task that hands every connection on.
+//! The listener of one socket address: a task that passes every connection to a handler.
 
 use crate::provider::{Accepted, ProviderError};
 use socket2::{SockFilter, SockRef};
@@ -13,14 +13,14 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// Connections that the kernel completes ahead of us.
+/// Length of the accept queue.
 const BACKLOG: u32 = 1_024;
-/// An index that no interface has: the kernel counts them up from one.
+/// An interface index that is never in use, because the kernel counts up from one.
 const NO_INTERFACE: Option<NonZeroU32> = NonZeroU32::new(i32::MAX.unsigned_abs());
-/// How long handshakes that had begun may take to end; on loopback they take microseconds.
+/// Time allowed for handshakes in progress to finish. On loopback they take microseconds.
 const HANDSHAKES_END: Duration = Duration::from_millis(2);
-/// What a listener is not shown: the first packet of a connection, by the flags in the header of TCP, with which a filter's data
-/// begins (`tcp_filter` in `net/ipv4/tcp_ipv4.c`). Handshakes that have begun go on.
+/// Socket filter that drops the first packet of a connection, so that handshakes in progress still finish. It
+/// reads the TCP flags; a filter's data begins at the TCP header (`tcp_filter` in `net/ipv4/tcp_ipv4.c`).
 const NO_NEW_CONNECTIONS: [SockFilter; 5] = {
     const FLAGS_AT: u32 = 13;
     const SYN: u32 = 0x02;
@@ -28,14 +28,14 @@ const NO_NEW_CONNECTIONS: [SockFilter; 5] = {
     [
         SockFilter::new(0x30, 0, 0, FLAGS_AT),  // ldb [13]
         SockFilter::new(0x54, 0, 0, SYN | ACK), // and #(SYN|ACK)
-        SockFilter::new(0x15, 0, 1, SYN),       // jeq #SYN, next, the one after it
+        SockFilter::new(0x15, 0, 1, SYN),       // jeq #SYN, next, skip one
         SockFilter::new(0x06, 0, 0, 0),         // ret #0: dropped
-        SockFilter::new(0x06, 0, 0, u32::MAX),  // ret all of it
+        SockFilter::new(0x06, 0, 0, u32::MAX),  // ret: accept the whole packet
     ]
 };
-/// How long to leave the kernel alone when it is out of descriptors or memory.
+/// Pause after `accept` fails for lack of descriptors or memory.
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
-/// How often that is said.
+/// Minimum interval between warnings about that failure.
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// A listener and its task.
@@ -48,7 +48,7 @@ pub(crate) struct Listening {
 }
 
 impl Listening {
-    /// Listens, and passes connections to `taker`. They are accepted on `runtime`, so they never load the caller's own
+    /// Listens, and passes connections to `taker`. Accepts on `runtime`, to keep load off the caller's
     /// runtime, which holds the address.
     pub(crate) fn start(
         address: SocketAddr,
@@ -64,35 +64,35 @@ impl Listening {
         Ok(Self { address, listener, taker, task, stop: stop.drop_guard() })
     }
 
-    /// Where it listens, as it was asked to.
+    /// The address that was requested for the listener.
     pub(crate) fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Whether the kernel still has it as a listener, and somebody accepts.
+    /// Whether the socket is listening and the accept task is running.
     pub(crate) fn is_listening(&self) -> bool {
         !self.task.is_finished() && SockRef::from(&*self.listener).is_listener().unwrap_or(false)
     }
 
-    /// Closes the listener; done when it is closed.
+    /// Closes the listener without resetting queued connections.
     ///
-    /// Clients whose connection the kernel has completed believe to be served, and closing a listener resets them. So
-    /// new ones are refused first: the kernel looks for a listener on the interface that a SYN came in at (`compute_score`
-    /// in `net/ipv4/inet_hashtables.c`), finds none any more, and answers what it answers when nobody listens. Then the
-    /// kernel is asked for the last ones (the runtime tells only of those that it has heard of).
+    /// Closing a listener resets the connections in its queue, so new ones are refused first. The socket is
+    /// bound to a nonexistent interface, so the kernel finds no listener for a SYN (`compute_score` in
+    /// `net/ipv4/inet_hashtables.c`). Then the queue is drained with direct `accept` calls, because the
+    /// runtime may not know of those connections yet.
     pub(crate) async fn stop(self) {
         if let Err(error) = SockRef::from(&*self.listener).bind_device_by_index_v4(NO_INTERFACE) {
-            // Before Linux 5.7 it takes CAP_NET_RAW. Only who comes in the next microseconds is reset.
-            tracing::debug!(%error, "a listener cannot refuse before it closes");
+            // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next microseconds are reset.
+            tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
         drop(self.take_last().await);
     }
 
-    /// Accepts nobody any more, and gives the listener, which is deaf: while it is there, who comes is not refused, but hears
-    /// nothing, as from a host that is dark. The client's kernel asks again a second later, and finds who has the address then.
+    /// Stops accepting and returns the inactive listener. It drops new SYNs instead of refusing them, like a
+    /// blocked host. The client's kernel retries a second later, and reaches the new owner.
     pub(crate) async fn fall_silent(self) -> Deaf {
         if let Err(error) = SockRef::from(&*self.listener).attach_filter(&NO_NEW_CONNECTIONS) {
-            tracing::debug!(%error, "a listener cannot ignore who comes");
+            tracing::debug!(%error, "listener cannot drop new connections");
         }
         Deaf(self.take_last().await)
     }
@@ -100,7 +100,7 @@ impl Listening {
     async fn take_last(self) -> Arc<TcpListener> {
         tokio::time::sleep(HANDSHAKES_END).await;
         drop(self.stop);
-        drop(self.task.await); // it never panics, and nobody else ends it
+        drop(self.task.await); // the task never panics and is never aborted
         for _ in 0..BACKLOG {
             match SockRef::from(&*self.listener).accept() {
                 Ok((stream, _)) => self.taker.accept(stream.into()),
@@ -112,12 +112,12 @@ impl Listening {
     }
 }
 
-/// A listener that ignores who comes, until it is dropped.
+/// A listener that ignores new connections until it is dropped.
 pub(crate) struct Deaf(#[expect(dead_code, reason = "it is only there")] Arc<TcpListener>);
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    // Connections of an earlier holder in TIME_WAIT must not keep the address from the new one.
+    // An earlier holder's connections in TIME_WAIT must not prevent the bind.
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
@@ -133,8 +133,7 @@ async fn accept(listener: Arc<TcpListener>, taker: Arc<dyn Accepted>, stop: Canc
         };
         match accepted.and_then(|(stream, _)| stream.into_std()) {
             Ok(stream) => taker.accept(stream),
-            // A client that went away while it waited costs nothing; being out of descriptors must not make this loop
-            // burn a core.
+            // A client that left the queue is harmless. Running out of descriptors must not make this loop spin.
             Err(error) if is_the_clients(&error) => {}
             Err(error) => {
                 metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip").increment(1);

@@ -1,4 +1,4 @@
-//! Listeners at the ports of one address, of which some can come and go while the others serve.
+//! The listeners on the ports of one address. Ports can be added and removed while the others serve.
 
 use crate::listen::Listening;
 use crate::provider::{Accepted, ProviderError};
@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// Socket addresses of some ports of an address.
+/// Returns the socket addresses for these ports of an address.
 pub(crate) fn at(ip: IpAddr, ports: &[u16]) -> Vec<SocketAddr> {
     ports.iter().map(|port| SocketAddr::new(ip, *port)).collect()
 }
@@ -20,8 +20,8 @@ pub(crate) struct PortListeners {
 }
 
 impl PortListeners {
-    /// Opens whichever of these addresses is not open yet. An error is returned only if none of them is open afterwards: a port
-    /// that another program uses must not keep clients from the rest.
+    /// Opens the addresses that are not open yet. Fails only if none of them is open afterwards, so that one
+    /// busy port does not disable the rest.
     pub(crate) fn open(
         &mut self,
         addresses: &[SocketAddr],
@@ -47,7 +47,7 @@ impl PortListeners {
         Ok(())
     }
 
-    /// Keeps the reason why a port is not open, and logs it once.
+    /// Records why a port is not open, and logs it once.
     pub(crate) fn note(&mut self, error: Option<ProviderError>) {
         if let Some(error) = error.as_ref().filter(|error| self.error.as_ref() != Some(error)) {
             tracing::error!(
@@ -59,13 +59,13 @@ impl PortListeners {
         self.error = error;
     }
 
-    /// Takes out the listeners at other addresses than these; the caller stops them.
+    /// Removes the listeners at all other addresses; the caller stops them.
     #[must_use]
     pub(crate) fn take_others(&mut self, addresses: &[SocketAddr]) -> Vec<Listening> {
         self.open.extract_if(.., |listening| !addresses.contains(&listening.address())).collect()
     }
 
-    /// Takes out all listeners.
+    /// Removes all listeners.
     #[must_use]
     pub(crate) fn take_all(&mut self) -> Vec<Listening> {
         self.error = None;
@@ -87,7 +87,7 @@ impl PortListeners {
         !self.open.is_empty() && self.open.iter().all(Listening::is_listening)
     }
 
-    /// Whether exactly these are open.
+    /// Whether exactly these addresses are open.
     pub(crate) fn are_at(&self, addresses: &[SocketAddr]) -> bool {
         self.open.len() == addresses.len()
             && self.open.iter().all(|one| one.is_listening() && addresses.contains(&one.address()))

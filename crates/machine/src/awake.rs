@@ -1,30 +1,30 @@
-//! Keeping a machine's processors from falling asleep while something is measured in milliseconds.
+//! Keeps the processors out of idle states during measurements in milliseconds.
 //!
-//! A virtual processor with nothing to do for a moment is given back to the hypervisor, and comes late when it is wanted
-//! again. A cluster with its clients on one machine sleeps and wakes some thousand times a second, so that a hypervisor
-//! with other guests took up to half of its time away, and next to nothing of a busy loop's. The kernel can wait in such a
-//! loop itself, in the idle task: whoever asks for a latency of nothing gets that (`Documentation/power/pm_qos_interface.rst`,
-//! `/dev/cpu_dma_latency`), where there is a driver of `cpuidle`, like `haltpoll` in guests of KVM.
+//! An idle virtual processor is returned to the hypervisor, and wakes late. A cluster with its clients on one
+//! machine sleeps and wakes thousands of times a second. A hypervisor with other guests stole up to half of
+//! its time, but almost none from a busy loop. The kernel polls in its idle task if a process requests zero
+//! latency (`Documentation/power/pm_qos_interface.rst`, `/dev/cpu_dma_latency`). That needs a `cpuidle`
+//! driver, such as `haltpoll` in KVM guests.
 //!
-//! Loops of one's own do harm, also in the class below all others (`SCHED_IDLE`): beside them Linux 6.18 let work of
-//! the kernel's wait for up to ten seconds (RCU, and the threads that changes of the packet filter wait for).
+//! Busy loops in user space do harm, even at `SCHED_IDLE`. With them, Linux 6.18 delayed kernel work by up to
+//! ten seconds (RCU, and the threads that packet filter changes wait for).
 
 use std::fs::File;
 use std::io::Write;
 
-/// Where a latency can be asked for; by root only, as a rule.
+/// Device for latency requests, usually writable only by root.
 const LATENCY: &str = "/dev/cpu_dma_latency";
 
-/// Keeps all processors from sleeping until it is dropped, or the process ends however it does. Where that may not be asked
-/// for it does nothing, and the measurement is less even, which a `Pulse` says.
+/// Keeps all processors from sleeping until it is dropped or the process exits. Without permission it has no
+/// effect, and a `Pulse` reports the resulting stalls.
 #[derive(Debug)]
 pub struct Awake {
-    /// The kernel takes its closing for the end of the wish.
+    /// Closing the file ends the request.
     _wish: Option<File>,
 }
 
 impl Awake {
-    /// Begins, if it can be asked for here.
+    /// Requests zero latency, if permitted.
     pub fn keep() -> Self {
         Self { _wish: wish(LATENCY) }
     }
@@ -32,7 +32,7 @@ impl Awake {
 
 fn wish(file: &str) -> Option<File> {
     let mut wish = File::options().write(true).open(file).ok()?;
-    // In microseconds, as the kernel keeps it.
+    // In microseconds, in the kernel's binary format.
     wish.write_all(&0_i32.to_ne_bytes()).ok()?;
     Some(wish)
 }

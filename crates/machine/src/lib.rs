@@ -1,4 +1,4 @@
-//! Scheduling on this machine: the priority of threads, and the detection of stalls. See `OVERVIEW.md`.
+//! Scheduling on this machine: thread priorities and stall detection. See `OVERVIEW.md`.
 
 mod awake;
 mod priority;
@@ -14,30 +14,30 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use stolen::Stolen;
 
-/// A machine that stood still for this long or longer, of any half second, disturbs what is measured in milliseconds.
+/// Stall time within half a second that disturbs a measurement in milliseconds.
 pub const DISTURBS: Duration = Duration::from_millis(100);
 
-/// Stalls within so long add up: what is asked for every 25 ms and given up after 120 fails of three short ones as of one
-/// that is long.
+/// Window in which stalls add up. A 25 ms heartbeat with a 120 ms timeout fails from three short stalls as
+/// from one long one.
 const TOGETHER: Duration = Duration::from_millis(500);
 
-/// How often the threads want to wake.
+/// Wake-up interval of the monitoring threads.
 const EVERY: Duration = Duration::from_millis(5);
-/// What is less is the ordinary lateness of a scheduler with work to do, and not kept.
+/// Shortest recorded stall. Shorter delays are normal for a busy scheduler.
 const KEPT: Duration = Duration::from_millis(20);
-/// Stalls that are kept; beyond it the earlier half is forgotten, which by then says enough.
+/// Maximum number of recorded stalls. At this limit the older half is dropped.
 const KEPT_MAX: usize = 100_000;
-/// Processors that are watched; on larger machines a part stands for the whole.
+/// Maximum number of monitored processors. On larger machines they serve as a sample.
 const PROCESSORS_MAX: usize = 16;
 
-/// A time in which a processor did not run what it should have.
+/// A period in which a processor did not run a thread that was due.
 #[derive(Debug)]
 struct Stall {
-    /// Which processor it was, of those that are watched.
+    /// The processor.
     processor: usize,
     /// When the thread should have woken.
     from: Instant,
-    /// When it did.
+    /// When it woke.
     to: Instant,
 }
 
@@ -51,7 +51,7 @@ impl Stall {
     }
 }
 
-/// How evenly the machine has run since this began, until it is dropped.
+/// Records the machine's stalls until it is dropped.
 #[derive(Debug)]
 pub struct Pulse {
     stalls: Arc<Mutex<Vec<Stall>>>,
@@ -61,7 +61,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Begins to watch.
+    /// Starts monitoring.
     pub fn start() -> std::io::Result<Self> {
         let allowed = sched_getaffinity(None)?;
         let processors = (0..CpuSet::MAX_CPU).filter(|processor| allowed.is_set(*processor));
@@ -82,9 +82,9 @@ impl Pulse {
         Ok(pulse)
     }
 
-    /// For how long one processor stood still, of the half second between two moments in which it was longest; or longer,
-    /// if that was at one go. What is less than 20 ms counts as nothing, unless the kernel's account says that a hypervisor
-    /// gave more than that of half a second to others, in however short pieces.
+    /// Returns the most stall time of one processor in any half second between `from` and `to`. A single
+    /// longer stall counts in full. Stalls below 20 ms are ignored, unless the kernel's steal time in half a
+    /// second adds up to that.
     pub fn most_lost(&self, from: Instant, to: Instant) -> Duration {
         let stalls = self.stalls.lock().unwrap_or_else(PoisonError::into_inner);
         let mut meanwhile: Vec<_> = stalls.iter().filter(|stall| stall.within(from, to)).collect();
@@ -104,7 +104,7 @@ impl Drop for Pulse {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
-            // A thread that panicked has nothing more to tell.
+            // A panic in a monitoring thread is ignored.
             thread.join().ok();
         }
     }
@@ -113,7 +113,7 @@ impl Drop for Pulse {
 fn beat_on(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &AtomicBool) {
     let mut only = CpuSet::new();
     only.set(processor);
-    // Where it is not allowed the thread watches whichever processor it is given.
+    // If pinning is not allowed, the thread monitors the processor that it happens to run on.
     sched_setaffinity(None, &only).ok();
     while !ends.load(Ordering::Relaxed) {
         let due = Instant::now() + EVERY;

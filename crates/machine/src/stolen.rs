@@ -1,6 +1,7 @@
-//! Time that a hypervisor gave to others while this machine had work: the column `steal` of `/proc/stat`, for each processor.
+//! Steal time per processor: the column `steal` of `/proc/stat`. It is the time that a hypervisor gave to
+//! other guests while this machine had work.
 //!
-//! Many short pieces do as much harm as one long one, and no thread that wakes now and then sees them.
+//! Many short pauses do as much harm as a long one, but a thread that wakes periodically misses them.
 
 use crate::{PROCESSORS_MAX, TOGETHER};
 use std::collections::VecDeque;
@@ -10,24 +11,24 @@ use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often the account is read, which the kernel keeps in hundredths of a second.
+/// Sampling interval. The kernel counts in hundredths of a second.
 const EVERY: Duration = Duration::from_millis(100);
-/// Readings that are kept: three hours.
+/// Number of readings kept: three hours.
 const KEPT_MAX: usize = 100_000;
 
-/// The account at one moment: what was stolen of each processor until then.
+/// The cumulative steal time of each processor at one moment.
 #[derive(Debug)]
 struct Reading {
     at: Instant,
     stolen: Vec<Duration>,
 }
 
-/// The account over time.
+/// The history of steal time.
 #[derive(Debug, Default)]
 pub(crate) struct Stolen(Mutex<VecDeque<Reading>>);
 
 impl Stolen {
-    /// Reads the account until `ends`.
+    /// Samples the steal time until `ends` is set.
     pub(crate) fn watch(&self, ends: &AtomicBool) {
         let tick =
             Duration::from_secs(1) / u32::try_from(rustix::param::clock_ticks_per_second()).unwrap_or(100);
@@ -46,7 +47,7 @@ impl Stolen {
         readings.push_back(reading);
     }
 
-    /// The most that was stolen of one processor within half a second between these moments.
+    /// Returns the most steal time of one processor in any half second between `from` and `to`.
     pub(crate) fn most_lost(&self, from: Instant, to: Instant) -> Duration {
         let readings = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let meanwhile: Vec<_> = readings
@@ -63,7 +64,7 @@ impl Stolen {
     }
 }
 
-/// What was stolen of each processor since the machine started, in the order of `/proc/stat`.
+/// Parses each processor's steal time since boot, in the order of `/proc/stat`.
 fn stolen(statistics: &str, tick: Duration) -> Vec<Duration> {
     let processors = statistics.lines().filter(|line| line.starts_with("cpu") && !line.starts_with("cpu "));
     let ticks = |line: &str| line.split_whitespace().nth(8).and_then(|ticks| ticks.parse::<u32>().ok());

@@ -6,50 +6,50 @@ use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 
-/// Whom to tell. Addresses of webhooks and topics are as good as passwords, so they are in files of their own.
+/// Notification targets. Webhook and topic URLs are as sensitive as passwords, so they are stored in separate files.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct NotifyConfig {
-    /// Programs that take JSON.
+    /// Webhooks that receive JSON.
     pub webhook: Vec<WebhookConfig>,
-    /// Topics of ntfy.
+    /// ntfy topics.
     pub ntfy: Vec<NtfyConfig>,
-    /// People who read mail.
+    /// Mail recipients.
     pub mail: Vec<MailConfig>,
-    /// Who shall notice when nothing is heard any more.
+    /// An external monitor that detects when heartbeats stop.
     pub heartbeat: Option<HeartbeatConfig>,
 }
 
-/// A program that takes a message as JSON, by POST.
+/// A webhook that receives each message as a JSON POST request.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct WebhookConfig {
-    /// A file with its address.
+    /// A file that contains the URL.
     pub url_file: PathBuf,
 }
 
-/// A topic of ntfy (<https://docs.ntfy.sh/publish>).
+/// An ntfy topic (<https://docs.ntfy.sh/publish>).
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NtfyConfig {
-    /// A file with its address, as `https://ntfy.sh/TOPIC`.
+    /// A file that contains the URL, such as `https://ntfy.sh/TOPIC`.
     pub url_file: PathBuf,
     /// A file with an access token, if the topic needs one.
     #[serde(default)]
     pub token_file: Option<PathBuf>,
 }
 
-/// People who read mail.
+/// Notification by mail.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MailConfig {
-    /// The server that takes it: `smtps://HOST`, `smtp://HOST:587?tls=required`, or `smtp://localhost` without TLS.
+    /// The SMTP server: `smtps://HOST`, `smtp://HOST:587?tls=required`, or `smtp://localhost` without TLS.
     pub server: String,
-    /// Who sends.
+    /// The sender's address.
     pub from: String,
-    /// Who reads.
+    /// The recipients' addresses.
     pub to: Vec<String>,
-    /// As whom the server is asked.
+    /// The user name for the SMTP login.
     #[serde(default)]
     pub user: Option<String>,
     /// A file with the password.
@@ -57,13 +57,13 @@ pub struct MailConfig {
     pub password_file: Option<PathBuf>,
 }
 
-/// A watcher elsewhere that raises an alarm when it is not asked for any more, as healthchecks.io does.
+/// An external monitor, such as healthchecks.io, that raises an alarm when heartbeats stop.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct HeartbeatConfig {
-    /// A file with its address, which is asked for by GET.
+    /// A file that contains the URL, which is requested with GET.
     pub url_file: PathBuf,
-    /// How often.
+    /// Interval between heartbeats.
     #[serde(default = "each_minute")]
     pub every: HumanDuration,
 }

@@ -1,4 +1,4 @@
-//! Brings every message on every way that there is, each at its own pace, and tries again.
+//! Delivers every message to every target independently, with retries.
 
 use crate::config::HeartbeatConfig;
 use crate::error::DeliveryError;
@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-/// Messages that wait on one way. What comes when they are so many is lost, and counted.
+/// Queue length per target. Further messages are dropped and counted.
 const WAITING_MAX: usize = 100;
-/// The pauses before it is tried again: a network that is gone may take a while to come back, and that is when it matters.
+/// Delays before the retries. They are long because notifications matter most during long network outages.
 const AGAIN_AFTER: [Duration; 6] = [
     Duration::from_secs(2),
     Duration::from_secs(10),
@@ -23,14 +23,14 @@ const AGAIN_AFTER: [Duration; 6] = [
     Duration::from_mins(30),
 ];
 
-/// Where messages are handed in. It never waits.
+/// Queues messages for delivery. It never blocks.
 #[derive(Debug, Clone)]
 pub struct Courier {
     ways: Vec<(&'static str, mpsc::Sender<Message>)>,
 }
 
 impl Courier {
-    /// Starts one task for each way; they end with `stop`.
+    /// Starts one task per target. The tasks end when `stop` is cancelled.
     pub fn start(targets: Vec<Target>, tasks: &mut JoinSet<()>, stop: &CancellationToken) -> Self {
         let mut ways = Vec::new();
         for target in targets {
@@ -44,12 +44,12 @@ impl Courier {
         Self { ways }
     }
 
-    /// Whether there is anybody to tell.
+    /// Whether no target is configured.
     pub fn is_idle(&self) -> bool {
         self.ways.is_empty()
     }
 
-    /// Takes a message.
+    /// Queues a message for every target.
     pub fn send(&self, message: &Message) {
         for (kind, way) in &self.ways {
             if way.try_send(message.clone()).is_err() {
@@ -68,7 +68,7 @@ async fn carry(target: Target, mut inbox: mpsc::Receiver<Message>) {
                 break;
             };
             let again = pauses.next().filter(|_| error.retryable());
-            tracing::warn!(to = %target.name(), about = message.about, %error, again = again.is_some(), "somebody could not be told");
+            tracing::warn!(to = %target.name(), about = message.about, %error, again = again.is_some(), "notification failed");
             let Some(pause) = again else {
                 count(target.kind(), "lost");
                 break;
@@ -82,7 +82,7 @@ fn count(to: &'static str, outcome: &'static str) {
     metrics::counter!("twinsite_notifications_total", "to" => to, "outcome" => outcome).increment(1);
 }
 
-/// Tells a watcher that all is well, once.
+/// Sends one heartbeat to the external monitor.
 pub fn beat(config: &HeartbeatConfig) -> BoxFuture<'_, Result<(), DeliveryError>> {
     Box::pin(async { web::ask_for(&secret(&config.url_file)?).await })
 }

@@ -1,6 +1,6 @@
-//! Reasons for which a message was not delivered.
+//! Delivery errors.
 
-/// Why somebody was not told.
+/// Why a message was not delivered.
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
     /// A secret cannot be read.
@@ -8,22 +8,22 @@ pub enum DeliveryError {
     Secret {
         /// The file.
         file: String,
-        /// Why.
+        /// The cause.
         problem: String,
     },
-    /// What the configuration says makes no sense.
+    /// The configuration is invalid.
     #[error("{0}")]
     Config(String),
-    /// Whoever was to pass it on said no, and will say so again.
+    /// The server rejected the message permanently.
     #[error("refused: {0}")]
     Refused(String),
-    /// It may be taken later.
+    /// The failure is temporary.
     #[error("not taken: {0}")]
     Later(String),
 }
 
 impl DeliveryError {
-    /// Whether trying again may help without anything else being changed. Files may be changed meanwhile.
+    /// Whether a plain retry may succeed. The secret files may change between attempts.
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::Later(_))
     }

@@ -1,14 +1,14 @@
-//! Tells people what happens to their cluster, where nobody looks at Prometheus: by a webhook, ntfy or mail. And tells a watcher
-//! somewhere else, again and again, that all is well, so that silence is noticed too.
+//! Notifies operators of cluster events by webhook, ntfy or mail, for sites without Prometheus. Also sends
+//! heartbeats to an external monitor, so that a total outage is noticed too.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `config` | whom to tell, and how; what is secret is in files of its own |
-//! | `message` | what is told |
-//! | `target` | one way to tell somebody |
-//! | `courier` | brings every message on every way, and tries again |
+//! | `config` | the targets; secrets are in separate files |
+//! | `message` | the content of a notification |
+//! | `target` | one delivery channel |
+//! | `courier` | delivers every message to every target, with retries |
 //!
-//! What is worth telling, and how often, the caller decides.
+//! The caller decides which events to report, and how often.
 
 mod client;
 mod config;

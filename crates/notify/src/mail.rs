@@ -1,4 +1,4 @@
-//! Mail, by SMTP.
+//! Delivery by SMTP.
 
 use crate::config::MailConfig;
 use crate::error::DeliveryError;
@@ -9,10 +9,10 @@ use lettre::transport::smtp::authentication::Credentials;
 use lettre::{SmtpTransport, Transport};
 use std::time::Duration;
 
-/// How long the server may take for each answer.
+/// Timeout for each response of the server.
 const WITHIN: Duration = Duration::from_secs(15);
 
-/// Hands a message to the server.
+/// Sends a message to the server.
 pub(crate) fn send(
     config: &MailConfig,
     password: Option<String>,
@@ -26,7 +26,7 @@ pub(crate) fn send(
     }
 }
 
-/// Makes the mail and the way to the server, which is not called yet.
+/// Builds the mail and the SMTP transport, without connecting.
 pub(crate) fn prepare(
     config: &MailConfig,
     password: Option<String>,

@@ -1,40 +1,40 @@
-//! What is told.
+//! The content of a notification.
 
 use serde::Serialize;
 use twinsite_model::{ClusterName, NodeName};
 
-/// How much it matters.
+/// Severity of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Urgency {
-    /// Somebody should do something.
+    /// An operator should act.
     Alarm,
-    /// Something happened, and the cluster took care of it.
+    /// The cluster handled an event automatically.
     Note,
-    /// What was wrong is not any more.
+    /// A problem is resolved.
     Over,
 }
 
-/// One thing, for people and programs. It names neither rooms nor secrets.
+/// One notification, for people and programs. It contains no room names or secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Message {
     /// The version of this format.
     pub version: u32,
     /// The cluster.
     pub cluster: ClusterName,
-    /// The node that says it, which leads.
+    /// The sending node, which is the leader.
     pub node: NodeName,
-    /// How much it matters.
+    /// The severity.
     pub urgency: Urgency,
-    /// What it is about, for programs: the name of an alarm, or what happened.
+    /// Machine-readable subject: the name of an alarm or event.
     pub about: String,
-    /// The whole in one line.
+    /// One-line summary.
     pub title: String,
-    /// More, and what to do. Named so that chats which take webhooks show it.
+    /// Details and the remedy. Chat webhooks display a field with this name.
     pub text: String,
 }
 
 impl Message {
-    /// The format of this program.
+    /// The format version that this program writes.
     pub const VERSION: u32 = 1;
 }

@@ -1,4 +1,4 @@
-//! One way to tell somebody.
+//! Notification targets, and delivery to one of them.
 
 use crate::client::parse_url;
 use crate::config::{MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
@@ -9,29 +9,29 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-/// The longest secret, in bytes. Addresses of webhooks have a few hundred.
+/// Size limit of a secret, in bytes. Webhook URLs have a few hundred.
 const SECRET_BYTES_MAX: u64 = 4_096;
 
-/// One way to tell somebody.
+/// A destination for notifications.
 #[derive(Debug, Clone)]
 pub enum Target {
-    /// A program.
+    /// A webhook.
     Webhook(WebhookConfig),
-    /// A topic.
+    /// An ntfy topic.
     Ntfy(NtfyConfig),
-    /// A mailbox, or several.
+    /// One or more mail recipients.
     Mail(MailConfig),
 }
 
 impl Target {
-    /// Every way that is configured.
+    /// Returns all configured targets.
     pub fn all(config: &NotifyConfig) -> Vec<Self> {
         let webhooks = config.webhook.iter().cloned().map(Self::Webhook);
         let topics = config.ntfy.iter().cloned().map(Self::Ntfy);
         webhooks.chain(topics).chain(config.mail.iter().cloned().map(Self::Mail)).collect()
     }
 
-    /// For people: whom it reaches, without anything secret.
+    /// A readable description of the target, without secrets.
     pub fn name(&self) -> String {
         match self {
             Self::Webhook(webhook) => format!("the webhook in {}", webhook.url_file.display()),
@@ -40,7 +40,7 @@ impl Target {
         }
     }
 
-    /// Of its kind, for metrics.
+    /// The kind of target, as a metric label.
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Webhook(_) => "webhook",
@@ -64,7 +64,7 @@ impl Target {
         }
     }
 
-    /// Tells it, and waits for the answer: up to half a minute.
+    /// Delivers a message, and waits up to half a minute for the response.
     pub async fn deliver(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
             Self::Webhook(webhook) => web::post(&secret(&webhook.url_file)?, message).await,
@@ -82,7 +82,7 @@ impl Target {
     }
 }
 
-/// What a file holds, read anew each time, so that a new secret counts from the moment that it is written.
+/// Reads a secret file. It is read on every use, so that a new secret takes effect immediately.
 pub(crate) fn secret(path: &Path) -> Result<String, DeliveryError> {
     let told = |problem: String| DeliveryError::Secret { file: path.display().to_string(), problem };
     let read = || -> io::Result<String> {

@@ -1,18 +1,18 @@
-//! Webhooks, ntfy, and the watcher's address.
+//! HTTP requests for webhooks, ntfy and heartbeats.
 
 use crate::client::send;
 use crate::error::DeliveryError;
 use crate::message::{Message, Urgency};
 use http::Request;
 
-/// Gives a message to a program.
+/// Posts a message to a webhook.
 pub(crate) async fn post(url: &str, message: &Message) -> Result<(), DeliveryError> {
     let body = serde_json::to_vec(message).map_err(|error| DeliveryError::Config(error.to_string()))?;
     let request = Request::builder().method("POST").header("Content-Type", "application/json");
     send(url, request, body).await
 }
 
-/// Publishes a message on a topic of ntfy. What is for people is in the body, for headers have no letters beyond ASCII.
+/// Publishes a message on an ntfy topic. The text goes in the body, because headers are limited to ASCII.
 pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -> Result<(), DeliveryError> {
     let (priority, tag) = match message.urgency {
         Urgency::Alarm => ("urgent", "rotating_light"),
@@ -30,7 +30,7 @@ pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -
     send(url, request, format!("{}\n{}", message.title, message.text).into_bytes()).await
 }
 
-/// Tells a watcher that all is well.
+/// Sends a heartbeat as a GET request.
 pub(crate) async fn ask_for(url: &str) -> Result<(), DeliveryError> {
     send(url, Request::builder(), Vec::new()).await
 }

@@ -1,4 +1,4 @@
-//! Every way to tell somebody, against servers that take down what they are told.
+//! Tests every kind of target against servers that record their requests.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 use serde_json::Value;
@@ -24,7 +24,7 @@ fn message() -> Message {
     }
 }
 
-/// Serves connections with this, one after the other, and passes on what it heard.
+/// Serves connections one at a time with `talk`, and passes on the received text.
 fn server(
     talk: impl Fn(&mut BufReader<TcpStream>, usize) -> String + Send + 'static,
 ) -> (SocketAddr, Receiver<String>) {
@@ -42,7 +42,7 @@ fn server(
     (address, told)
 }
 
-/// Reads a request and answers with the status of its turn; the last one stays.
+/// An HTTP server that responds with these statuses in order, and then repeats the last one.
 fn http(statuses: &'static [u16]) -> (SocketAddr, Receiver<String>) {
     server(|stream, number| {
         let (mut head, mut length) = (String::new(), 0);
@@ -62,7 +62,7 @@ fn http(statuses: &'static [u16]) -> (SocketAddr, Receiver<String>) {
     })
 }
 
-/// As much of SMTP (RFC 5321) as one mail needs.
+/// A minimal SMTP server (RFC 5321).
 fn smtp() -> (SocketAddr, Receiver<String>) {
     server(|stream, _| {
         let mut heard = String::new();
@@ -87,7 +87,7 @@ fn smtp() -> (SocketAddr, Receiver<String>) {
     })
 }
 
-/// One target, whose secret is this.
+/// Creates a target with this secret.
 fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> Target {
     let file = folder.path().join(kind);
     std::fs::write(&file, format!("{secret}\n")).unwrap();

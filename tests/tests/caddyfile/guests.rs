@@ -1,4 +1,4 @@
-//! People of one room, with the real Socket.IO client.
+//! The participants of one room, using the real Socket.IO client.
 
 use super::service::Service;
 use serde::Deserialize;
@@ -8,22 +8,22 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 
-/// By each way of Socket.IO through each node.
+/// One guest per Socket.IO transport mode and node.
 const GUESTS: usize = 6;
-/// How soon they are to be together again, whatever has happened.
+/// Timeout for the guests to be reunited after any fault.
 const SOON: Duration = Duration::from_secs(30);
 
-/// They end with this.
+/// The guests' process, killed on drop.
 pub(crate) struct Guests {
     child: Child,
     orders: ChildStdin,
     told: Receiver<Together>,
 }
 
-/// All have heard all others, and had unchanged bytes of them.
+/// Report that every guest has received intact messages from all others.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Together {
-    /// Where they are.
+    /// The instance that hosts the room.
     pub(crate) instance: String,
     pub(crate) guests: Vec<Guest>,
 }
@@ -32,14 +32,14 @@ pub(crate) struct Together {
 pub(crate) struct Guest {
     pub(crate) from: String,
     pub(crate) via: String,
-    /// What it came to speak in the end.
+    /// The final transport.
     pub(crate) transport: String,
-    /// What the instance saw of it at first.
+    /// The headers of its first request, as the instance saw them.
     pub(crate) headers: BTreeMap<String, String>,
 }
 
 impl Guests {
-    /// They come to a room from addresses of their own, in turns through both nodes.
+    /// Joins a room from distinct addresses, alternating between both nodes.
     pub(crate) fn come(service: &Service, room: &str) -> Self {
         let from: Vec<_> = (1..=GUESTS).map(|number| service.client(number).to_string()).collect();
         let mut command = Command::new("node");
@@ -57,7 +57,7 @@ impl Guests {
         Self { orders: child.stdin.take().unwrap(), child, told }
     }
 
-    /// Waits until all are together (again): two by each way, whose addresses and nodes differ.
+    /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
     pub(crate) fn together(&self) -> Together {
         let told = self.told.recv_timeout(SOON);
         let together = told.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
@@ -66,7 +66,7 @@ impl Guests {
         together
     }
 
-    /// Breaks every connection that they have.
+    /// Breaks all the guests' connections.
     pub(crate) fn lose_connections(&mut self) {
         self.orders.write_all(b"\n").unwrap();
     }

@@ -1,4 +1,4 @@
-//! The meeting service's own Caddyfiles, as they are: `adapt`, `apply`, and then every line of them from outside, in front of
+//! Runs `adapt` and `apply` on the meeting service's unmodified Caddyfiles, and verifies every line against
 //! real Socket.IO instances.
 
 mod guests;
@@ -15,10 +15,10 @@ use twinsite_testbed::meeting::Answers;
 use twinsite_testbed::process::ProcessName;
 use twinsite_tests::metric;
 
-/// Texts from so many bytes on are compressed.
+/// Minimum size of a compressed text, in bytes.
 const LONG: usize = 512;
 
-/// The lines of a Caddyfile that say something. Each is to be checked, as often as it is there.
+/// The significant lines of a Caddyfile. The test must check every occurrence.
 struct Lines(Vec<String>);
 
 impl Lines {
@@ -31,7 +31,7 @@ impl Lines {
         Self(lines.map(str::to_owned).collect())
     }
 
-    /// What comes next in the test is about this line.
+    /// Marks a line as covered by the checks that follow.
     #[track_caller]
     fn says(&mut self, line: &str) {
         let at = self.0.iter().position(|other| other == line);
@@ -39,7 +39,7 @@ impl Lines {
     }
 }
 
-/// `encode gzip zstd`: long texts, for who accepts it, and in the order in which the file has them.
+/// `encode gzip zstd`: long texts are compressed for clients that accept it, in the file's order of preference.
 async fn check_compression(service: &Service) {
     let path = format!("/?{}", "long".repeat(LONG / 4));
     let plain = service.get(&path).await;
@@ -59,7 +59,7 @@ async fn check_compression(service: &Service) {
     }
 }
 
-/// What an instance has to see of a request by a client who says that `host` is asked.
+/// Checks the forwarding headers that an instance sees when `client` requests `host`.
 #[track_caller]
 fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str) {
     for (name, value) in [
@@ -73,7 +73,8 @@ fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str
     }
 }
 
-/// The same for people of a room: two by each way of Socket.IO, from addresses of their own and through both nodes.
+/// Checks those headers for a room's guests: two per Socket.IO transport mode, from distinct addresses and
+/// through both nodes.
 #[track_caller]
 fn check_guests(together: &Together, domain: &str) {
     let host = format!("{domain}:{HTTPS_PORT}");
@@ -85,7 +86,7 @@ fn check_guests(together: &Together, domain: &str) {
     assert_eq!((ways.len(), addresses.len()), (4, together.guests.len()), "{together:?}");
 }
 
-/// `read_timeout 600s` and `write_timeout 600s`: nobody waits for ten minutes here; they are what the cluster has agreed on.
+/// `read_timeout 600s` and `write_timeout 600s`: checks the committed specification instead of waiting ten minutes.
 fn check_silence(service: &Service) {
     let agreed = service.agreed();
     let routes = agreed["route"].as_array().unwrap();
@@ -95,7 +96,7 @@ fn check_silence(service: &Service) {
     }
 }
 
-/// `health_uri`: how often the instance of a page was looked after there.
+/// `health_uri`: returns the number of health probes that the page's instance has received there.
 #[track_caller]
 fn probes(page: &Page) -> f64 {
     let probes = &page.json()["probes"];
@@ -106,7 +107,7 @@ fn probes(page: &Page) -> f64 {
     probes["count"].as_f64().unwrap()
 }
 
-/// The instances that answer to each of some clients, through both nodes.
+/// Returns, for each of several clients, the instances that respond through both nodes.
 async fn instances(service: &Service, path: &str) -> Vec<BTreeSet<String>> {
     let mut instances = Vec::new();
     for from in 0..16 {
@@ -126,7 +127,7 @@ async fn every_line_of_the_meeting_service() {
     const UPSTREAMS: [&str; 3] = ["multiparty-1", "multiparty-2", "multiparty-3"];
     let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
     let mut file = Lines::of("meeting.Caddyfile");
-    // It answers, and not as it should.
+    // The instance responds with errors.
     service.tell("multiparty-3", Answers::Errors);
     let begun = Instant::now();
     service.follow("meeting.Caddyfile", &["--site", "gra"]);
@@ -146,7 +147,7 @@ async fn every_line_of_the_meeting_service() {
     let page = service.get("/").await;
     for header in ["X-Forwarded-Proto {scheme}", "X-Forwarded-Host {host}", "X-Real-IP {remote_host}"] {
         file.says(header);
-        // Meant for upstreams, and of no use to clients: `adapt` says so.
+        // These headers are meant for upstreams and useless to clients, so `adapt` warns.
         let name = header.split(' ').next().unwrap().to_lowercase();
         assert_eq!(page.header(&name), None, "{page:?}");
         assert!(service.warnings.contains(&format!("`{name}` is set on answers")), "{}", service.warnings);
@@ -158,7 +159,7 @@ async fn every_line_of_the_meeting_service() {
 
     file.says("handle /socket.io/*");
     file.says("lb_policy ip_hash");
-    // A session is known where it was opened, so its client gets there again, whatever node it asks.
+    // Only the instance that opened a session knows it, so the client must reach that instance through either node.
     let [one, other] = service.nodes();
     for from in 0..8 {
         let poll = "/socket.io/?EIO=4&transport=polling";
@@ -181,7 +182,7 @@ async fn every_line_of_the_meeting_service() {
 
     file.says("transport http");
     file.says("versions h2c 1.1");
-    // Node speaks no HTTP/2 there, and all of the above worked.
+    // Node does not support h2c, and all of the above worked.
     assert_eq!(page.json()["request"]["httpVersion"], "1.1");
     file.says("read_timeout 600s");
     file.says("write_timeout 600s");
@@ -190,7 +191,7 @@ async fn every_line_of_the_meeting_service() {
     file.says("handle /static/*");
     file.says("lb_policy round_robin");
     let mut seen = BTreeSet::new();
-    // Each core of the proxy has turns of its own: with one more request than cores somebody's second turn has come.
+    // Each core has its own round robin, so one more request than cores reaches the second instance.
     for _ in 0..=std::thread::available_parallelism().unwrap().get() {
         let page = service.get("/static/app.js").await;
         seen.insert(page.instance());
@@ -221,7 +222,7 @@ async fn every_line_of_the_meeting_service() {
     }
     service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
     assert!(probes(&page) >= 2.0);
-    // A verdict needs two good answers, and a new instance is asked four times as often, give or take a tenth.
+    // A verdict needs two successful probes. A new instance is probed four times as often, with 10% jitter.
     assert!(known_well.as_secs_f64() > 30.0 / 4.0 * 0.9, "{known_well:?}");
     assert_eq!(file.0, [""; 0], "nobody has looked at these");
 }
@@ -237,7 +238,7 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     file.says("health_status 2xx");
     service.tell("sbg-1", Answers::Errors);
     file.says("health_timeout 2s");
-    // That is later than twinsite would wait by itself.
+    // Slower than twinsite's default timeout.
     service.tell("sbg-2", Answers::Slow);
     service.follow("meeting-ha.Caddyfile", &[]);
     let verdicts = [("gra-1", "healthy"), ("gra-2", "healthy"), ("sbg-1", "unhealthy"), ("sbg-2", "healthy")];
@@ -304,7 +305,7 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     file.says("handle @websockets");
     file.says("import instances ip_hash");
     let mut rooms = (0..).map(|number| format!("room-{number}"));
-    // One that is where the others go, to lose it with them.
+    // Find a room on the first instance, so that it is lost with that instance.
     let room = loop {
         let room = rooms.next().unwrap();
         if service.get(&format!("/?roomId={room}")).await.instance() == first_name {
@@ -336,12 +337,12 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     file.says("write_timeout 600s");
     check_silence(&service);
     file.says("fail_duration 30s");
-    // By itself twinsite would have taken it in again.
+    // With its default, twinsite would have readmitted the upstream by now.
     tokio::time::sleep(Duration::from_secs(6).saturating_sub(left_out.elapsed())).await;
     let now = service.through(other, "/").await.instance();
     assert!(now == second_name || left_out.elapsed() >= Duration::from_secs(30), "{:?}", left_out.elapsed());
     file.says("health_interval 5s");
-    // By each of two nodes, at most a tenth earlier, and sooner for each time that requests have failed.
+    // Two nodes probe, up to 10% early, with extra probes after failed requests.
     let elapsed = known_well.elapsed();
     let more = probes(&service.through(one, "/").await) - probes_before;
     assert!(more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0), "{more} probes in {elapsed:?}");
@@ -358,7 +359,7 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     assert_eq!(file.0, [""; 0], "nobody has looked at these");
 }
 
-/// Who takes no connection: its queue is full. A host that is gone looks so.
+/// A listener with a full queue, which accepts no connections. It behaves like a dead host.
 struct Silent(#[allow(dead_code, reason = "held")] (std::net::TcpListener, Vec<TcpStream>));
 
 impl Silent {
@@ -368,7 +369,7 @@ impl Silent {
         socket.bind(address).unwrap();
         let listener = socket.listen(1).unwrap().into_std().unwrap();
         let mut waiting = Vec::new();
-        // Each attempt that is still taken is kept; the first that is not shows that the queue is full.
+        // Keep every connection that succeeds. The first timeout shows that the queue is full.
         let patience = Duration::from_millis(300);
         while let Ok(stream) = tokio::time::timeout(patience, TcpStream::connect(address)).await {
             waiting.push(stream.unwrap());

@@ -1,4 +1,4 @@
-//! A cluster that does what a Caddyfile says, in front of real Socket.IO instances at the names that the file gives them.
+//! A cluster configured from a Caddyfile, in front of real Socket.IO instances under the file's host names.
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -20,24 +20,25 @@ use twinsite_testbed::meeting::Answers;
 use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
 use twinsite_tests::{Lab, Said, SocketIo, left_out, program, run_command};
 
-/// Longer than any answer takes.
+/// Timeout for any response.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// The cluster, and what is known of the file that it follows.
+/// The cluster, and data about its Caddyfile.
 pub(crate) struct Service {
     pub(crate) lab: Lab,
     pub(crate) programs: SocketIo,
     domain: &'static str,
-    /// The instance behind each name of the file.
+    /// The instance behind each host name in the file.
     upstreams: Vec<(&'static str, InstancePlace)>,
     tls: Arc<ClientConfig>,
-    /// What `adapt` warned of.
+    /// The warnings of `adapt`.
     pub(crate) warnings: String,
     folder: tempfile::TempDir,
 }
 
 impl Service {
-    /// Starts a cluster whose nodes know these upstreams by name. None if this machine cannot do that; it is said.
+    /// Starts a cluster whose nodes resolve these upstream names. If this machine cannot, records the test as
+    /// skipped and returns `None`.
     pub(crate) async fn start(domain: &'static str, upstreams: &[&'static str]) -> Option<Self> {
         let what = "the service's Caddyfiles in front of real Socket.IO instances";
         let programs = SocketIo::installed(what)?;
@@ -65,7 +66,7 @@ impl Service {
         let places = lab.cluster.layout().instances.iter().cloned();
         let upstreams: Vec<_> = upstreams.iter().copied().zip(places).collect();
         let hosts = upstreams.iter().map(|(name, place)| format!("{} {name}\n", place.address.ip()));
-        // The same file, not a new one: it is that one which the nodes see.
+        // Overwrite the file in place, because the nodes have it bind-mounted.
         fs::write(folder.path().join("hosts"), hosts.collect::<Vec<_>>().concat()).unwrap();
         Some(Self {
             tls: certificate(folder.path(), domain),
@@ -78,7 +79,7 @@ impl Service {
         })
     }
 
-    /// What an operator does: `adapt` with the certificate that the warnings ask for, and `apply`.
+    /// Runs `adapt`, with the certificate that its warnings ask for, and then `apply`, as an operator would.
     pub(crate) fn follow(&mut self, file: &str, options: &[&str]) {
         let (before, after) = (self.folder.path().join("before.toml"), self.folder.path().join("after.toml"));
         let mut spec = self.lab.cluster.layout().spec();
@@ -108,14 +109,14 @@ impl Service {
         });
     }
 
-    /// Where one upstream of the file is.
+    /// Returns the location of one of the file's upstreams.
     pub(crate) fn place(&self, upstream: &str) -> &InstancePlace {
         let mut upstreams = self.upstreams.iter();
         let found = upstreams.find(|(name, _)| *name == upstream);
         &found.unwrap_or_else(|| panic!("{upstream} is none of {:?}", self.upstreams)).1
     }
 
-    /// How an upstream answers from now on.
+    /// Sets how an upstream responds.
     pub(crate) fn tell(&self, upstream: &str, answers: Answers) {
         self.lab.cluster.set_answers(&self.place(upstream).name, answers).unwrap();
     }
@@ -145,17 +146,17 @@ impl Service {
         out.parse().unwrap()
     }
 
-    /// A page by HTTPS at the floating address.
+    /// Requests a page by HTTPS at the floating IP.
     pub(crate) async fn get(&self, path: &str) -> Page {
         self.ask(Asking::of(path)).await
     }
 
-    /// The same at a node's own address.
+    /// Requests a page by HTTPS at a node's own address.
     pub(crate) async fn through(&self, node: IpAddr, path: &str) -> Page {
         self.ask(Asking { via: Some(node), ..Asking::of(path) }).await
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     pub(crate) async fn ask(&self, asking: Asking<'_>) -> Page {
         let Asking { path, from, via, headers, in_clear } = asking;
         let via = via.unwrap_or(self.lab.cluster.layout().floating.ip());
@@ -176,15 +177,15 @@ impl Service {
     }
 }
 
-/// A request that is to be made.
+/// A request to send.
 #[derive(Clone, Copy)]
 pub(crate) struct Asking<'a> {
     pub(crate) path: &'a str,
     /// The number of the client.
     pub(crate) from: usize,
-    /// The node that is asked; none for whoever has the floating address.
+    /// The node to contact; `None` for the floating IP.
     pub(crate) via: Option<IpAddr>,
-    /// Each with its end of line.
+    /// Extra headers, each with its line ending.
     pub(crate) headers: &'a str,
     pub(crate) in_clear: bool,
 }
@@ -195,7 +196,7 @@ impl<'a> Asking<'a> {
     }
 }
 
-/// What was answered.
+/// A response.
 #[derive(Debug)]
 pub(crate) struct Page {
     pub(crate) status: u16,
@@ -232,13 +233,13 @@ impl Page {
         self.json()["instance"].as_str().unwrap().to_owned()
     }
 
-    /// A header of the request as the instance has seen it.
+    /// Returns a request header as the instance saw it.
     pub(crate) fn seen(&self, name: &str) -> Option<String> {
         Some(self.json()["request"]["headers"][name].as_str()?.to_owned())
     }
 }
 
-/// A body that came in chunks.
+/// Decodes a chunked body.
 fn whole(mut chunks: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
@@ -259,19 +260,20 @@ fn exchange(mut stream: impl Read + Write, request: &str) -> io::Result<Vec<u8>>
     Ok(answer)
 }
 
-/// The service's own file, as it is in the repository.
+/// Path of the service's Caddyfile in the repository.
 pub(crate) fn example(file: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates/caddyfile/examples").join(file)
 }
 
-/// The program, with an `/etc/hosts` that it alone sees.
+/// Returns a wrapper that runs the program with a private `/etc/hosts`.
 ///
-/// The files name their upstreams (`multiparty-1:3443`) and are to be used as they are, and the `dial` map of a node is about
-/// addresses only. So the names have to resolve, and this machine's own `/etc/hosts` is not a test's to change.
+/// The files name their upstreams (`multiparty-1:3443`) and must be used unmodified. A node's `dial` map
+/// covers only addresses, so the names have to resolve. A test must not change the machine's own
+/// `/etc/hosts`.
 fn with_own_hosts(folder: &Path) -> PathBuf {
     let (hosts, script) = (folder.join("hosts"), folder.join("twinsite"));
     fs::write(&hosts, "").unwrap();
-    // It becomes the program in the end, and keeps its number: the cluster sends signals to it.
+    // `exec` keeps the PID, to which the cluster sends signals.
     let text = format!(
         "#!/bin/sh\nexec unshare --mount sh -c 'mount --bind \"$0\" /etc/hosts && exec \"$@\"' '{}' '{}' \"$@\"\n",
         hosts.display(),
@@ -282,7 +284,7 @@ fn with_own_hosts(folder: &Path) -> PathBuf {
     script
 }
 
-/// Writes a certificate for the domain; gives clients that trust it.
+/// Writes a certificate for the domain, and returns a client configuration that trusts it.
 fn certificate(folder: &Path, domain: &str) -> Arc<ClientConfig> {
     let made = rcgen::generate_simple_self_signed([domain.to_owned()]).unwrap();
     let chain = folder.join("chain.pem");

@@ -15,18 +15,18 @@ pub(crate) const SOON: Duration = Duration::from_secs(30);
 pub(crate) struct Participant {
     pub(crate) room: String,
     pub(crate) instance: Option<String>,
-    /// Id of the room in the instance's memory; none while the participant is disconnected.
+    /// ID of the room in the instance's memory; `None` while the participant is disconnected.
     pub(crate) meeting: Option<String>,
     pub(crate) announced: Option<String>,
     /// User of its last login.
     login: String,
-    /// User as which the meeting knows it.
+    /// User that the meeting has recorded for it.
     user: Option<String>,
     pub(crate) disconnects: u32,
     /// Time between its last disconnect and its return.
     pub(crate) absence_ms: u64,
     rejected: bool,
-    /// Number of participants that it has heard since the last `speak`.
+    /// Number of participants from which it has received a message since the last `speak`.
     heard: usize,
     websocket: bool,
 }
@@ -85,7 +85,7 @@ impl Browsers {
         }
     }
 
-    /// Waits until each participant is on a WebSocket and has heard its whole room.
+    /// Waits until each participant is on a WebSocket and has received a message from its whole room.
     pub(crate) fn roll_call(&mut self) -> Vec<Participant> {
         self.wait("all are in their rooms", SOON, |all| {
             are_together(all) && all.iter().all(|one| one.websocket)

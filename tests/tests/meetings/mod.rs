@@ -39,7 +39,7 @@ struct Setup {
 const SETUPS: [Setup; 3] = [
     Setup { name: "version 4", server: "4", clients: "4", probe: ProbeKind::SocketIo, instances_per_site: 2 },
     Setup { name: "version 2", server: "2", clients: "2", probe: ProbeKind::SocketIo, instances_per_site: 2 },
-    // The worst case: the probe fails with Redis, and one instance is a whole site.
+    // The worst case: the probe fails when Redis does, and a site has only one instance.
     Setup { name: "/health", server: "4", clients: "2,4", probe: ProbeKind::Http, instances_per_site: 1 },
 ];
 
@@ -186,7 +186,7 @@ impl Service {
         self.lab.wait("the node is back", SOON, |status| life(status).is_some() && life(status) != before);
     }
 
-    /// Restarts every node as the guide says: the owner last, right after a switchover.
+    /// Restarts every node as the guide describes: the owner last, right after a switchover.
     async fn upgrade(&mut self) {
         let _turn = PROCESSORS.lock().await;
         let former = owner(&self.status()).unwrap();
@@ -230,7 +230,7 @@ impl Service {
         RedisClient::connect(address).unwrap().ask(&["DBSIZE"]).unwrap()[1..].parse().unwrap()
     }
 
-    /// Kills an instance, or stops it for good, and waits until its participants are together elsewhere.
+    /// Kills or permanently freezes an instance, and waits until its participants are together elsewhere.
     async fn lose_instance(&mut self, hangs: bool, limit: Duration) {
         self.snapshot();
         let (name, start) = (self.instance(), Instant::now());
@@ -247,7 +247,7 @@ impl Service {
     }
 }
 
-/// Runs a test with every setup at once, because the clusters mostly wait.
+/// Runs a test with all setups concurrently, because the clusters mostly wait.
 fn with_every_setup(test: impl AsyncFn(&mut Service) + Sync) {
     let what = "meetings of real Socket.IO clients";
     let Some(programs) = SocketIo::installed(what) else { return };

@@ -1,26 +1,26 @@
-//! What an instance asks.
+//! Parses the query string of a request.
 
 use std::time::Duration;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::validate::is_host_name;
 
-/// The longest wait that is granted.
+/// Upper limit of the `wait` parameter.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// A question, read from a query.
+/// A parsed query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Question {
-    /// Who asks.
+    /// The requesting instance.
     pub(super) upstream: UpstreamName,
-    /// The revision that it has.
+    /// The revision that the instance has.
     pub(super) after: Option<String>,
-    /// How long it waits for a newer one.
+    /// How long to wait for a newer revision.
     pub(super) wait: Duration,
-    /// What it announces now; empty for nothing.
+    /// The address that the instance announces now; empty for none.
     pub(super) announces: Option<String>,
 }
 
-/// Why a query is no question.
+/// Why a query is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoQuestion {
     #[error("`upstream` is missing: write the name that the instance has in cluster.toml")]
@@ -44,13 +44,13 @@ impl Question {
                     wait = humantime::parse_duration(&value).map_err(|_| NoQuestion::Wait)?.min(WAIT_MAX);
                 }
                 "announces" => {
-                    // Colons and brackets only in addresses of IPv6.
+                    // Only IPv6 addresses may contain colons and brackets.
                     let is_any =
                         value.is_empty() || is_host_name(&value) || value.parse::<std::net::IpAddr>().is_ok();
                     announces = Some(value.into_owned()).filter(|_| is_any);
                     announces.as_ref().ok_or(NoQuestion::Announces)?;
                 }
-                _ => {} // of a later version
+                _ => {} // a parameter of a later version
             }
         }
         Ok(Self { upstream: upstream.ok_or(NoQuestion::Missing)?, after, wait, announces })

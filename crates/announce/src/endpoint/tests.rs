@@ -1,4 +1,4 @@
-//! Over real connections.
+//! Tests of the endpoint over real connections.
 
 use super::*;
 use std::io::{Read, Write};
@@ -17,7 +17,7 @@ async fn serve(endpoint: &Endpoint) -> (SocketAddr, tokio_util::sync::DropGuard)
     (address, stop.drop_guard())
 }
 
-/// The whole answer to one request.
+/// Sends one request and returns the whole response.
 async fn ask(address: SocketAddr, query: &str, accept: &str) -> String {
     let request = format!(
         "GET {ANNOUNCED_PATH}?{query} HTTP/1.1\r\nhost: a\r\naccept: {accept}\r\nconnection: close\r\n\r\n"
@@ -60,7 +60,7 @@ async fn who_has_the_newest_waits_for_the_next_and_not_longer_than_he_wants() {
 
     let query = "upstream=one&after=192.0.2.1&wait=60s&announces=192.0.2.1";
     let waiting = tokio::spawn(async move { ask(address, query, "text/plain").await });
-    // What it says is heard when it asks, not when it is answered.
+    // The report is recorded when the request arrives, before the response is sent.
     let mut told = endpoint.told();
     let heard = timeout(SOON, told.wait_for(|told| !told.is_empty())).await.unwrap().unwrap();
     assert_eq!(heard[&name("one")].announces(), Some("192.0.2.1"));
@@ -80,7 +80,7 @@ async fn no_more_than_so_many_connections_are_kept() {
         idle.push(TcpStream::connect(address).await.unwrap());
     }
     let refused = async {
-        // Those that were accepted may not all have been counted yet.
+        // Some accepted connections may not have been counted yet.
         loop {
             let mut more = TcpStream::connect(address).await.unwrap();
             let mut byte = [0];

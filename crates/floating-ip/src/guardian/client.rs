@@ -1,4 +1,4 @@
-//! The node's side: it says what it holds, and that it lives.
+//! The node's side of the guardian protocol: reports held addresses and sends heartbeats.
 
 use super::protocol::{Frame, WATCHED, encode};
 use super::{GuardianError, Holding, socket_path};
@@ -12,31 +12,31 @@ use tokio::net::UnixStream;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
-/// How long the guardian may take to begin its watch.
+/// Timeout for the guardian to acknowledge a new connection.
 const WATCHED_WITHIN: Duration = Duration::from_millis(500);
-/// How often life is shown while nothing is held.
+/// Heartbeat interval while no address is held.
 const IDLE_BEAT: Duration = Duration::from_millis(100);
-/// The shortest beat: a tick of the runtime's timer and something for the scheduler.
+/// Shortest heartbeat interval: one tick of the runtime's timer plus a margin for the scheduler.
 const BEAT_MIN: Duration = Duration::from_millis(2);
-/// Signs of life within one slack: the guardian takes half a slack of silence for death.
+/// Heartbeats per slack. The guardian treats half a slack of silence as a hang.
 const BEATS_IN_SLACK: u32 = 5;
 
-/// What is held, until when, and the slack of its lease.
+/// A held address, its lease deadline, and the lease's slack.
 pub type Held = (Holding, BootTime, Duration);
 
-/// The line to the guardian. Dropping it closes the line.
+/// The connection to the guardian. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct GuardianClient {
     line: Arc<Said>,
     _task: DropGuard,
 }
 
-/// A line to a guardian that watches this process and has not been told yet what it holds.
+/// A connection to a guardian that watches this process but has not yet received its held addresses.
 #[derive(Debug)]
 pub struct Line(UnixStream);
 
 impl Line {
-    /// Says what this process holds already: the guardian may have watched it before, or be another one by now.
+    /// Sends the addresses that this process already holds. The guardian may know them, or may have been restarted.
     pub fn begin(self, holds: impl IntoIterator<Item = Held>) -> Result<GuardianClient, GuardianError> {
         let lost = CancellationToken::new();
         let line = Arc::new(Said { stream: self.0, held: Mutex::default(), lost });
@@ -57,18 +57,18 @@ impl Line {
 #[derive(Debug)]
 struct Said {
     stream: UnixStream,
-    /// What is held, and the slack of its lease. Held while a frame is written, so that frames never mix.
+    /// The token and slack of each held address. Locked while a frame is written, so that frames never interleave.
     held: Mutex<BTreeMap<FloatingIpName, (Token, Duration)>>,
     lost: CancellationToken,
 }
 
 impl GuardianClient {
-    /// Finds the guardian of this data directory and says who this is, and that it holds nothing.
+    /// Connects to the guardian of this data directory, as a process that holds no address.
     pub async fn connect(data: &Path, incarnation: Incarnation) -> Result<Self, GuardianError> {
         Self::dial(data, incarnation).await?.begin([])
     }
 
-    /// Finds the guardian of this data directory, says who this is, and waits until it watches.
+    /// Connects to the guardian of this data directory, sends the incarnation, and waits for the acknowledgement.
     pub async fn dial(data: &Path, incarnation: Incarnation) -> Result<Line, GuardianError> {
         let path = socket_path(data);
         let stream = UnixStream::connect(&path).await;
@@ -83,22 +83,22 @@ impl GuardianClient {
         }
     }
 
-    /// Says that an address is held until then. Before anything listens on it, so that there is no moment at which a
-    /// hung holder is unknown to the guardian.
+    /// Reports that an address is held until `until`. Call this before listening on the address, so that the
+    /// guardian knows of every holder that could hang.
     pub fn holding(&self, holding: Holding, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
         let mut held = self.line.held();
         held.insert(holding.ip.clone(), (holding.token, slack));
         self.line.send(&held, &Frame::Holding { holding, until, slack })
     }
 
-    /// Says that an address was let go and read back absent.
+    /// Reports that an address was released and verified absent.
     pub fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
         let mut held = self.line.held();
         held.retain(|name, (held, _)| name != ip || *held != token);
         self.line.send(&held, &Frame::Released { ip: ip.clone(), token })
     }
 
-    /// Ends when the guardian is gone.
+    /// Completes when the connection to the guardian is lost.
     pub async fn lost(&self) {
         self.line.lost.cancelled().await;
     }
@@ -109,7 +109,7 @@ impl Said {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes a frame whole or gives the line up: half a frame would turn all that follows into nonsense.
+    /// Writes a whole frame or abandons the connection, because a partial frame would corrupt the stream.
     fn send<T>(&self, _whole: &MutexGuard<'_, T>, frame: &Frame) -> Result<(), GuardianError> {
         let bytes = encode(frame);
         match self.stream.try_write(&bytes) {
@@ -122,7 +122,7 @@ impl Said {
     }
 }
 
-/// Shows life, and notices when the guardian goes.
+/// Sends heartbeats, and detects the loss of the guardian.
 async fn beat(line: Arc<Said>, stop: CancellationToken) {
     loop {
         let slack = line.held().values().map(|(_, slack)| *slack).min();
@@ -142,7 +142,7 @@ async fn beat(line: Arc<Said>, stop: CancellationToken) {
     }
 }
 
-/// Ends when the other side has closed. It never sends anything.
+/// Completes when the guardian closes the connection. The guardian sends no further data.
 async fn closed(stream: &UnixStream) {
     loop {
         if stream.readable().await.is_err() {

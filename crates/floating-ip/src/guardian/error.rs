@@ -1,51 +1,51 @@
-//! What can go wrong between node and guardian.
+//! Errors of the guardian and its client.
 
 use super::protocol::BadFrame;
 use std::io;
 use std::path::PathBuf;
 
-/// Why there is no guardian, or why it cannot work.
+/// Why the guardian is unreachable or cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum GuardianError {
-    /// Nobody listens there.
+    /// No process listens on the socket.
     #[error("no guardian answers at {path}: {source}; start `twinsite guardian` with the same configuration")]
     Absent {
         /// The socket.
         path: PathBuf,
-        /// What the kernel said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The line to it broke.
+    /// The connection to the guardian broke.
     #[error("the guardian does not listen any more")]
     Lost,
-    /// Another guardian runs already.
+    /// Another guardian is already running.
     #[error("another guardian already guards {path}; stop it first")]
     AlreadyGuarded {
         /// The data directory.
         path: PathBuf,
     },
-    /// The socket cannot be made.
+    /// The guardian's socket or files cannot be set up.
     #[error("cannot {what} {path}: {source}")]
     Setup {
-        /// What was tried.
+        /// The operation.
         what: &'static str,
-        /// On what.
+        /// The path.
         path: PathBuf,
-        /// What the kernel said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// Watching a process failed on a broken invariant.
+    /// A task that watches a process panicked.
     #[error(
         "the watch over a node's process broke; start the guardian again: it goes on where this one ended"
     )]
     Broken,
-    /// The other side says what makes no sense.
+    /// The peer sent an invalid frame.
     #[error(transparent)]
     Nonsense(#[from] BadFrame),
 }
 
 impl GuardianError {
-    /// Whether trying again may help.
+    /// Whether a retry may succeed.
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::Absent { .. } | Self::Lost)
     }

@@ -1,4 +1,4 @@
-//! A process that is watched until it has exited.
+//! Watches a process until it exits.
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fd::{AsFd, OwnedFd};
@@ -9,32 +9,32 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio_util::sync::CancellationToken;
 
-/// How soon ending a process is tried again.
+/// Interval between attempts to kill a process.
 const KILL_AGAIN: Duration = Duration::from_millis(5);
 
-/// A process, held by a descriptor that can never come to mean another one.
+/// A process, identified by a pidfd, which is immune to PID reuse.
 pub(super) struct Process {
     pub(super) pid: u32,
-    /// When it began, in the kernel's ticks.
+    /// Start time, in kernel ticks.
     pub(super) started: u64,
     pidfd: Arc<OwnedFd>,
     exited: CancellationToken,
 }
 
 impl Process {
-    /// The process at the other end of a line.
+    /// Returns the peer process of a Unix socket.
     pub(super) fn behind(stream: &UnixStream) -> io::Result<Self> {
         let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
         let process = Self::open(pid)?;
-        // The number may have been given to another process before the descriptor was opened. While the line is open
-        // whoever opened it lives, and its number was never anybody else's.
+        // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
+        // is alive and its PID was not reused.
         if is(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "it ended at once"));
         }
         Ok(process)
     }
 
-    /// The process that had this number and began at that time; none if it has exited.
+    /// Returns the process with this PID and start time; `None` if it has exited.
     pub(super) fn recorded(pid: u32, started: u64) -> io::Result<Option<Self>> {
         let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) else { return Ok(None) };
         match Self::open(pid) {
@@ -49,12 +49,12 @@ impl Process {
         let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
         let started = start_time(pid)?;
         if is(&pidfd, PollFlags::IN)? {
-            // It has exited: what was read may be of another process already.
+            // The process has exited, so the start time may belong to another one.
             return Err(io::ErrorKind::NotFound.into());
         }
         let exited = CancellationToken::new();
         let (waits_for, told) = (Arc::clone(&pidfd), exited.clone());
-        // A thread of its own, so that nothing else in this process can delay the news.
+        // A dedicated thread, so that other work in this process cannot delay the notification.
         std::thread::Builder::new().name("exit".to_owned()).spawn(move || {
             let mut polled = [PollFd::new(&waits_for, PollFlags::IN)];
             while poll(&mut polled, None) != Ok(1) {}
@@ -63,19 +63,19 @@ impl Process {
         Ok(Self { pid: pid.as_raw_nonzero().get().unsigned_abs(), started, pidfd, exited })
     }
 
-    /// Ends when the process has exited: a signal sent is not an exit.
+    /// Completes when the process has exited. Sending a signal does not prove an exit.
     pub(super) async fn exited(&self) {
         self.exited.cancelled().await;
     }
 
-    /// Ends it, however often that takes; done when it has exited.
+    /// Kills the process, retrying as needed. Completes when it has exited.
     pub(super) async fn end(&self) {
         let mut failed = false;
         loop {
             match pidfd_send_signal(&self.pidfd, Signal::KILL) {
                 Ok(()) | Err(rustix::io::Errno::SRCH) => return self.exited().await,
                 Err(error) if !failed => {
-                    tracing::error!(%error, "the node's process cannot be ended; trying again");
+                    tracing::error!(%error, "killing the node process failed; retrying");
                     failed = true;
                 }
                 Err(_) => {}
@@ -88,7 +88,7 @@ impl Process {
     }
 }
 
-/// Whether one of these is true now.
+/// Polls without blocking, and returns whether any of the flags is set.
 fn is(what: &impl AsFd, flags: PollFlags) -> io::Result<bool> {
     let mut polled = [PollFd::new(what, flags)];
     poll(&mut polled, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
@@ -99,7 +99,7 @@ fn is_no_process(error: &io::Error) -> bool {
     error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error())
 }
 
-/// When a process began (field 22 of `/proc/PID/stat`; the name before it may hold anything, parentheses included).
+/// Returns the start time of a process: field 22 of `/proc/PID/stat`. The name before it may contain parentheses.
 fn start_time(pid: Pid) -> io::Result<u64> {
     let stat = std::fs::read(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
     let stat = String::from_utf8_lossy(&stat);

@@ -1,10 +1,10 @@
 //! The guardian: a process that outlives the node.
 //!
-//! *A crash is released, silence is waited out.* When the node's process ends, for whatever reason, the guardian reads
-//! back that nothing holds the floating IP any more and tells the cluster, so that a crash costs no waiting. When the
-//! node hangs, the guardian ends it in time, so that a frozen holder cannot go on later.
+//! *A crash is released, silence is waited out.* When the node process exits, the guardian verifies that the
+//! floating IP is free and notifies the cluster. The cluster then need not wait for the lease to expire. When
+//! the node hangs, the guardian kills it in time, so that a frozen holder cannot resume later.
 //!
-//! The two talk over a Unix socket in the node's data directory. [`run`] is the guardian's side,
+//! Both communicate over a Unix socket in the node's data directory. [`run`] is the guardian's side,
 //! [`GuardianClient`] the node's.
 
 mod client;
@@ -26,7 +26,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName, Token};
 
-/// Where node and guardian meet.
+/// Path of the socket between node and guardian.
 pub fn socket_path(data: &Path) -> PathBuf {
     data.join("guardian.sock")
 }
@@ -36,21 +36,21 @@ pub fn socket_path(data: &Path) -> PathBuf {
 pub struct Holding {
     /// The address's name.
     pub ip: FloatingIpName,
-    /// What must be free when it is let go.
+    /// The socket addresses that must be free after a release.
     pub addresses: Vec<SocketAddr>,
-    /// The interface that it is on, if it is on one: there it must be cleared away when its holder has ended.
+    /// The interface that carries the address, if any. The address must be removed from it when the holder exits.
     pub interface: Option<InterfaceName>,
     /// The token.
     pub token: Token,
 }
 
-/// A token that has ended because its holder's process has.
+/// A token that ended because its holder's process exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Ended {
     /// The address's name.
     pub ip: FloatingIpName,
     /// The token.
     pub token: Token,
-    /// The life of the process that held it.
+    /// The incarnation that held it.
     pub incarnation: Incarnation,
 }

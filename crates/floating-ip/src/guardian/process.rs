@@ -1,4 +1,4 @@
-//! The guardian's side: it watches the node's process, ends it in time when it hangs, and says what ended with it.
+//! The guardian's side: watches the node process, kills it in time if it hangs, and reports the tokens that ended with it.
 
 use super::exit::Process;
 use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
@@ -25,37 +25,38 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 use twinsite_model::{FloatingIpName, Incarnation, InterfaceName};
 
-/// How often it is looked at whether an ended process's addresses are free.
+/// Interval between checks that the addresses of an exited process are free.
 const FREE_EVERY: Duration = Duration::from_millis(1);
-/// When it is said that they are not.
+/// Time after which an address that is still not free is logged as an error.
 const FREE_WITHIN: Duration = Duration::from_secs(1);
-/// How often an address is taken away again that could not be.
+/// Interval between attempts to remove an address.
 const CLEAR_EVERY: Duration = Duration::from_millis(100);
-/// How long a process that an earlier guardian watched may take to find this one. It looks every few tens of
-/// milliseconds.
+/// Time for a process watched by an earlier guardian to connect to this one. The node retries every few tens
+/// of milliseconds.
 const FOUND_AGAIN_WITHIN: Duration = Duration::from_millis(250);
-/// After this one that was not heard is taken for hung: it may hold what the earlier guardian did not come to read.
+/// A recorded process that has not reported by then counts as hung. It may hold an address that the earlier
+/// guardian never recorded.
 const HEARD_WITHIN: Duration = Duration::from_secs(1);
-/// How long a process may take to say who it is.
+/// Timeout for the `Hello` frame.
 const HELLO_WITHIN: Duration = Duration::from_secs(2);
 
-/// Where a guardian works.
+/// Configuration of a guardian.
 #[derive(Debug, Clone)]
 pub struct GuardianConfig {
     /// The data directory of the node that it guards.
     pub data: PathBuf,
 }
 
-/// Hears what a guardian has to say.
+/// Receives the guardian's events.
 pub trait Releases: Send + Sync + 'static {
-    /// The process that held an address is gone, and the address was read back free. Told once for each token.
+    /// Called once per token, after its holder has exited and the address was verified free.
     fn ended(&self, ended: Ended);
 
-    /// From now on nodes find this guardian.
+    /// Called when the guardian starts to accept connections.
     fn guarding(&self) {}
 }
 
-/// Guards until it is told to stop.
+/// Runs the guardian until `stop` is cancelled.
 pub async fn run(
     config: &GuardianConfig,
     releases: Arc<dyn Releases>,
@@ -71,7 +72,7 @@ pub async fn run(
     let keeper = Keeper { releases, lives: Lives::default(), record };
     let mut watching: JoinSet<()> = JoinSet::new();
     for life in before {
-        // Before a line of its own can come.
+        // Register before the process can connect.
         let speaker = keeper.lives.enter(life.incarnation);
         watching.spawn(said(resume(life, speaker, keeper.clone())));
     }
@@ -83,7 +84,7 @@ pub async fn run(
             () = stop.cancelled() => return Ok(()),
             Some(ended) = watching.join_next() => match ended {
                 Ok(()) => continue,
-                // A process is watched by nobody now: the next guardian reads in the record whom to watch.
+                // A process is now unwatched. The next guardian finds it in the record.
                 Err(_) => return Err(GuardianError::Broken),
             },
             accepted = listener.accept() => accepted,
@@ -92,21 +93,21 @@ pub async fn run(
             Ok((stream, _)) => drop(watching.spawn(said(guard(stream, keeper.clone())))),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a node");
-                sleep(Duration::from_millis(20)).await; // out of descriptors, most likely
+                sleep(Duration::from_millis(20)).await; // most likely out of descriptors
             }
         }
     }
 }
 
-/// Says it when a process could not be watched.
+/// Runs a watch and logs its error.
 async fn said(watch: impl Future<Output = io::Result<()>>) {
     if let Err(error) = watch.await {
-        tracing::warn!(%error, "there is a process that cannot be guarded");
+        tracing::warn!(%error, "process cannot be guarded");
     }
 }
 
-/// Memory locked, and the last choice of the out-of-memory killer. Both need a capability; without it the guardian
-/// works, and is as mortal as others.
+/// Locks memory and exempts this process from the OOM killer. Both need a capability; without it the guardian
+/// runs unprotected.
 fn protect_this_process() {
     if let Err(error) =
         rustix::mm::mlockall(rustix::mm::MlockAllFlags::CURRENT | rustix::mm::MlockAllFlags::FUTURE)
@@ -118,7 +119,7 @@ fn protect_this_process() {
     }
 }
 
-/// One guardian for a data directory; the kernel gives the lock back when the process ends.
+/// Ensures one guardian per data directory. The kernel releases the lock when the process exits.
 fn lock(data: &Path) -> Result<File, GuardianError> {
     let path = data.join("guardian.lock");
     let file = File::options().create(true).truncate(false).write(true).open(&path);
@@ -137,14 +138,14 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
     };
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed("replace")(error)),
-        _ => {} // left by an earlier guardian, which the lock proves gone
+        _ => {} // left by an earlier guardian, which the lock proves has exited
     }
     let listener = UnixListener::bind(&path).map_err(failed("listen on"))?;
     std::fs::set_permissions(&path, Permissions::from_mode(0o600)).map_err(failed("protect"))?;
     Ok(listener)
 }
 
-/// What all the lines of a guardian share.
+/// State shared by all connections of a guardian.
 #[derive(Clone)]
 struct Keeper {
     releases: Arc<dyn Releases>,
@@ -152,35 +153,35 @@ struct Keeper {
     record: Record,
 }
 
-/// Asks the line that speaks for a life for what it knows.
+/// Channel that requests the watch state from an incarnation's current connection.
 type Successor = oneshot::Sender<oneshot::Sender<Watched>>;
 
-/// What a line gets that speaks for a life.
+/// Registration of a connection as the current one of its incarnation.
 struct Speaker {
-    /// The number of this line among those of its life.
+    /// Sequence number of this connection within its incarnation.
     number: u64,
-    /// Whoever comes after it.
+    /// Receives the takeover request of the next connection.
     successor: oneshot::Receiver<oneshot::Sender<Watched>>,
-    /// Whoever came before it.
+    /// Channel to the previous connection, if any.
     earlier: Option<Successor>,
 }
 
 impl Speaker {
-    /// What the line before this one knew.
+    /// Takes over the watch state of the previous connection.
     async fn inherit(&mut self) -> Watched {
         let Some(earlier) = self.earlier.take() else { return Watched::default() };
         let (give, given) = oneshot::channel();
-        drop(earlier.send(give)); // an earlier line that has ended holds nothing any more
+        drop(earlier.send(give)); // a finished watch holds no address
         given.await.unwrap_or_default()
     }
 }
 
-/// The line that speaks for each life; a later line of the same life takes over from an earlier one.
+/// The current connection of each incarnation. A later connection takes over from an earlier one.
 #[derive(Clone, Default)]
 struct Lives(Arc<Mutex<BTreeMap<Incarnation, (u64, Successor)>>>);
 
 impl Lives {
-    /// Speaks for a life from here on.
+    /// Registers a connection as the current one of an incarnation.
     fn enter(&self, incarnation: Incarnation) -> Speaker {
         let (successor, told) = oneshot::channel();
         let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -197,7 +198,7 @@ impl Lives {
     }
 }
 
-/// Guards the process at the other end.
+/// Guards the peer process of a connection.
 async fn guard(stream: UnixStream, keeper: Keeper) -> io::Result<()> {
     let process = Process::behind(&stream)?;
     let mut line = FrameReader { stream, buffer: Vec::new() };
@@ -208,7 +209,7 @@ async fn guard(stream: UnixStream, keeper: Keeper) -> io::Result<()> {
     let mut watched = speaker.inherit().await;
     watched.alive(boot_now());
     watched.speaks_anew();
-    // From here on it is known to whichever guardian comes after this one, and may begin to hold something.
+    // Once recorded, the process is known to any later guardian and may acquire addresses.
     let (pid, started) = (process.pid, process.started);
     keeper.record.put(Life { incarnation, pid, started, held: watched.held() });
     line.acknowledge()?;
@@ -217,11 +218,11 @@ async fn guard(stream: UnixStream, keeper: Keeper) -> io::Result<()> {
     Ok(())
 }
 
-/// Goes on with what an earlier guardian began. A process that lives is expected to come with a line of its own.
+/// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect.
 async fn resume(life: Life, speaker: Speaker, keeper: Keeper) -> io::Result<()> {
     let Life { incarnation, pid, started, held } = life;
     let Some(process) = Process::recorded(pid, started)? else {
-        tracing::info!(%incarnation, held = held.len(), "the node's process ended while nobody watched");
+        tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
         keeper.lives.over(incarnation, speaker.number);
         release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &keeper).await;
         return Ok(());
@@ -232,12 +233,12 @@ async fn resume(life: Life, speaker: Speaker, keeper: Keeper) -> io::Result<()> 
     Ok(())
 }
 
-/// One process under watch.
+/// The watch over one process.
 struct Watch {
     incarnation: Incarnation,
     speaker: Speaker,
     process: Process,
-    /// None once it is closed.
+    /// `None` once the connection is closed.
     line: Option<FrameReader>,
     watched: Watched,
     keeper: Keeper,
@@ -258,15 +259,15 @@ impl Watch {
                 () = self.process.exited() => break,
                 frame = next(&mut self.line) => match frame {
                     Ok(Some(frame)) => self.take(frame),
-                    // The process has closed the line; it may be ending, and is watched until it has.
+                    // The process closed the connection. It may be exiting, and is watched until it has.
                     Ok(None) | Err(_) => self.line = None,
                 },
                 () = sleep(quiet.unwrap_or_default()), if quiet.is_some() => {}
             }
-            // What the process said and what waits unread comes before judgement: the guardian may have been slow itself.
+            // Read pending frames before deciding, because the guardian itself may have been slow.
             self.read_all();
             if self.watched.must_end(boot_now()) {
-                tracing::error!(%incarnation, "the node's lease ends and it does not let go: ending it");
+                tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
                 self.process.end().await;
                 break;
             }
@@ -297,7 +298,7 @@ impl Watch {
     }
 }
 
-/// The next frame of a line that is open.
+/// Returns the next frame; never completes without a connection.
 async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
     match line {
         Some(line) => line.next().await,
@@ -305,7 +306,7 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
     }
 }
 
-/// Says of every address that an ended process held that it is free, as soon as it is. None waits for another.
+/// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
 async fn release(held: Vec<Holding>, incarnation: Incarnation, keeper: &Keeper) {
     let mut freed = JoinSet::new();
     for Holding { ip, addresses, interface, token } in held {
@@ -322,13 +323,13 @@ async fn release(held: Vec<Holding>, incarnation: Incarnation, keeper: &Keeper) 
     keeper.record.remove(incarnation);
 }
 
-/// Takes an address away that nobody holds any more. The kernel lets nothing of it through already, or will in a moment.
+/// Removes an abandoned address from its interface. The kernel already blocks its traffic, or will in a moment.
 async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &InterfaceName) {
     let Some(address) = addresses.first().map(SocketAddr::ip) else { return };
     let mut told = None;
     loop {
         let (name, interface) = (ip.clone(), interface.clone());
-        // It may wait in the kernel, and other processes are watched meanwhile.
+        // The call may block in the kernel, and other processes must be watched meanwhile.
         let cleared = tokio::task::spawn_blocking(move || netlink::clear(&name, address, &interface)).await;
         let error = match cleared {
             Ok(Ok(())) => return,
@@ -343,7 +344,7 @@ async fn cleared(ip: &FloatingIpName, addresses: &[SocketAddr], interface: &Inte
     }
 }
 
-/// Why an address cannot be called free.
+/// Returns the reason why an address is not known to be free.
 fn not_free(address: SocketAddr) -> Option<String> {
     match address_is_free(address) {
         Ok(true) => None,
@@ -352,7 +353,7 @@ fn not_free(address: SocketAddr) -> Option<String> {
     }
 }
 
-/// Reads back that nothing of an address is left.
+/// Waits until all socket addresses are free.
 async fn all_free(addresses: &[SocketAddr]) {
     let warn_at = Instant::now() + FREE_WITHIN;
     let mut warned = false;
@@ -365,14 +366,14 @@ async fn all_free(addresses: &[SocketAddr]) {
     }
 }
 
-/// Frames from a line; safe to stop waiting for one at any time.
+/// Reads frames from a connection. Cancel-safe.
 struct FrameReader {
     stream: UnixStream,
     buffer: Vec<u8>,
 }
 
 impl FrameReader {
-    /// The next frame; none when the line was closed.
+    /// Returns the next frame; `None` when the connection is closed.
     async fn next(&mut self) -> io::Result<Option<Frame>> {
         loop {
             if let Some(frame) = self.decoded()? {
@@ -388,9 +389,9 @@ impl FrameReader {
         }
     }
 
-    /// A frame that is there already.
+    /// Returns a frame that has already arrived.
     fn ready(&mut self) -> io::Result<Option<Frame>> {
-        drop(self.fill()); // what it says about the line, `next` says too
+        drop(self.fill()); // `next` reports the same error
         self.decoded()
     }
 
@@ -398,7 +399,7 @@ impl FrameReader {
         decode(&mut self.buffer).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
     }
 
-    /// Says that the process is watched.
+    /// Confirms to the process that it is watched.
     fn acknowledge(&self) -> io::Result<()> {
         self.stream.try_write(&[WATCHED]).map(drop)
     }

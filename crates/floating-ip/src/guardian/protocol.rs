@@ -1,4 +1,4 @@
-//! What node and guardian say: frames of a length and a protobuf message.
+//! The protocol between node and guardian: length-prefixed protobuf messages.
 
 use super::Holding;
 use std::net::SocketAddr;
@@ -8,25 +8,25 @@ use twinsite_model::{BootTime, FloatingIpName, Incarnation, InterfaceName, Token
 /// The largest frame, in bytes. Frames hold a name, a few addresses and numbers.
 pub(super) const FRAME_BYTES_MAX: usize = 16 * 1024;
 
-/// All that the guardian ever says, once for each line: the process is watched, and noted for the next guardian.
+/// The guardian's only message, sent once per connection: the process is watched, and recorded for the next guardian.
 pub(super) const WATCHED: u8 = 1;
 
-/// A frame of the node.
+/// A frame sent by the node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Frame {
-    /// Who it is. First on every connection.
+    /// Identifies the process. The first frame on every connection.
     Hello { incarnation: Incarnation },
-    /// It holds an address until then.
+    /// The node holds an address until the given time.
     Holding { holding: Holding, until: BootTime, slack: Duration },
-    /// It has let an address go.
+    /// The node has released an address.
     Released { ip: FloatingIpName, token: Token },
-    /// It lives.
+    /// Heartbeat.
     Alive,
-    /// On this line it has now said everything that it holds.
+    /// The node has reported all its addresses on this connection.
     Complete,
 }
 
-/// A frame that makes no sense.
+/// An invalid frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a frame makes no sense")]
 pub struct BadFrame;
@@ -49,7 +49,7 @@ struct Wire {
     until_nanos: u64,
     #[prost(uint64, tag = "8")]
     slack_nanos: u64,
-    /// Empty: on none.
+    /// Empty if the address is on no interface.
     #[prost(string, tag = "9")]
     interface: String,
 }
@@ -64,7 +64,7 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The frame with its length in front.
+/// Encodes a frame with its length prefix.
 pub(super) fn encode(frame: &Frame) -> Vec<u8> {
     use prost::Message;
     let wire = match frame {
@@ -97,7 +97,7 @@ pub(super) fn encode(frame: &Frame) -> Vec<u8> {
     bytes
 }
 
-/// Takes one whole frame off the front of `buffer`; none if there is not enough yet.
+/// Removes one frame from the front of `buffer`; `None` if it is incomplete.
 pub(super) fn decode(buffer: &mut Vec<u8>) -> Result<Option<Frame>, BadFrame> {
     let Some((head, rest)) = buffer.split_first_chunk::<4>() else { return Ok(None) };
     let length = u32::from_le_bytes(*head) as usize;
@@ -191,7 +191,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Whatever comes: an error, or frames that are written and read the same again, and nothing is read twice.
+        /// Any input yields an error or frames that round-trip, and no byte is read twice.
         #[test]
         fn fuzz_guardian_frames(bytes in twinsite_fuzz::mutated(every_kind())) {
             let mut left = bytes;

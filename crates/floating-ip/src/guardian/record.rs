@@ -1,8 +1,8 @@
-//! What a guardian leaves for the one that comes after it: which processes it watched, and what they held.
+//! The guardian's record for its successor: the watched processes and their addresses.
 //!
-//! A guardian may itself be killed and started again while its node hangs: the node says nothing to the new one, so
-//! the new one must know without being told. The file is written without waiting for the disk: it has to outlive the
-//! guardian, not the machine, and after a start of the machine (another boot id) there is nobody left to watch.
+//! A guardian may be killed and restarted while its node hangs. The hung node cannot reconnect, so the new
+//! guardian needs the record. The file is not synced, because it only has to outlive the guardian. After a
+//! reboot (a new boot ID) no process is left to watch.
 
 use super::Held;
 use super::protocol::{Frame, decode, encode};
@@ -16,22 +16,22 @@ use std::sync::{Arc, Mutex, PoisonError};
 use twinsite_model::Incarnation;
 
 const FILE: &str = "guardian.record";
-/// The largest record that is read back. A hundred addresses take about ten kilobytes.
+/// Size limit for reading the record. A hundred addresses take about ten kilobytes.
 const BYTES_MAX: u64 = 4 << 20;
-/// Length and checksum.
+/// Size of the header: length and checksum.
 const HEAD: usize = 8;
 
-/// One life of a node, as far as its guardian must know it.
+/// The guardian's record of one incarnation of a node.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Life {
     pub(super) incarnation: Incarnation,
     pub(super) pid: u32,
-    /// When the process began, in the kernel's ticks: with the number it names a process for good.
+    /// Start time in kernel ticks. Together with the PID it identifies a process uniquely.
     pub(super) started: u64,
     pub(super) held: Vec<Held>,
 }
 
-/// The file. Clones share it.
+/// The record file. Clones share it.
 #[derive(Clone)]
 pub(super) struct Record(Arc<Mutex<Inner>>);
 
@@ -63,7 +63,7 @@ struct LifeWire {
 }
 
 impl Record {
-    /// Opens the file, and says whom the guardian before this one watched.
+    /// Opens the file, and returns the processes that the previous guardian watched.
     pub(super) fn open(data: &Path) -> io::Result<(Self, Vec<Life>)> {
         let path = data.join(FILE);
         let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
@@ -75,7 +75,7 @@ impl Record {
             Some(_) => Vec::new(),
             None if bytes.is_empty() => Vec::new(),
             None => {
-                tracing::warn!("what the guardian before this one watched cannot be read");
+                tracing::warn!("record of the previous guardian is unreadable");
                 Vec::new()
             }
         };
@@ -83,12 +83,12 @@ impl Record {
         Ok((Self(Arc::new(Mutex::new(Inner { file, boot, lives: known }))), lives))
     }
 
-    /// Notes a life and what it holds now.
+    /// Records an incarnation and its current addresses.
     pub(super) fn put(&self, life: Life) {
         self.change(|lives| drop(lives.insert(life.incarnation, life)));
     }
 
-    /// A life is over, and what it held is free.
+    /// Removes an incarnation that has exited and whose addresses are free.
     pub(super) fn remove(&self, incarnation: Incarnation) {
         self.change(|lives| drop(lives.remove(&incarnation)));
     }
@@ -96,9 +96,9 @@ impl Record {
     fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, Life>)) {
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut inner.lives);
-        // One write: a process that is killed has done it or not.
+        // A single write, so that a kill cannot leave a partial record.
         if let Err(error) = inner.file.write_all_at(&bytes(&inner.boot, inner.lives.values()), 0) {
-            tracing::warn!(%error, "what is watched could not be noted for a later guardian");
+            tracing::warn!(%error, "writing the record for a later guardian failed");
         }
     }
 }
@@ -171,7 +171,7 @@ mod tests {
         assert_eq!(before, []);
         record.put(life(1));
         record.put(life(2));
-        record.remove(Incarnation(1)); // shorter than what was written before
+        record.remove(Incarnation(1)); // shorter than the previous content
         let (_, lives) = Record::open(data.path()).unwrap();
         assert_eq!(lives, [life(2)]);
     }
@@ -193,7 +193,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Also damage that the checksum does not find: what is read is written and read the same again.
+        /// Damage that the checksum misses: a record that parses must round-trip.
         #[test]
         fn fuzz_guardian_record(body in twinsite_fuzz::mutated(vec![
             bytes("boot", [life(1), life(2)].iter())[HEAD..].to_vec()

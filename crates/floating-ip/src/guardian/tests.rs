@@ -1,4 +1,4 @@
-//! Against real processes: a child that listens, dies or hangs is this test program itself, run again.
+//! Tests with real processes. The child that listens, dies or hangs is this test program, run again.
 
 use super::*;
 use crate::clock::boot_now;
@@ -32,7 +32,7 @@ fn ip() -> FloatingIpName {
     FloatingIpName::new("public").unwrap()
 }
 
-/// Not a test: the life of the child process, which holds an address until its lease ends, renewed or not.
+/// Not a test: the main function of the child process, which holds an address and may renew its lease.
 #[test]
 fn child_that_holds() {
     let Ok(arguments) = std::env::var(CHILD) else { return };
@@ -54,7 +54,7 @@ fn child_that_holds() {
             match mode {
                 "renewed" => client.holding(holding(), boot_now() + lease, SLACK).unwrap(),
                 "again" => {
-                    // The line breaks, a new one is made, and then this process hangs.
+                    // The connection breaks, the process reconnects, and then it hangs.
                     let held = [(holding(), boot_now() + lease, SLACK)];
                     drop(client);
                     let line = GuardianClient::dial(Path::new(data), Incarnation(7)).await.unwrap();
@@ -126,7 +126,7 @@ impl Guarded {
         Self { data, heard, stop, guardian }
     }
 
-    /// The guardian's process ends, with everything in it.
+    /// Stops the guardian and all its tasks.
     async fn end(&mut self) {
         self.stop.cancel();
         (&mut self.guardian).await.unwrap();
@@ -179,7 +179,7 @@ async fn a_frozen_holder_is_ended_before_its_lease_ends() {
     let frozen = Instant::now();
     holder.signal(rustix::process::Signal::STOP);
     let (_, at) = guarded.ended(Duration::from_secs(5)).await;
-    // Its last renewal was at most a moment before it froze, for 600 ms.
+    // The last renewal, for 600 ms, came just before the freeze.
     assert!(at - frozen >= Duration::from_millis(300), "ended long before its lease: {:?}", at - frozen);
     assert!(at - frozen <= Duration::from_millis(600) + SLACK, "ended too late: {:?}", at - frozen);
     let status = holder.child.wait().unwrap();
@@ -201,7 +201,7 @@ async fn a_holder_that_hangs_is_ended_by_the_next_guardian_too() {
     holder.signal(rustix::process::Signal::STOP);
     guarded.end().await;
     guarded.begin_again();
-    // Whether the first one came to read what it holds or not.
+    // The holder is killed even if the first guardian had not yet recorded its address.
     let mut status = None;
     let deadline = Instant::now() + Duration::from_secs(5);
     while status.is_none() {
@@ -216,7 +216,7 @@ async fn a_holder_that_hangs_is_ended_by_the_next_guardian_too() {
 async fn an_end_that_nobody_saw_is_told_by_the_next_guardian() {
     let mut guarded = Guarded::start().await;
     let mut holder = Holder::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "renewed");
-    // Noted, in clear text: the name of the address.
+    // The record contains the name of the address in clear text.
     let record = guarded.data.path().join("guardian.record");
     let noted = || std::fs::read(&record).unwrap().windows(6).any(|bytes| bytes == b"public");
     until(Duration::from_secs(5), noted).await;
@@ -229,7 +229,7 @@ async fn an_end_that_nobody_saw_is_told_by_the_next_guardian() {
 
     guarded.end().await;
     guarded.begin_again();
-    // It listens only after it has read what the one before it knew.
+    // The guardian listens only after it has read the previous record.
     let socket = socket_path(guarded.data.path());
     until(Duration::from_secs(5), || std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
     assert_eq!(guarded.heard.0.lock().unwrap().len(), 1, "it is told once");
@@ -278,7 +278,7 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
     let empty = tempfile::tempdir().unwrap();
     let absent = GuardianClient::connect(empty.path(), Incarnation(1)).await;
     assert!(absent.is_err_and(|error| error.retryable() && error.to_string().contains("twinsite guardian")));
-    drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // left behind
+    drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // a stale socket
     let stop = CancellationToken::new();
     let (config, stopped) = (GuardianConfig { data: empty.path().to_owned() }, stop.clone());
     let guardian = tokio::spawn(async move { run(&config, Arc::new(Heard::default()), stopped).await });

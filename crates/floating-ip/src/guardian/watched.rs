@@ -1,20 +1,21 @@
-//! One node's process, as its guardian knows it: what it holds, and when it must be ended.
+//! The guardian's state for one node process: its addresses, and when it must be killed.
 
 use super::{Held, Holding};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{BootTime, FloatingIpName, Token};
 
-/// What a process holds and when it last showed life.
+/// The addresses that a process holds, and the time of its last heartbeat.
 #[derive(Debug, Default)]
 pub(super) struct Watched {
     held: BTreeMap<FloatingIpName, Hold>,
     alive_at: BootTime,
-    /// Not judged before: it may not have found its guardian again.
+    /// End of the grace period in which the process may reconnect to a restarted guardian.
     spared_until: BootTime,
-    /// Ended if it was not heard by then, whatever is known of what it holds: some of it may never have been read.
+    /// Deadline for reconnecting. After it the process is killed in any case, because the record may lack
+    /// some of its addresses.
     heard_by: Option<BootTime>,
-    /// What it has said on the present line that it holds, until it has said all of it.
+    /// Addresses reported on the current connection, until the list is complete.
     said: Option<BTreeSet<FloatingIpName>>,
 }
 
@@ -26,7 +27,7 @@ struct Hold {
 }
 
 impl Watched {
-    /// What an earlier guardian knew of a process that has not been heard yet.
+    /// Restores the state that an earlier guardian recorded, for a process that has not reconnected yet.
     pub(super) fn recorded(held: Vec<Held>, now: BootTime, spared: Duration, patience: Duration) -> Self {
         let heard_by = Some(now + patience);
         let mut watched = Self { alive_at: now, spared_until: now + spared, heard_by, ..Self::default() };
@@ -36,13 +37,13 @@ impl Watched {
         watched
     }
 
-    /// It speaks on a new line, and will say first what it holds.
+    /// Notes a new connection, on which the process first reports its addresses.
     pub(super) fn speaks_anew(&mut self) {
         self.heard_by = None;
         self.said = Some(BTreeSet::new());
     }
 
-    /// It has said all that it holds: what it did not name it has let go while nobody listened.
+    /// Notes that the list is complete. Addresses missing from it were released while no guardian was connected.
     pub(super) fn complete(&mut self) {
         if let Some(said) = self.said.take() {
             self.held.retain(|ip, _| said.contains(ip));
@@ -50,12 +51,12 @@ impl Watched {
         self.spared_until = BootTime::default();
     }
 
-    /// It showed life.
+    /// Records a heartbeat.
     pub(super) fn alive(&mut self, now: BootTime) {
         self.alive_at = now;
     }
 
-    /// It holds an address until then. Of the same token only a later end counts.
+    /// Records that an address is held until `until`. For the same token, only a later deadline counts.
     pub(super) fn holding(&mut self, holding: Holding, until: BootTime, slack: Duration) {
         if let Some(said) = &mut self.said {
             said.insert(holding.ip.clone());
@@ -71,13 +72,13 @@ impl Watched {
         }
     }
 
-    /// It has let an address go.
+    /// Records that an address was released.
     pub(super) fn released(&mut self, ip: &FloatingIpName, token: Token) {
         self.held.retain(|name, held| name != ip || held.holding.token > token);
     }
 
-    /// Whether it must be ended now: its lease is about to end and it shows no life, or its lease has ended and it
-    /// still holds the address.
+    /// Whether the process must be killed now: it is silent shortly before its lease expires, or still holds
+    /// the address after that.
     pub(super) fn must_end(&self, now: BootTime) -> bool {
         let unheard = self.heard_by.is_some_and(|by| now >= by);
         let judged = now >= self.spared_until;
@@ -91,23 +92,23 @@ impl Watched {
                 })
     }
 
-    /// How long nothing can become due; none while nothing is held.
+    /// Time until the next check; `None` if no check is pending.
     pub(super) fn quiet_for(&self, now: BootTime) -> Option<Duration> {
         let quiet = |held: &Hold| {
             let to_ending = held.until.since(now + held.slack);
-            // While the end is near, life is looked at again and again.
+            // Near the deadline, check the heartbeat frequently.
             if to_ending.is_zero() { held.slack / 8 } else { to_ending.min(held.slack) }
         };
         let unheard = self.heard_by.map(|by| by.since(now).max(Duration::from_millis(1)));
         self.held.values().map(quiet).chain(unheard).min()
     }
 
-    /// What it holds, and how long.
+    /// Returns the held addresses with their deadlines.
     pub(super) fn held(&self) -> Vec<Held> {
         self.held.values().map(|held| (held.holding.clone(), held.until, held.slack)).collect()
     }
 
-    /// What it held when it ended.
+    /// Returns the addresses held at exit.
     pub(super) fn into_held(self) -> Vec<Holding> {
         self.held.into_values().map(|held| held.holding).collect()
     }

@@ -1,4 +1,4 @@
-//! The name that the kernel gives to one process only.
+//! A lock on a loopback address: an abstract Unix socket name, which only one process can bind.
 
 use crate::provider::ProviderError;
 use std::io;
@@ -6,14 +6,14 @@ use std::net::SocketAddr as TcpAddress;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Holds the name of an address. Dropping it, or the end of the process however it comes, gives the name back.
+/// The lock on an address. It is released on drop, or when the process exits for any reason.
 #[derive(Debug)]
 pub(super) struct Exclusion {
     _socket: UnixDatagram,
 }
 
 impl Exclusion {
-    /// Takes the name.
+    /// Acquires the lock.
     pub(super) fn take(address: TcpAddress) -> Result<Self, ProviderError> {
         match bind(address) {
             Ok(socket) => Ok(Self { _socket: socket }),
@@ -32,15 +32,14 @@ fn name(address: TcpAddress) -> String {
     format!("twinsite/{address}")
 }
 
-/// Whether somebody, this process included, holds the name.
+/// Whether any process, including this one, holds the lock.
 pub(super) fn is_taken(address: TcpAddress) -> bool {
     matches!(bind(address), Err(error) if error.kind() == io::ErrorKind::AddrInUse)
 }
 
-/// Whether nobody holds the address and nobody listens on it: the name can be taken (and is given back at once), and
-/// the kernel shows no listener.
+/// Whether the address is free: its lock can be acquired (and is released immediately), and the kernel shows no listener.
 ///
-/// An error means that it cannot be told, which is not the same as free.
+/// An error means that the state is unknown, which is not the same as free.
 pub fn address_is_free(address: TcpAddress) -> io::Result<bool> {
     match bind(address) {
         Ok(_given_back) => {}

@@ -1,21 +1,21 @@
-//! Whether anybody listens, asked of the kernel in a way that costs the same however many connections there are.
-//! (`/proc/net/tcp` does not: with tens of thousands of connections reading it takes longer than a lease.)
+//! Checks for a listener at a cost that is independent of the number of connections. With tens of thousands
+//! of connections, reading `/proc/net/tcp` takes longer than a lease.
 
 use socket2::{Domain, Protocol, Socket, Type};
 use std::io;
 use std::net::SocketAddr;
 
-/// Whether anybody in this network namespace listens on this address. With `SO_REUSEADDR` a second socket may be bound
-/// to an address that connections use, but not to one that is listened on (`inet_csk_get_port` in the kernel).
+/// Whether any socket in this network namespace listens on this address. `SO_REUSEADDR` allows binding an
+/// address that connections use, but not one with a listener (`inet_csk_get_port` in the kernel).
 ///
-/// An error means that it cannot be told: a port below 1024 may be bound only with `CAP_NET_BIND_SERVICE`, and
-/// descriptors or memory may have run out.
+/// An error means that the state is unknown: a port below 1024 needs `CAP_NET_BIND_SERVICE`, and descriptors
+/// or memory may have run out.
 pub(super) fn any_listener(address: SocketAddr) -> io::Result<bool> {
     match bind(address) {
         Ok(()) => Ok(false),
         Err(error) => match error.kind() {
             io::ErrorKind::AddrInUse => Ok(true),
-            // An address that this machine does not have cannot be listened on.
+            // An address that this machine lacks cannot have a listener.
             io::ErrorKind::AddrNotAvailable => Ok(false),
             _ => Err(error),
         },

@@ -1,9 +1,8 @@
-//! Floating IPs of one machine's loopback range: every node could listen on any of them, so something must keep the
-//! second one out.
+//! Floating IPs in one machine's loopback range. Every node could listen on any of them, so a lock is needed.
 //!
-//! `SO_REUSEPORT` would let two processes share the port, the frozen one included. So a holder first binds an abstract
-//! Unix socket named after the address, which the kernel gives to one process only and takes back the moment that
-//! process is gone, and only then listens.
+//! `SO_REUSEPORT` would let two processes share the port, including a frozen one. A holder therefore binds an
+//! abstract Unix socket named after the address before it listens. The kernel grants that name to one
+//! process, and frees it when the process exits.
 
 mod exclusion;
 mod kernel;
@@ -24,14 +23,14 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use twinsite_model::{BootTime, Token};
 
-/// How long the kernel may take to forget a socket after its last descriptor was closed.
+/// Timeout for the kernel to remove a socket after its last descriptor was closed.
 const GONE_WITHIN: Duration = Duration::from_millis(200);
 
 /// One floating IP on loopback, with its ports.
 pub struct Loopback {
     ip: IpAddr,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
-    /// Where connections are accepted.
+    /// The runtime that accepts connections.
     runtime: Handle,
     state: Mutex<State>,
 }
@@ -41,7 +40,7 @@ struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     lease: Option<Lease>,
-    /// Held as long as anything may still answer, at a port that was closed meanwhile too; given up last.
+    /// Locks, held while any connection may still respond, even on a port closed since. Released last.
     exclusions: BTreeMap<SocketAddr, Exclusion>,
     listening: PortListeners,
     /// Socket addresses that had a listener and are not yet confirmed as closed.
@@ -50,7 +49,7 @@ struct State {
 }
 
 impl State {
-    /// Takes the names of all addresses that have none yet. After an error those of before are still held.
+    /// Acquires the missing locks. After an error, the locks acquired earlier are still held.
     fn exclude_others(&mut self) -> Result<(), ProviderError> {
         for address in &self.addresses {
             if !self.exclusions.contains_key(address) {
@@ -62,8 +61,8 @@ impl State {
 }
 
 impl Loopback {
-    /// An address that is not held yet. `accepted` makes a taker of connections for a lease. Connections are accepted on
-    /// the runtime in which this is called.
+    /// Creates an address that is not held yet. `accepted` creates the connection handler for a lease.
+    /// Connections are accepted on the caller's runtime.
     pub fn new(
         ip: IpAddr,
         ports: &[u16],
@@ -91,7 +90,7 @@ impl Loopback {
         result.map(|()| Vec::new())
     }
 
-    /// Opens the ports that are missing while the others serve; gives the listeners that are not wanted any more.
+    /// Opens missing ports while the others keep serving. Returns the listeners that are no longer wanted.
     fn follow_ports(&self, state: &mut State) -> Result<Vec<Listening>, ProviderError> {
         if state.listening.are_at(&state.addresses) {
             state.listening.note(None);
@@ -127,14 +126,14 @@ impl Loopback {
         opened
     }
 
-    /// Waits until the kernel shows none of the listeners, which dropping them has already closed.
+    /// Waits until the kernel shows none of the dropped listeners.
     async fn gone(&self) -> Result<(), ProviderError> {
         let deadline = tokio::time::Instant::now() + GONE_WITHIN;
         let opened = self.state().opened.clone();
         loop {
             let mut left = None;
             for address in &opened {
-                // What cannot be told is not known to be gone.
+                // A failed check does not prove that the listener is gone.
                 let listens = kernel::any_listener(*address)
                     .map_err(|error| ProviderError::Refused { address: *address, why: error.to_string() })?;
                 if listens {
@@ -203,7 +202,7 @@ impl Provider for Loopback {
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
             }
-            // Without the names nothing was held, and a listener there is somebody else's.
+            // Without the locks this node held no port, and any listener belongs to another process.
             if !self.state().exclusions.is_empty() {
                 self.gone().await?;
                 self.state().exclusions.clear();

@@ -3,7 +3,7 @@ use crate::clock::boot_now;
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Answers one byte, the token's epoch, while the lease holds.
+/// Responds with one byte, the token's epoch, while the lease is valid.
 struct Answering(Lease);
 
 impl Accepted for Answering {
@@ -33,7 +33,7 @@ fn soon() -> BootTime {
     boot_now() + Duration::from_secs(60)
 }
 
-/// What a crowd of clients got that connects all the time, each on new connections.
+/// Results of a client that opens new connections continuously.
 #[derive(Debug, Default)]
 struct Crowd {
     answered: u64,
@@ -57,8 +57,8 @@ fn crowd(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> Crowd {
     seen
 }
 
-/// Between the kernel's "no more" and the closing another connection can be completed, which the closing would reset:
-/// so new ones are refused first.
+/// A connection could complete between the last `accept` and the close, which would reset it. New ones must
+/// be refused first.
 #[tokio::test]
 async fn who_connects_while_it_closes_is_served_or_refused() {
     let address: SocketAddr = "127.44.8.10:8080".parse().unwrap();
@@ -83,7 +83,7 @@ async fn who_connects_while_it_closes_is_served_or_refused() {
     }
 }
 
-/// On one thread the runtime cannot have heard of connections that came while the test kept that thread.
+/// The test blocks the runtime's only thread, so the runtime cannot know of the queued connections.
 #[tokio::test]
 async fn who_connected_before_the_closing_is_served() {
     let address: SocketAddr = "127.44.8.9:8080".parse().unwrap();
@@ -120,7 +120,7 @@ async fn a_second_node_cannot_listen_until_the_first_has_let_go() {
     assert!(address_is_free(address).unwrap());
     second.hold(Token::new(1, 2), soon()).await.unwrap();
     assert_eq!(answer(address).await, Some(2));
-    first.release().await.unwrap(); // again, while somebody else holds it
+    first.release().await.unwrap(); // a second release, while the other node holds the address
     second.release().await.unwrap();
 }
 

@@ -1,4 +1,4 @@
-//! The address on its interface.
+//! Adds and removes an address on an interface.
 
 use super::socket::{Line, is};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
@@ -14,14 +14,13 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The longest that an address may outlive the last word of who put it there, beyond its lease. The kernel counts whole
-/// seconds.
+/// Margin by which the address's lifetime exceeds its lease. The kernel counts whole seconds.
 const OUTLIVES: Duration = Duration::from_secs(1);
 
 /// A lifetime that never ends (`INFINITY_LIFE_TIME`).
 const FOR_EVER: u32 = u32::MAX;
 
-/// What is known of an interface.
+/// Properties of an interface.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Interface {
     pub(super) index: u32,
@@ -29,7 +28,7 @@ pub(super) struct Interface {
     pub(super) is_up: bool,
 }
 
-/// An address as an interface of this host has it.
+/// An assignment of the address to an interface of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Assignment {
     interface: String,
@@ -49,7 +48,7 @@ impl Address {
         Ok(Self { line: Line::open(NETLINK_ROUTE)?, ip, interface: interface.to_owned() })
     }
 
-    /// The interface as it is now; it may have been made anew.
+    /// Reads the current state of the interface, which may have been recreated.
     pub(super) fn interface(&mut self) -> io::Result<Interface> {
         let mut question = LinkMessage::default();
         question.attributes.push(LinkAttribute::IfName(self.interface.clone()));
@@ -67,14 +66,14 @@ impl Address {
         Ok(Interface { index: link.header.index, hardware, is_up })
     }
 
-    /// Puts the address there, or keeps it there, for a moment more than this. Afterwards the kernel removes it; without a
-    /// time it never does.
+    /// Adds or refreshes the address, with a lifetime slightly above `rest`. The kernel then removes it.
+    /// `None` means an infinite lifetime.
     pub(super) fn put(&mut self, rest: Option<Duration>) -> io::Result<()> {
         let mut message = self.message()?;
-        // One host, no network: the address brings no route, and is no choice for connections that begin here.
+        // A host address: it adds no route, and is not chosen as the source of outgoing connections.
         let mut flags = AddressFlags::Noprefixroute;
         if self.ip.is_ipv6() {
-            // Looking for a duplicate takes a second, and a conflict would leave the address unusable for good.
+            // Duplicate address detection takes a second, and a conflict would disable the address permanently.
             flags |= AddressFlags::Nodad;
         }
         message.header.scope = AddressScope::Universe;
@@ -86,10 +85,10 @@ impl Address {
         self.line.change(RouteNetlinkMessage::NewAddress(message), NLM_F_CREATE | NLM_F_REPLACE)
     }
 
-    /// Takes it away, if it is there.
+    /// Removes the address, if present.
     pub(super) fn remove(&mut self) -> io::Result<()> {
         let message = match self.message() {
-            // With its interface the address is gone.
+            // The address vanished with its interface.
             Err(error) if is(&error, Errno::NODEV) => return Ok(()),
             message => message?,
         };
@@ -99,7 +98,7 @@ impl Address {
         }
     }
 
-    /// Takes it away and reads back that no interface of this host has it.
+    /// Removes the address and verifies that no interface of this host has it.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.remove()?;
         match self.assignments()?.first() {
@@ -108,10 +107,10 @@ impl Address {
         }
     }
 
-    /// The remedy if this host's network configuration has assigned the address; otherwise `None`.
+    /// Returns the remedy if this host's network configuration has assigned the address.
     ///
-    /// This program assigns one host, without a network. Any other assignment is foreign, and stays when this
-    /// program takes its own away.
+    /// This program assigns it only with a host prefix. Any other assignment is foreign, and remains after
+    /// this program removes its own.
     pub(super) fn foreign(&mut self) -> io::Result<Option<String>> {
         let (whole, own) = (self.whole(), self.interface.clone());
         let foreign = |assigned: &Assignment| assigned.prefix != whole || assigned.interface != own;
@@ -140,12 +139,12 @@ impl Address {
         self.ip
     }
 
-    /// Whether it is on any interface of this host.
+    /// Whether any interface of this host has the address.
     pub(super) fn is_there(&mut self) -> io::Result<bool> {
         Ok(!self.found()?.is_empty())
     }
 
-    /// Where this host has it.
+    /// Returns the address's assignments on this host.
     fn assignments(&mut self) -> io::Result<Vec<Assignment>> {
         let found = self.found()?.into_iter();
         found
@@ -186,8 +185,9 @@ impl Address {
         name.ok_or_else(|| io::Error::from(Errno::NODEV))
     }
 
-    /// Whether packets to it are this host's own. An IPv6 address is there a moment before: its route is a piece of work
-    /// that the kernel does later (`addrconf_dad_work` in `net/ipv6/addrconf.c`, without a look for duplicates too).
+    /// Whether packets to the address are delivered locally. An IPv6 address exists briefly before that,
+    /// because the kernel adds its route later. It does so even without duplicate detection
+    /// (`addrconf_dad_work` in `net/ipv6/addrconf.c`).
     pub(super) fn is_delivered_here(&mut self) -> io::Result<bool> {
         let mut question = RouteMessage::default();
         question.header.address_family = self.family();
@@ -218,7 +218,7 @@ impl Address {
         Ok(message)
     }
 
-    /// Length of the prefix that is one host.
+    /// Prefix length of a single host.
     const fn whole(&self) -> u8 {
         if self.ip.is_ipv4() { 32 } else { 128 }
     }

@@ -1,9 +1,9 @@
-//! Telling the network where an address is now: gratuitous ARP (RFC 5227, section 3), unsolicited neighbour
-//! advertisements (RFC 4861, section 7.2.6). And what goes with it: telling the clients of an earlier owner (`tickle.rs`),
-//! and asking whether anybody else has the address (`conflict.rs`).
+//! Announces an address's new location: gratuitous ARP (RFC 5227, section 3) and unsolicited neighbour
+//! advertisements (RFC 4861, section 7.2.6). Also drives tickle ACKs (`tickle.rs`) and conflict detection
+//! (`conflict.rs`).
 //!
-//! The frames are made by hand, and the rules hold them back like any other word of this host when the address is dark
-//! (IPv4: at the interface, since Linux 5.16; IPv6: they go through the kernel).
+//! The frames are built here. The firewall rules drop them like any other traffic while the address is
+//! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
 
 use super::address::Interface;
 use super::conflict::Listening;
@@ -16,8 +16,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::HardwareAddress;
 
-/// When it is told, after the address was taken: at once and again soon, because one frame may be lost, and because
-/// switches that are just learning lose the first ones.
+/// Times of the first announcements after a takeover. They repeat because a frame may be lost, and switches
+/// that are still learning lose the first ones.
 const BURST: [Duration; 5] = [
     Duration::ZERO,
     Duration::from_millis(50),
@@ -25,36 +25,36 @@ const BURST: [Duration; 5] = [
     Duration::from_secs(1),
     Duration::from_secs(5),
 ];
-/// How often afterwards.
+/// Interval between later announcements.
 const AGAIN: Duration = Duration::from_secs(30);
-/// How often it is looked at whether the address is still held.
+/// Interval between checks that the address is still held.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
 const BROADCAST: [u8; 6] = [0xff; 6];
 const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-/// What the receiver knew is to be replaced.
+/// The Override flag: the receiver replaces its cached entry.
 const OVERRIDE: u8 = 0x20;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
-/// Anything less has crossed a router, and is not believed (RFC 4861, section 7.1.2).
+/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861, section 7.1.2).
 const HOPS: u32 = 255;
 
-/// Whether this process may tell the network anything, before it is to.
+/// Checks in advance that this process may open the socket for announcements.
 pub(super) fn may_tell(address: IpAddr) -> io::Result<()> {
     let socket = match address {
-        // Without a protocol it hears nothing.
+        // Without a protocol the socket receives no packets.
         IpAddr::V4(_) => Socket::new(Domain::PACKET, Type::RAW, None),
         IpAddr::V6(_) => Socket::new(Domain::IPV6, Type::RAW, Some(Protocol::ICMPV6)),
     };
     socket.map(drop)
 }
 
-/// Tells it for one address on one interface.
+/// Announces one address on one interface.
 pub(super) struct Announcing {
     address: IpAddr,
     interface: String,
     index: u32,
-    /// None where there is no Ethernet, and nobody to be told.
+    /// `None` on a link without Ethernet, which needs no announcements.
     hardware: Option<[u8; 6]>,
 }
 
@@ -64,8 +64,9 @@ impl Announcing {
         Self { address, interface: name.to_owned(), index, hardware }
     }
 
-    /// Tells it, first often and then now and then, until `is_lit` says nothing any more; not while it says no.
-    /// `orphans` are the connections of earlier owners; `stranger` is told who else has the address, and when it is gone.
+    /// Announces the address, often at first and then periodically. Pauses while `is_lit` returns
+    /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `stranger`
+    /// receives the conflicting host, or `None` if there is none.
     pub(super) fn run(
         self,
         is_lit: impl Fn() -> Option<bool>,
@@ -83,32 +84,32 @@ impl Announcing {
             if let Some(hardware) = self.hardware.filter(|_| is_due)
                 && let Err(error) = self.tell(hardware, &may)
             {
-                tracing::warn!(ip = %self.address, %error, "the network was not told where a floating IP is");
+                tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
-            // After the network was told: so the clients' answers come here.
+            // After the announcement, so that the clients' responses reach this host.
             if lit && let Err(error) = tickling.turn(began.elapsed(), &may) {
-                tracing::warn!(ip = %self.address, %error, "the clients of an earlier owner were not told");
+                tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
             if let Some(listening) = listening.as_mut().filter(|_| lit)
                 && let Err(error) = look_for_strangers(listening, is_due)
             {
-                tracing::debug!(ip = %self.address, %error, "it was not asked who else has a floating IP");
+                tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
             stranger(listening.as_ref().and_then(Listening::stranger));
             thread::sleep(LOOK_EVERY);
         }
-        stranger(None); // whoever holds it next looks anew
+        stranger(None); // the next holder probes again
     }
 
     fn listen(&self, hardware: [u8; 6]) -> Option<Listening> {
         let listening = Listening::open(self.address, &self.interface, self.index, hardware);
         let failed = |error: &io::Error| {
-            tracing::warn!(ip = %self.address, %error, "it cannot be heard whether another host has a floating IP");
+            tracing::warn!(ip = %self.address, %error, "conflict detection is not available for a floating IP");
         };
         listening.inspect_err(failed).ok()
     }
 
-    /// What has to be made ready may take its time: whether it may still be told is asked right before each word.
+    /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each frame.
     fn tell(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
         match self.address {
             IpAddr::V4(address) => gratuitous_arp(address, &self.interface, hardware, may),
@@ -133,12 +134,12 @@ fn gratuitous_arp(
         .into_iter()
         .find(|known| known.name == interface)
         .ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the interface is gone"))?;
-    // The library always opens a line that hears everything too: it is closed again at once.
+    // The library always opens a receiver too, which is closed immediately.
     let config = Config { channel_type: ChannelType::Layer2, promiscuous: false, ..Config::default() };
     let Channel::Ethernet(mut out, _) = pnet_datalink::channel(&interface, config)? else {
         return Err(io::Error::other("the interface has no link layer"));
     };
-    // As a question and as an answer: some systems believe only the one, some only the other.
+    // Both as a request and as a reply, because some systems accept only one of them.
     for operation in [1, 2] {
         let frame = arp_frame(address, hardware, operation);
         if !may() {
@@ -155,7 +156,7 @@ fn arp_frame(address: Ipv4Addr, hardware: [u8; 6], operation: u8) -> Vec<u8> {
         &BROADCAST[..],
         &hardware,
         &[0x08, 0x06],                           // ARP
-        &[0, 1, 0x08, 0x00, 6, 4, 0, operation], // Ethernet, IPv4, the lengths of their addresses
+        &[0, 1, 0x08, 0x00, 6, 4, 0, operation], // Ethernet, IPv4, their address lengths
         &hardware,
         &address.octets(),
         &target,
@@ -194,7 +195,7 @@ mod tests {
 
     const HARDWARE: [u8; 6] = [2, 0, 0, 0, 0, 7];
 
-    /// Byte by byte as RFC 826 and RFC 5227 have it.
+    /// Byte for byte as in RFC 826 and RFC 5227.
     #[test]
     fn a_gratuitous_arp_has_the_address_twice() {
         let frame = arp_frame(Ipv4Addr::new(192, 0, 2, 7), HARDWARE, 1);

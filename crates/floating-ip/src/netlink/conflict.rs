@@ -1,13 +1,13 @@
-//! Whether another host answers for an address that this one holds.
+//! Detects another host that answers for an address held here.
 //!
-//! The nodes keep each other from answering at once; nothing keeps a host that is none of them from it (an address that
-//! somebody configured by hand, a clone of a machine). So the holder asks the network who has the address, as a host
-//! that is about to take one does (RFC 5227, section 2.1.1: a probe in nobody's name; for IPv6 a neighbour solicitation, RFC
-//! 4861, section 7.2.2, from another address of this host), and hears whoever speaks in its name (RFC 5227, section 2.4).
-//! Every node but the holder is dark, so whoever answers is a stranger.
+//! Leases stop two nodes from answering together. They cannot stop a host outside the cluster, such as a
+//! clone or one configured by hand. The holder therefore sends ARP probes without a sender address (RFC 5227,
+//! section 2.1.1). For IPv6 it sends neighbour solicitations from another local address (RFC 4861, section
+//! 7.2.2). It also listens for packets that claim the address (RFC 5227, section 2.4). Every other node is
+//! blocked, so any reply comes from a foreign host.
 //!
-//! Nothing waits for the answer: a takeover would come later by it, and a stranger could prevent it. What is found is an
-//! alarm for people.
+//! A takeover never waits for the result, because that would delay it, and a foreign host could prevent it. A
+//! conflict only raises an alarm.
 
 use pnet_datalink::{Channel, ChannelType, Config};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
@@ -24,23 +24,23 @@ const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const SOURCE_LINK_LAYER_ADDRESS: u8 = 1;
 const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
-/// Anything less has crossed a router, and is not answered (RFC 4861, section 7.1.1).
+/// Hop limit. Receivers discard a lower one, because the packet has crossed a router (RFC 4861, section 7.1.1).
 const HOPS: u32 = 255;
-/// Messages read in one turn: whoever floods this host with them wins no more of its time.
+/// Maximum number of messages read per call, which bounds the cost of a flood.
 const READ_MAX: usize = 64;
-/// The longest message looked at: what follows an address in it is of no interest.
+/// Bytes read of each message. The data after the addresses is not needed.
 const MESSAGE_BYTES: usize = 256;
-/// What one frame says may be the last word of an earlier holder that was long on its way. A stranger is believed when it
-/// has spoken after two questions.
+/// Number of probes that a host must answer to count as a conflict. A single frame may be a delayed one from
+/// an earlier holder.
 const QUESTIONS_TO_BELIEVE: u32 = 2;
-/// How soon it is asked again when somebody has answered once.
+/// Delay before the next probe after a first reply.
 const AGAIN: Duration = Duration::from_millis(500);
-/// How long an answer may take where it is waited for: twice the way between sites.
+/// Timeout for a reply: twice the delay between sites.
 const ANSWERS_WITHIN: Duration = Duration::from_millis(150);
-/// Questions without an answer after which a stranger is gone.
+/// Number of unanswered probes after which a conflict is cleared.
 const QUESTIONS_TO_FORGET: u32 = 2;
 
-/// Asks for one address on one interface and listens.
+/// Probes one address on one interface, and receives the replies.
 pub(super) struct Listening {
     address: IpAddr,
     interface: String,
@@ -51,10 +51,10 @@ pub(super) struct Listening {
 }
 
 impl Listening {
-    /// Listens from now on.
+    /// Opens the socket and starts to receive.
     pub(super) fn open(address: IpAddr, interface: &str, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
         let line = match address {
-            // Without the link header, so that Linux gives the ARP message itself.
+            // No link header, so that Linux delivers the bare ARP message.
             IpAddr::V4(_) => {
                 let arp = Protocol::from(i32::from(ETHERTYPE_ARP.to_be()));
                 Socket::new(Domain::PACKET, Type::DGRAM, Some(arp))?
@@ -73,7 +73,7 @@ impl Listening {
         Ok(Self { address, interface, index, hardware, line, suspicion: Suspicion::default() })
     }
 
-    /// Asks who has the address.
+    /// Sends a probe for the address.
     pub(super) fn ask(&mut self) -> io::Result<()> {
         self.suspicion.asked(Instant::now());
         match self.address {
@@ -98,12 +98,12 @@ impl Listening {
         }
     }
 
-    /// Whether it is time to ask again because of what was heard.
+    /// Whether a probe is due to confirm a suspected conflict.
     pub(super) fn wants_to_ask(&self) -> bool {
         self.suspicion.wants_to_ask(Instant::now())
     }
 
-    /// Takes what has come.
+    /// Processes the received messages.
     pub(super) fn hear(&mut self) -> io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
         for _ in 0..READ_MAX {
@@ -117,7 +117,7 @@ impl Listening {
                 IpAddr::V4(address) => arp_sender(address, message),
                 IpAddr::V6(address) => advertiser(address, message),
             };
-            // This host may be in the same network by other interfaces, and answers there too.
+            // Other interfaces of this host may be in the same network, and reply too.
             let is_ours = |said_by: HardwareAddress| {
                 said_by == self.hardware
                     || pnet_datalink::interfaces()
@@ -131,14 +131,13 @@ impl Listening {
         Ok(())
     }
 
-    /// Who else answers for the address.
+    /// The other host that answers for the address, if confirmed.
     pub(super) fn stranger(&self) -> Option<HardwareAddress> {
         self.suspicion.stranger()
     }
 }
 
-/// Which other host answers for an address that this one does not hold, be it a node or not. Takes as long as answers may
-/// take.
+/// Returns the host, node or not, that answers for an address not held here. Blocks while it waits for replies.
 pub(super) fn who_has(
     address: IpAddr,
     interface: &str,
@@ -154,16 +153,16 @@ pub(super) fn who_has(
     Ok(listening.stranger())
 }
 
-/// What was heard of a stranger.
+/// Evidence of a possible conflict.
 #[derive(Debug, Default)]
 struct Suspicion {
     asked_at: Option<Instant>,
     suspect: Option<HardwareAddress>,
-    /// Questions after which it has spoken.
+    /// Number of probes that the suspect has answered.
     answered: u32,
-    /// Questions since it has spoken, the last one included.
+    /// Number of probes since its last reply, including the latest.
     unanswered: u32,
-    /// Whether it has spoken since the last question.
+    /// Whether it has replied since the latest probe.
     has_spoken: bool,
 }
 
@@ -200,13 +199,13 @@ impl Suspicion {
     }
 }
 
-/// A question for the address in nobody's name (RFC 5227, section 2.1.1).
+/// Builds an ARP probe, which has no sender address (RFC 5227, section 2.1.1).
 fn probe(address: Ipv4Addr, hardware: HardwareAddress) -> Vec<u8> {
     [
         &BROADCAST[..],
         &hardware.0,
         &ETHERTYPE_ARP.to_be_bytes(),
-        &[0, 1, 0x08, 0x00, 6, 4, 0, 1], // Ethernet, IPv4, the lengths of their addresses, a question
+        &[0, 1, 0x08, 0x00, 6, 4, 0, 1], // Ethernet, IPv4, their address lengths, request
         &hardware.0,
         &[0; 4],
         &[0; 6],
@@ -215,20 +214,20 @@ fn probe(address: Ipv4Addr, hardware: HardwareAddress) -> Vec<u8> {
     .concat()
 }
 
-/// Who says in an ARP message that it has the address (RFC 826).
+/// Returns the sender of an ARP message that claims the address (RFC 826).
 fn arp_sender(address: Ipv4Addr, message: &[u8]) -> Option<HardwareAddress> {
     let is_ethernet = message.get(..6)? == [0, 1, 0x08, 0x00, 6, 4];
     let is_of_it = message.get(14..18)? == address.octets();
     (is_ethernet && is_of_it).then(|| message.get(8..14)?.try_into().ok().map(HardwareAddress))?
 }
 
-/// The group of all hosts that may have an address (RFC 4291, section 2.7.1).
+/// Returns the solicited-node multicast address (RFC 4291, section 2.7.1).
 fn all_with(address: Ipv6Addr) -> Ipv6Addr {
     let [.., high, low] = address.segments();
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high & 0xff, low)
 }
 
-/// RFC 4861, section 4.3. The kernel fills in the checksum (RFC 3542, section 3.1).
+/// Builds a neighbour solicitation (RFC 4861, section 4.3). The kernel fills in the checksum (RFC 3542, section 3.1).
 fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
     [
         &[NEIGHBOUR_SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..],
@@ -239,7 +238,8 @@ fn solicitation(address: Ipv6Addr, hardware: HardwareAddress) -> Vec<u8> {
     .concat()
 }
 
-/// Who advertises that it has the address (RFC 4861, section 4.4); an advertisement without the hardware address tells nothing.
+/// Returns the host that advertises the address (RFC 4861, section 4.4). An advertisement without a hardware
+/// address is ignored.
 fn advertiser(address: Ipv6Addr, message: &[u8]) -> Option<HardwareAddress> {
     let is_of_it = *message.first()? == NEIGHBOUR_ADVERTISEMENT && message.get(8..24)? == address.octets();
     let option = message.get(24..32).filter(|option| option[..2] == [TARGET_LINK_LAYER_ADDRESS, 1])?;
@@ -253,7 +253,7 @@ mod tests {
     const OURS: HardwareAddress = HardwareAddress([2, 0, 0, 0, 0, 7]);
     const OTHER: HardwareAddress = HardwareAddress([2, 0, 0, 0, 0, 8]);
 
-    /// Byte by byte as RFC 826 and RFC 5227 have it.
+    /// Byte for byte as in RFC 826 and RFC 5227.
     #[test]
     fn a_probe_claims_nothing() {
         let address = Ipv4Addr::new(192, 0, 2, 7);

@@ -1,4 +1,4 @@
-//! What can be known of a host before it holds an address: looked at, and nothing changed.
+//! Read-only preflight checks of a host before it holds an address.
 
 use super::address::Address;
 use super::conflict::who_has;
@@ -10,23 +10,23 @@ use std::net::IpAddr;
 use std::path::Path;
 use twinsite_model::{HardwareAddress, InterfaceName};
 
-/// The capabilities that are needed, with their numbers (`include/uapi/linux/capability.h`).
+/// The required capabilities, with their numbers (`include/uapi/linux/capability.h`).
 const NEEDED: [(u32, &str, &str); 3] = [
     (12, "CAP_NET_ADMIN", "to put the address on its interface, and to keep it dark"),
     (13, "CAP_NET_RAW", "to tell the network where the address is"),
     (10, "CAP_NET_BIND_SERVICE", "to listen on ports below 1024"),
 ];
 
-/// Something that an operator should know.
+/// A preflight finding for the operator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFinding {
-    /// Whether the address cannot be held here as long as it is so.
+    /// Whether the finding prevents this host from holding the address.
     pub forbids: bool,
-    /// What, and what to do: one line.
+    /// The problem and its remedy, in one line.
     pub what: String,
 }
 
-/// Reason that this host could not put the address on the interface now: one line with the remedy. `None`: it could. The
+/// Returns why this host could not add the address to the interface now, in one line with the remedy. The
 /// check is read-only and sends no packets, so it may run at any time.
 pub fn obstacle(ip: IpAddr, interface: &InterfaceName) -> Option<String> {
     let look = || {
@@ -49,7 +49,7 @@ fn not_seen(interface: &InterfaceName, error: &io::Error) -> String {
     }
 }
 
-/// Looks whether this host could hold the address on the interface.
+/// Checks whether this host could hold the address on the interface.
 pub fn examine(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding> {
     let mut findings = Vec::new();
     match state_of(ip, interface.as_str()) {
@@ -70,7 +70,7 @@ pub fn examine(ip: IpAddr, interface: &InterfaceName) -> Vec<HostFinding> {
                 findings.push(HostFinding { forbids: false, what });
             }
             if let Some(what) = state.foreign {
-                // A node can't take it away, and so doesn't start.
+                // A node cannot remove a foreign assignment, and refuses to start.
                 let what = format!("{ip} is on this host now: {what}");
                 findings.push(HostFinding { forbids: true, what });
             } else if state.has_address {
@@ -93,7 +93,7 @@ struct State {
     has_address: bool,
     /// Remedy for an assignment by the host's own network configuration.
     foreign: Option<String>,
-    /// By another host than this one.
+    /// Another host that answers for the address.
     answered_by: Option<HardwareAddress>,
 }
 
@@ -103,12 +103,12 @@ fn state_of(ip: IpAddr, interface: &str) -> io::Result<State> {
     let hardware = found.hardware.filter(|hardware| *hardware != [0; 6]);
     let (has_address, foreign) = (address.is_there()?, address.foreign()?);
     let asked = hardware.filter(|_| found.is_up && !has_address);
-    // Without the right to ask nothing is known; that it is missing is said below.
+    // Without the capability the probe fails. The missing capability is reported separately.
     let answered_by = asked.and_then(|hardware| who_has(ip, interface, found.index, hardware).ok()?);
     Ok(State { is_up: found.is_up, hardware: hardware.is_some(), has_address, foreign, answered_by })
 }
 
-/// What this process may not do and a node must.
+/// Describes the capabilities that a node needs and this process lacks.
 fn capabilities() -> Vec<String> {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
@@ -123,7 +123,7 @@ fn capabilities() -> Vec<String> {
         .collect()
 }
 
-/// A guest's clocks may stand still with the guest, and the deadline with them.
+/// Warns about a virtual machine: a paused guest's clocks may stop, and the lease deadline with them.
 fn virtual_machine() -> Option<String> {
     let processors = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let flags = processors.lines().find(|line| line.starts_with("flags"))?;

@@ -1,8 +1,8 @@
-//! The kernel's dead-man: tables of our own in the kernel's packet filter, made light for a moment at a time.
+//! The dead-man switch: nftables tables that unblock an address for a short window at a time.
 //!
-//! Everything is one transaction or another, and each that lights an address names the generation of the rule set that
-//! it was made for: if anybody has changed any rule since we looked (`nft flush ruleset`, a firewall's restart), the
-//! kernel refuses it, we look at our own rules, and only if they are all there is the address lit.
+//! Every change is a transaction. A transaction that unblocks an address names the rule set generation that
+//! it expects. The kernel rejects it if any rule has changed since (`nft flush ruleset`, a firewall restart).
+//! The rules are then verified, and the address is unblocked only if they are complete.
 
 use super::nftables::{self, Change, message};
 use super::rules::{Chain, DEADLINE, LIT, Rule, Seen, Table, before, tables};
@@ -22,31 +22,31 @@ use std::time::Duration;
 
 /// `include/uapi/linux/netfilter_arp.h`.
 const NF_ARP_OUT: u32 = 1;
-/// Before what others filter, so that nothing of theirs is asked about a dark address (`NF_IP_PRI_RAW`).
+/// Ahead of other filters, so that they never see packets of a blocked address (`NF_IP_PRI_RAW`).
 const PRIORITY: i32 = -300;
-/// Where tables of ours may be.
+/// The families in which this program may have tables.
 const FAMILIES: [NetfilterProtoFamily; 3] =
     [NetfilterProtoFamily::Inet, NetfilterProtoFamily::NetDev, NetfilterProtoFamily::ARP];
-/// How often rules that others change meanwhile are looked at again before it is called an error.
+/// Number of attempts while other programs keep changing the rule set.
 const TRIES: usize = 5;
 
-/// Why an address could not be lit.
+/// Why an address could not be unblocked.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotLit {
-    /// The rules that make it dark are not all there: it must not be on the interface.
-    #[error("the rules that keep the address dark are not all there any more")]
+    /// The blocking rules are incomplete, so the address must not be on the interface.
+    #[error("the firewall rules that block the address are incomplete")]
     Unprotected,
-    /// The kernel refused.
+    /// The kernel rejected the request.
     #[error("the kernel's packet filter: {0}")]
     Refused(#[from] io::Error),
 }
 
-/// For how long an address is lit.
+/// The window for which an address is unblocked.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Moment {
-    /// By the kernel's monotonic clock, from when it is written; none for ever.
+    /// Timeout on the kernel's monotonic clock, counted from the write; `None` for no timeout.
     pub(super) timeout: Option<Duration>,
-    /// By the wall clock: nanoseconds since 1970.
+    /// Deadline on the wall clock, in nanoseconds since 1970.
     pub(super) deadline: u64,
 }
 
@@ -57,19 +57,19 @@ pub(super) struct Firewall {
     address: IpAddr,
     interface: String,
     tables: Vec<Table>,
-    /// The generation of the rule set at which our rules were last seen complete.
+    /// The rule set generation at which the rules were last verified.
     generation: u32,
 }
 
 impl Firewall {
-    /// Makes the tables, dark, in place of what an earlier life has left.
+    /// Creates the tables in the blocked state, replacing those of an earlier incarnation.
     pub(super) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         let mut firewall = Self::over(name, address, interface)?;
         firewall.rebuild()?;
         Ok(firewall)
     }
 
-    /// The tables as they are, if there are any: of whichever kind.
+    /// Opens a handle to any existing tables without changing them.
     pub(super) fn over(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
             line: Line::open(NETLINK_NETFILTER)?,
@@ -81,18 +81,18 @@ impl Firewall {
         })
     }
 
-    /// Makes the tables anew, dark.
+    /// Recreates the tables in the blocked state.
     pub(super) fn rebuild(&mut self) -> io::Result<()> {
         self.tables = tables(self.address, &self.interface, true);
         match self.make() {
-            // Older than Linux 5.16, or built without it.
+            // The kernel is older than Linux 5.16, or built without the egress hook.
             Err(error) if is(&error, Errno::OPNOTSUPP) || is(&error, Errno::AFNOSUPPORT) => {
                 self.tables = tables(self.address, &self.interface, false);
                 self.make()?;
             }
             made => made?,
         }
-        // The same name may have stood for an address of the other kind, or on another kernel.
+        // The name may have been used for an address of the other family, or on another kernel.
         let unused = |family: &NetfilterProtoFamily| self.tables.iter().all(|table| table.family != *family);
         for family in FAMILIES.into_iter().filter(unused).collect::<Vec<_>>() {
             self.remove_table(family)?;
@@ -110,7 +110,7 @@ impl Firewall {
     fn make(&mut self) -> io::Result<()> {
         let mut batch = Vec::new();
         for table in &self.tables {
-            // To delete what may not be there, it is made first.
+            // Create the table first, so that deleting it cannot fail.
             for fresh in [true, false] {
                 batch.push((table.family, self.table(), NLM_F_CREATE));
                 if fresh {
@@ -128,7 +128,8 @@ impl Firewall {
         self.commit(None, batch)
     }
 
-    /// Lets the address through for as long as `moment` says right before it is written; false when that says nothing.
+    /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
+    /// if that is `None`.
     pub(super) fn lighten(&mut self, moment: impl Fn() -> Option<Moment>) -> Result<bool, NotLit> {
         for _ in 0..TRIES {
             let mut batch = self.darkness();
@@ -143,11 +144,11 @@ impl Firewall {
                     return Ok(true);
                 }
                 Err(error) if is(&error, Errno::RESTART) => {}
-                // A table is gone, or a set, or a chain.
+                // A table, set or chain is missing.
                 Err(error) if is(&error, Errno::NOENT) => return Err(NotLit::Unprotected),
                 Err(error) => return Err(error.into()),
             }
-            // Read before the rules are: what changes after this is told by the next refusal.
+            // Read the generation before the rules, so that any later change causes another rejection.
             self.generation = self.read_generation()?;
             if !self.is_complete()? {
                 return Err(NotLit::Unprotected);
@@ -156,16 +157,16 @@ impl Firewall {
         Err(io::Error::from(Errno::RESTART).into())
     }
 
-    /// Lets nothing through from now on. What is not there is dark only if the address is not there either.
+    /// Blocks all traffic of the address. If the tables are missing, only removing the address blocks it.
     pub(super) fn darken(&mut self) -> io::Result<()> {
         let batch = self.darkness();
         match self.commit(None, batch) {
             Ok(()) => {
-                // Whether somebody else changed something is found out at the next lighting.
+                // The next unblock detects changes by other programs.
                 self.generation = next_generation(self.generation);
                 Ok(())
             }
-            // One of the tables is gone; that must not keep the other from going dark.
+            // One table is missing; the others must still be blocked.
             Err(error) if is(&error, Errno::NOENT) => {
                 for message in self.darkness() {
                     match self.commit(None, vec![message]) {
@@ -193,7 +194,7 @@ impl Firewall {
         darkness.collect()
     }
 
-    /// Whether frames that programs make by hand are held back too.
+    /// Whether the rules also drop raw frames sent by programs.
     pub(super) fn holds_frames_back(&self) -> bool {
         self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
@@ -206,14 +207,14 @@ impl Firewall {
         }
     }
 
-    /// Whether all our rules are there, in their order, and nothing else in our tables.
+    /// Whether the tables contain exactly the expected rules, in order.
     pub(super) fn is_complete(&mut self) -> io::Result<bool> {
         for at in 0..self.tables.len() {
             let table = &self.tables[at];
             let family = table.family;
             let mut wanted: Vec<_> =
                 table.rules.iter().map(|rule| (rule.chain.to_owned(), self.comment(rule))).collect();
-            wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable: the order within a chain stays
+            wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
             let mut found = match nftables::rules(&mut self.line, family, &self.name) {
                 Err(error) if is(&error, Errno::NOENT) => return Ok(false),
                 found => found?,
@@ -245,7 +246,7 @@ impl Firewall {
         nftables::commit(&mut self.line, generation, changes)
     }
 
-    /// A rule's name, with the address: rules of the same name for another one are not these.
+    /// A rule's name plus the address, so that rules for another address do not match.
     fn comment(&self, rule: &Rule) -> Vec<u8> {
         nftables::comment(&format!("{} {}", rule.name, self.address))
     }
@@ -278,7 +279,7 @@ impl Firewall {
     fn element(&self, table: &Table, timeout: Option<Duration>) -> NfTablesMessage {
         let mut element = vec![SetElementAttribute::Key(DataAttribute::Value(table.key.clone()))];
         element.extend(timeout.map(|timeout| {
-            // No time at all would stand for "for ever".
+            // A timeout of zero would mean no timeout.
             SetElementAttribute::Timeout(u64::try_from(timeout.as_millis()).unwrap_or_default().max(1))
         }));
         let mut attributes = self.set_named();
@@ -317,7 +318,7 @@ impl Firewall {
     }
 }
 
-/// The kernel counts from one, and skips zero when it comes round.
+/// The kernel counts from one, and skips zero when it wraps.
 fn next_generation(generation: u32) -> u32 {
     generation.checked_add(1).unwrap_or(1)
 }

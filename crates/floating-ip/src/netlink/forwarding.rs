@@ -1,4 +1,4 @@
-//! Sends media that comes to a floating IP on to the instance whose ports they are, in a table of its own.
+//! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
 use super::forwarding_rules::{Base, CHAINS, Chain, Rule, of_address, to_instance};
 use super::nftables::{self, Change, comment, commit, is_dormant};
@@ -15,42 +15,41 @@ use std::net::IpAddr;
 use std::{fs, io};
 use twinsite_model::spec::media::MediaRoute;
 
-/// No floating IP can have a table of this name: theirs go on with `-`.
+/// Cannot clash with a floating IP's table, whose name continues with `-`.
 const TABLE: &str = "twinsite_media";
 const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 
-/// A floating IP, and where media that comes to it is sent.
+/// A floating IP and its media routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Forwarded {
     /// The address.
     pub address: IpAddr,
-    /// The instances.
+    /// The routes to the instances.
     pub routes: Vec<MediaRoute>,
 }
 
-/// Why media is not sent on.
+/// Why media forwarding could not be set up.
 #[derive(Debug, thiserror::Error)]
 pub enum ForwardingError {
-    /// This process may not.
-    #[error("media is not sent on: not allowed; give this program CAP_NET_ADMIN")]
+    /// This process lacks the permission.
+    #[error("media forwarding is not allowed; give this program CAP_NET_ADMIN")]
     NotAllowed,
-    /// The kernel refused.
+    /// The kernel rejected the request.
     #[error(
-        "media is not sent on: the kernel's packet filter: {0}; it needs the modules nf_tables, nft_nat, nft_masq, nft_ct \
-         and nft_fib_inet"
+        "media forwarding failed in the kernel's packet filter: {0}; it needs the modules nf_tables, nft_nat, nft_masq, nft_ct and nft_fib_inet"
     )]
     Refused(#[from] io::Error),
 }
 
 impl ForwardingError {
-    /// Whether trying again may help.
+    /// Whether a retry may succeed.
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::Refused(_))
     }
 }
 
-/// Makes the rules of this host what they should be, and removes them when there is nothing to send on. What is there is
-/// read, not remembered: whatever changed it, it is put right. Says whether anything had to be done.
+/// Reconciles this host's forwarding rules, and removes them if there are no routes. The rules are read each
+/// time, so that outside changes are repaired. Returns whether any change was needed.
 pub fn forward_media(wanted: &[Forwarded]) -> Result<bool, ForwardingError> {
     match reconcile(wanted) {
         Err(error) if is(&error, Errno::PERM) || is(&error, Errno::ACCESS) => {
@@ -67,7 +66,7 @@ fn reconcile(wanted: &[Forwarded]) -> io::Result<bool> {
         Err(error) if is(&error, Errno::NOENT) => None,
         found => Some(found?),
     };
-    // A table without rules says nothing of itself in a list of rules.
+    // An empty table does not appear in a list of rules.
     let is_there = |line: &mut Line| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
     if wanted.is_empty() {
         if found.is_none_or(|found| found.is_empty()) && !is_there(&mut line)? {
@@ -94,15 +93,15 @@ fn rules(wanted: &[Forwarded]) -> Vec<Rule> {
 
 fn is_same(mut found: Vec<(String, Vec<u8>)>, wanted: &[Rule]) -> bool {
     let mut wanted: Vec<_> = wanted.iter().map(|rule| (rule.chain.to_owned(), comment(&rule.name))).collect();
-    wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable: the order within a chain stays
+    wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
     found.sort_by(|one, other| one.0.cmp(&other.0));
     found == wanted
 }
 
-/// The whole table in place of what was there, at once: connections that are known go on as they did.
+/// Replaces the whole table atomically. Tracked connections are unaffected.
 fn replacement(rules: &[Rule]) -> Vec<Change> {
     let table = || NfTablesMessage::NewTable(nftables::named(TABLE));
-    // To delete what may not be there, it is made first.
+    // Create the table first, so that deleting it cannot fail.
     let mut batch =
         vec![(FAMILY, table(), NLM_F_CREATE), (FAMILY, delete(), 0), (FAMILY, table(), NLM_F_CREATE)];
     batch.extend(CHAINS.iter().map(|chain| (FAMILY, new_chain(chain), NLM_F_CREATE)));
@@ -134,8 +133,7 @@ fn new_rule(rule: &Rule) -> NfTablesMessage {
     NfTablesMessage::NewRule(RuleMessage { attributes })
 }
 
-/// The setting by which this host would let packets through, if it does not: without it media reaches only instances on
-/// this very host.
+/// Returns the name of the forwarding sysctl if it is off. Media then reaches only instances on this host.
 pub fn packets_are_not_forwarded(floating: IpAddr) -> Option<&'static str> {
     let (path, key) = match floating {
         IpAddr::V4(_) => ("/proc/sys/net/ipv4/ip_forward", "net.ipv4.ip_forward"),

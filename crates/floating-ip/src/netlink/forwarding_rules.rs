@@ -1,8 +1,8 @@
-//! The rules by which media that comes to a floating IP is sent on to its instance, as data.
+//! The rules that forward media from a floating IP to its instance, as data.
 //!
-//! Every node that may hold the address has them all the time, so that a failover waits for nothing. What keeps one that does
-//! not hold it silent is the address itself: packets to it are only taken, and packets from it only let out, while it is on an
-//! interface of this host. Its lifetime there ends by the kernel's clock.
+//! Every possible owner has them permanently, so that a failover does not wait for them. They pass packets to
+//! and from the address only while it is on an interface of this host. That keeps other nodes silent, because
+//! the kernel expires the address's lifetime.
 
 use super::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
@@ -17,14 +17,14 @@ use twinsite_model::spec::media::MediaRoute;
 
 const IPPROTO_TCP: u8 = 6;
 const IPPROTO_UDP: u8 = 17;
-/// `enum nft_fib_attributes`, `nft_fib_result`, `nft_fib_flags`, which the library does not name, as the others below.
+/// `enum nft_fib_attributes`, `nft_fib_result` and `nft_fib_flags`. The library lacks these and the constants below.
 const NFTA_FIB_DREG: u16 = 1;
 const NFTA_FIB_RESULT: u16 = 2;
 const NFTA_FIB_FLAGS: u16 = 3;
 const NFT_FIB_RESULT_ADDRTYPE: u32 = 3;
 const NFTA_FIB_F_SADDR: u32 = 1;
 const NFTA_FIB_F_DADDR: u32 = 2;
-/// An address of this host (`include/uapi/linux/rtnetlink.h`).
+/// A local address (`include/uapi/linux/rtnetlink.h`).
 const RTN_LOCAL: u32 = 2;
 /// `enum nft_nat_attributes` and `nft_nat_types`.
 const NFTA_NAT_TYPE: u16 = 1;
@@ -39,10 +39,10 @@ const NFT_CT_STATUS: u32 = 2;
 const NFT_CT_DST_IP: u32 = 20;
 const NFT_CT_DST_IP6: u32 = 22;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
-/// That the destination was translated (`include/uapi/linux/netfilter/nf_conntrack_common.h`).
+/// Status bit: the destination was translated (`include/uapi/linux/netfilter/nf_conntrack_common.h`).
 const IPS_DST_NAT: u32 = 1 << 5;
 
-/// A chain that sees packets.
+/// The hook of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Base {
     pub(super) kind: &'static str,
@@ -50,14 +50,14 @@ pub(super) struct Base {
     pub(super) priority: i32,
 }
 
-/// One chain; without a base it only has what other chains send there.
+/// One chain. Without a base it only receives packets from other chains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) name: &'static str,
     pub(super) base: Option<Base>,
 }
 
-/// One rule. Its name says all that it does, so that another one is never taken for it.
+/// One rule. Its name describes it completely, so that rules can be compared by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) chain: &'static str,
@@ -69,8 +69,8 @@ const fn base(name: &'static str, kind: &'static str, hook: InetHookNumber, prio
     Chain { name, base: Some(Base { kind, hook, priority }) }
 }
 
-/// In an order in which none leads to one that is not there yet. Priorities are those that `nft` calls `raw`, `dstnat` and
-/// `srcnat`; `leave` comes after the translation back.
+/// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `dstnat` and `srcnat`; `leave`
+/// runs after the reverse translation.
 pub(super) const CHAINS: [Chain; 6] = [
     Chain { name: "instances4", base: None },
     Chain { name: "instances6", base: None },
@@ -80,7 +80,7 @@ pub(super) const CHAINS: [Chain; 6] = [
     base("leave", "filter", InetHookNumber::PostRouting, 300),
 ];
 
-/// What differs between the families.
+/// Parameters that differ between address families.
 struct Family {
     version: u8,
     source: Place,
@@ -126,7 +126,7 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let send = |protocol: u8| {
         [&is(destination)[..], &[meta(MetaKey::L4Proto), equals(&[protocol]), jump(instances)]].concat()
     };
-    // The answer must come back through this host, whatever route the instance has to the client.
+    // The response must return through this host, regardless of the instance's route to the client.
     let answer_through_here = vec![
         tracked(NFT_CT_STATUS, None),
         masked(IPS_DST_NAT),
@@ -146,7 +146,7 @@ pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     ]
 }
 
-/// The rule that sends on to one instance.
+/// The rule that forwards to one instance.
 pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
     let Family { version, instances, .. } = family(to);
     let port = |operator, port: u16| compare(operator, port.to_be_bytes().to_vec());
@@ -172,7 +172,7 @@ pub(super) fn to_instance(MediaRoute { ports, to }: MediaRoute) -> Rule {
     Rule { chain: instances, name: format!("ports {ports} to {to}"), expressions }
 }
 
-/// What kind of address this host finds it to be.
+/// Looks up the address type in the routing table.
 fn lookup(flag: u32) -> Expressions {
     Expressions::Other {
         expression_type: "fib".to_owned(),
@@ -184,7 +184,7 @@ fn lookup(flag: u32) -> Expressions {
     }
 }
 
-/// What is remembered of the connection.
+/// Loads a value from connection tracking.
 fn tracked(key: u32, direction: Option<u8>) -> Expressions {
     let mut attributes = vec![number(NFTA_CT_DREG, REGISTER.into()), number(NFTA_CT_KEY, key)];
     attributes.extend(direction.map(|direction| DefaultNla::new(NFTA_CT_DIRECTION, vec![direction])));

@@ -1,9 +1,9 @@
-//! The thread that keeps an address light: a moment at a time, as long as its lease runs.
+//! The thread that keeps an address unblocked, one short window at a time, while its lease is valid.
 //!
-//! It is a thread of its own, and not a task, because the moments are short: whatever else the process is busy with, the
-//! address is lit in time, and goes dark when this thread does not run. What may wait in the kernel for long (for the
-//! lock over all interfaces, for a grace period when a raw socket is closed: seconds were seen on a busy machine) is
-//! done by other threads, one for the address's lifetime and one for the announcements.
+//! The windows are short, so this is a dedicated thread that other work cannot delay. The address is blocked
+//! as soon as the thread stops running. Calls that may wait long in the kernel run on two other threads, for
+//! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
+//! period when a raw socket closes. That took seconds on a busy machine.
 
 use super::address::Address;
 use super::announce::Announcing;
@@ -24,14 +24,14 @@ use tokio::sync::oneshot;
 use twinsite_machine::raise_thread_priority;
 use twinsite_model::{HardwareAddress, Token};
 
-/// The longest moment for which an address is lit at a time: so long does a frozen holder's kernel go on answering.
+/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
 pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
-/// How often the moment is begun anew: several may come late before one is missed.
+/// Interval between refreshes of the window. Several may be late before the window expires.
 const LIT_EVERY: Duration = Duration::from_millis(40);
-/// How often the address's own lifetime is begun anew.
+/// Interval between refreshes of the address's lifetime.
 const ADDRESS_EVERY: Duration = Duration::from_millis(500);
 
-/// Where an address is held.
+/// The name, address and interface of a floating IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) name: String,
@@ -39,59 +39,59 @@ pub(super) struct Place {
     pub(super) interface: String,
 }
 
-/// The connections that were open at an address under earlier tokens than this one.
+/// Returns the connections that were open under tokens older than the given one.
 pub(super) type Earlier = Arc<dyn Fn(Token) -> Vec<Connection> + Send + Sync>;
 
 type Done = oneshot::Sender<io::Result<()>>;
 
 enum Order {
-    /// The rules, dark, and then the address, as long as this lease runs.
+    /// Installs the rules in the blocked state, then adds the address for the duration of this lease.
     Prepare(Lease, Done),
-    /// Light from now on, as long as this lease runs.
+    /// Unblocks the address for the duration of this lease.
     Light(Lease, Done),
-    /// Dark from now on.
+    /// Blocks the address.
     Darken(Done),
-    /// Dark, and without the address.
+    /// Blocks and removes the address.
     Remove(Done),
 }
 
-/// The line to the thread. When it is dropped, the address is let go; its rules stay, dark.
+/// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
 pub(super) struct Keeper {
     orders: Sender<Order>,
     shared: Arc<Shared>,
 }
 
-/// What is known of an address that is kept.
+/// State shared between the handle and the threads.
 #[derive(Default)]
 struct Shared {
     lit: AtomicBool,
-    /// Its rules are there.
+    /// Whether the rules are in place.
     guarded: Arc<AtomicBool>,
-    /// The thread has ended, whyever.
+    /// Whether the thread has exited, for any reason.
     ended: AtomicBool,
-    /// Why it is not lit, and why it is not on its interface: each is over when that has come right.
+    /// The current firewall error and the current address error. Each is cleared on recovery.
     errors: Mutex<[Option<String>; 2]>,
-    /// What the present holding has heard of other hosts.
+    /// Conflict state of the current holding period.
     strangers: Mutex<Strangers>,
 }
 
-/// Another host that answers for the address too, as far as one holding has heard.
+/// Another host that answers for the address, as detected during one holding period.
 #[derive(Default)]
 struct Strangers {
-    /// Which holding: what an earlier one had heard says nothing of now, and its thread may be held up in the kernel, which
-    /// takes its time to close a socket.
+    /// Number of the holding period. Reports from an earlier one are ignored: its thread may still be in the
+    /// kernel, closing a socket.
     holding: u64,
     known: Option<HardwareAddress>,
 }
 
-/// What an error is about.
+/// The source of an error.
 #[derive(Clone, Copy)]
 enum About {
     Light,
     Address,
 }
 
-/// Makes a place dark and takes the address away, whatever an earlier life has left there.
+/// Installs the blocking rules and removes the address, replacing any state of an earlier incarnation.
 pub(super) fn take_over(place: &Place) -> io::Result<(Address, Firewall)> {
     let mut address = Address::open(place.address, &place.interface)?;
     address.interface()?;
@@ -100,17 +100,17 @@ pub(super) fn take_over(place: &Place) -> io::Result<(Address, Firewall)> {
     Ok((address, firewall))
 }
 
-/// Clears away what a process has left that is gone: dark, and without the address; read back.
+/// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub(super) fn clear(place: &Place) -> io::Result<()> {
     let darkened = Firewall::over(&place.name, place.address, &place.interface)
         .and_then(|mut firewall| firewall.darken());
-    // Taken away, whatever became of the rules.
+    // Remove the address even if blocking failed.
     Address::open(place.address, &place.interface)?.clear()?;
     darkened
 }
 
 impl Keeper {
-    /// Takes the place over and waits for orders.
+    /// Takes over the address and starts the thread.
     pub(super) fn start(place: Place, layers: Layers, earlier: Earlier) -> io::Result<Self> {
         let (address, firewall) = take_over(&place)?;
         let (orders, given) = channel();
@@ -137,7 +137,7 @@ impl Keeper {
         self.order(Order::Darken).await
     }
 
-    /// Darkens, and does not wait for it.
+    /// Blocks the address without waiting for the result.
     pub(super) fn begin_to_darken(&self) {
         let (done, _) = oneshot::channel();
         drop(self.orders.send(Order::Darken(done)));
@@ -147,12 +147,12 @@ impl Keeper {
         self.order(Order::Remove).await
     }
 
-    /// Whether it was lit at the last try.
+    /// Whether the last attempt to unblock succeeded.
     pub(super) fn is_lit(&self) -> bool {
         self.shared.lit.load(Ordering::Acquire)
     }
 
-    /// Whether nobody keeps the address any more: its thread has ended by a defect.
+    /// Whether the thread has exited because of a bug, leaving the address unmanaged.
     pub(super) fn has_ended(&self) -> bool {
         self.shared.ended.load(Ordering::Acquire)
     }
@@ -162,7 +162,7 @@ impl Keeper {
         self.shared.strangers().known
     }
 
-    /// Why it is not as it should be.
+    /// The current error, if any.
     pub(super) fn error(&self) -> Option<String> {
         self.shared.errors().iter().flatten().next().cloned()
     }
@@ -186,13 +186,13 @@ struct Worker {
     announcing: Option<JoinHandle<()>>,
 }
 
-/// What is lit, and since when.
+/// The current lease, and the time of the last refresh.
 struct Holding {
     lease: Lease,
     lit_at: Instant,
 }
 
-/// Says that the thread has ended, however it did.
+/// Marks the thread as exited on drop, including after a panic.
 struct Ended(Arc<Shared>);
 
 impl Drop for Ended {
@@ -219,7 +219,7 @@ impl Worker {
             }
         }
         if let Err(error) = self.remove() {
-            tracing::error!(ip = %self.place.address, %error, "a floating IP could not be cleared away");
+            tracing::error!(ip = %self.place.address, %error, "removing a floating IP failed");
         }
     }
 
@@ -236,7 +236,7 @@ impl Worker {
         let _gone = done.send(result);
     }
 
-    /// The rules come before the address.
+    /// Installs the rules before it adds the address.
     fn prepare(&mut self, lease: Lease) -> io::Result<()> {
         if !self.firewall.is_complete()? {
             locked(&self.presence).unguard()?;
@@ -247,12 +247,12 @@ impl Worker {
         match orphans::break_off(self.place.address) {
             Ok(0) => {}
             Ok(count) => {
-                tracing::info!(ip = %self.place.address, count, "connections of an earlier life were broken off");
+                tracing::info!(ip = %self.place.address, count, "stale connections of an earlier incarnation destroyed");
             }
-            // Not to answer at all would be worse than an answer that comes late.
+            // An outage would be worse than a late response.
             Err(error) => tracing::warn!(
                 ip = %self.place.address, %error,
-                "connections of an earlier life may still say something: this kernel does not break them off"
+                "kernel cannot destroy stale connections; they may still send data"
             ),
         }
         presence.begin(lease)?;
@@ -283,7 +283,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Lights the address for another moment, if its lease still runs; whether it was.
+    /// Unblocks the address for another window if the lease is valid. Returns whether it did.
     fn lit(&mut self, lease: &Lease) -> io::Result<bool> {
         if !self.shared.guarded.load(Ordering::Acquire) {
             self.protect_again()?;
@@ -303,14 +303,13 @@ impl Worker {
         Ok(lit)
     }
 
-    /// Without its rules nothing would darken the address if this process froze now: the address goes first.
+    /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
     fn protect_again(&mut self) -> io::Result<()> {
         let mut presence = locked(&self.presence);
         presence.unguard()?;
         tracing::error!(
             ip = %self.place.address, interface = %self.place.interface,
-            "{}: the address was taken away until they were there again; let nothing flush them \
-             (`nft flush ruleset`, a firewall's restart)",
+            "{}: the address was removed until they were restored; do not flush them (`nft flush ruleset`, a firewall restart)",
             NotLit::Unprotected
         );
         self.firewall.rebuild()?;
@@ -318,7 +317,7 @@ impl Worker {
         presence.keep().map(drop)
     }
 
-    /// Begins the moment anew, or ends it when the lease is over: what was over once stays so.
+    /// Refreshes the window, or blocks the address permanently once the lease has expired.
     fn keep(&mut self) {
         let Some(holding) = &mut self.holding else { return };
         holding.lit_at = Instant::now();
@@ -329,7 +328,7 @@ impl Worker {
         }
     }
 
-    /// Dark by the rules; and where that cannot be, or the rules are not all there, dark without the address.
+    /// Blocks the address with the rules. Removes the address instead if that fails or the rules are incomplete.
     fn darken(&mut self) -> io::Result<()> {
         if let Some(holding) = self.holding.take() {
             holding.lease.end();
@@ -341,24 +340,24 @@ impl Worker {
             Ok(true) => Ok(()),
             Ok(false) => {
                 locked(&self.presence).unguard()?;
-                // What is closed now would otherwise say so: an IPv6 socket does, with its address gone too.
+                // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
                 self.firewall.rebuild()
             }
             Err(error) => {
                 locked(&self.presence).unguard()?;
-                tracing::warn!(ip = %self.place.address, %error, "dark without its rules: the address was taken away");
+                tracing::warn!(ip = %self.place.address, %error, "blocking failed; the address was removed instead");
                 Ok(())
             }
         }
     }
 
-    /// Dark first, then without the address, whatever becomes of the first; read back.
+    /// Blocks the address, removes it even if blocking failed, and verifies the removal.
     fn remove(&mut self) -> io::Result<()> {
         let darkened = self.darken();
         locked(&self.presence).clear()?;
         darkened?;
         if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.holds_frames_back()) {
-            // Nothing but its own look at the lease holds back what it is about to say.
+            // Without the egress rule, only the announcer's own lease check stops its next frame.
             drop(announcing.join());
         }
         self.say(About::Light, None);
@@ -380,14 +379,14 @@ impl Shared {
         self.strangers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A holding begins or ends: nothing has been heard of others yet. The number of the holding.
+    /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
     fn listen_anew(&self) -> u64 {
         let mut strangers = self.strangers();
         *strangers = Strangers { holding: strangers.holding + 1, known: None };
         strangers.holding
     }
 
-    /// Notes who else answers for the address, and says it when it is news.
+    /// Records the conflicting host, and logs changes.
     fn note_stranger(&self, holding: u64, stranger: Option<HardwareAddress>, ip: IpAddr) {
         let mut strangers = self.strangers();
         if strangers.holding != holding || strangers.known == stranger {
@@ -398,32 +397,31 @@ impl Shared {
         match stranger {
             Some(hardware) => tracing::error!(
                 %ip, %hardware,
-                "another host answers for a floating IP: find the one with this hardware address (the switch knows its \
-                 port) and take the address off it; until then clients reach either"
+                "another host answers for a floating IP, so clients may reach either; find it by this hardware address (the switch knows its port) and remove the address from it"
             ),
-            None => tracing::info!(%ip, "no other host answers for a floating IP any more"),
+            None => tracing::info!(%ip, "address conflict resolved"),
         }
     }
 
-    /// Notes what is wrong, and says it when it is news.
+    /// Records an error, and logs it if it is new.
     fn say(&self, about: About, error: Option<String>, ip: IpAddr) {
         let mut errors = self.errors();
         let known = &mut errors[about as usize];
         if *known != error {
             if let Some(error) = &error {
-                tracing::error!(%ip, %error, "a floating IP is not as it should be");
+                tracing::error!(%ip, %error, "maintaining a floating IP failed");
             }
             *known = error;
         }
     }
 }
 
-/// Begins the address's own lifetime anew as long as the lease runs.
+/// Refreshes the address's lifetime while the lease is valid.
 fn keep_address(presence: &Mutex<Presence>, lease: &Lease, shared: &Shared) {
     while lease.holds() {
         thread::sleep(ADDRESS_EVERY);
         let mut presence = locked(presence);
-        // Another lease has its own thread.
+        // A later lease has its own thread.
         if !lease.holds() {
             return;
         }

@@ -1,4 +1,4 @@
-//! Which layers end an address when its holder does not.
+//! The layers of the dead-man switch, which block an address when its holder fails to.
 
 use super::LIT_AT_MOST;
 use super::firewall::Moment;
@@ -6,12 +6,12 @@ use super::presence::rest;
 use crate::clock::Lease;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// With less than this left of the lease the address is not lit anew: the kernel counts in ticks of up to ten milliseconds.
+/// Minimum remaining lease for unblocking, because a kernel tick lasts up to ten milliseconds.
 const LAST: Duration = Duration::from_millis(20);
-/// A time on the wall clock that never comes.
+/// A wall-clock deadline that never passes.
 const NEVER: u64 = u64::MAX;
 
-/// One layer of the dead-man.
+/// One layer of the dead-man switch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Layer {
     /// The timeout of the element in the packet filter's set.
@@ -22,7 +22,7 @@ pub enum Layer {
     Lifetime,
 }
 
-/// The layers that are there. All of them, but in the tests that prove each one.
+/// The enabled layers: all of them, except in the tests of single layers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Layers {
     element: bool,
@@ -38,9 +38,9 @@ impl Layers {
         Self { element: has(Layer::Element), deadline: has(Layer::Deadline), lifetime: has(Layer::Lifetime) }
     }
 
-    /// For how long an address may be lit now; none when its lease is over, or as good as over.
+    /// Returns the window for which the address may be unblocked now; `None` if the lease has expired or is about to.
     pub(super) fn moment(self, lease: &Lease) -> Option<Moment> {
-        // The wall clock first: if this process stands still between the two, the deadline comes too early.
+        // Read the wall clock first, so that a stall between the two reads makes the deadline earlier.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let rest = rest(lease);
         let deadline = || u64::try_from((wall + rest).as_nanos()).unwrap_or(NEVER);
@@ -50,7 +50,7 @@ impl Layers {
         })
     }
 
-    /// How long the address may be on its interface, with this left of the lease; none for ever.
+    /// Returns the address's lifetime for the remaining lease; `None` for an infinite one.
     pub(super) fn lifetime(self, rest: Duration) -> Option<Duration> {
         self.lifetime.then_some(rest)
     }

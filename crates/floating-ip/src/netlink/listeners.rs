@@ -20,7 +20,7 @@ pub struct Listeners(Vec<Listener>);
 pub struct Listener {
     /// Its address; an unspecified one stands for every address of the host.
     pub address: SocketAddr,
-    /// Whether an unspecified IPv6 address leaves out IPv4.
+    /// Whether an unspecified IPv6 address excludes IPv4.
     only_v6: bool,
     inode: u32,
 }
@@ -35,7 +35,7 @@ pub struct Program {
 }
 
 impl Listeners {
-    /// Reads them. The cost doesn't grow with the number of connections.
+    /// Reads the listeners. The cost is independent of the number of connections.
     pub fn read() -> io::Result<Self> {
         let mut line = Line::open(NETLINK_SOCK_DIAG)?;
         let mut found = Vec::new();
@@ -56,7 +56,7 @@ impl Listeners {
         Ok(Self(found))
     }
 
-    /// Listeners that keep others from listening at this address.
+    /// Returns the listeners that prevent binding this address.
     pub fn in_the_way(&self, address: SocketAddr) -> impl Iterator<Item = &Listener> {
         self.0.iter().filter(move |listener| listener.takes(address))
     }
@@ -81,14 +81,14 @@ impl Listener {
         covers && self.address.port() == address.port()
     }
 
-    /// Number of its socket: the same socket has the same one for as long as it is open.
+    /// Inode of the socket, which is stable while the socket is open.
     pub const fn socket(&self) -> u32 {
         self.inode
     }
 
-    /// Program that listens. `None`: this process may not see it.
+    /// Returns the program that listens; `None` if this process may not inspect it.
     pub fn program(&self) -> Option<Program> {
-        // This process first: it may always look at itself.
+        // Try this process first, because it may always inspect itself.
         let own = std::process::id();
         let others = fs::read_dir("/proc").ok()?.flatten();
         let others = others.filter_map(|entry| entry.file_name().to_str()?.parse().ok());

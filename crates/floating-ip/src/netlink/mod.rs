@@ -1,20 +1,20 @@
 //! Floating IPs on an interface of this host, in a network that several hosts share.
 //!
-//! Every host could put the address on its interface, so what keeps two from answering is that each goes dark by its
-//! own kernel's clock when its lease ends, whatever has become of the process. Three layers see to it, each enough by
-//! itself within its granularity:
+//! Any host could add the address to its interface. So each host's kernel blocks the address when the lease
+//! expires, regardless of the state of the process. Three layers enforce this, each sufficient within its
+//! granularity:
 //!
-//! 1. an element of a set of the packet filter, with a timeout of a fraction of a second, begun anew many times a
-//!    second while the lease runs (milliseconds);
-//! 2. a deadline on the wall clock in the rule behind it, written in the same transaction: it holds even if the
-//!    process stands still between looking at the lease and writing the element (milliseconds);
-//! 3. the lifetime of the address itself (seconds): it holds even if somebody flushes the packet filter.
+//! 1. An element in a packet filter set, with a sub-second timeout. It is refreshed many times a second
+//!    during the lease (milliseconds).
+//! 2. A wall-clock deadline in the next rule, written in the same transaction. It covers a stall between
+//!    checking the lease and writing the element (milliseconds).
+//! 3. The lifetime of the address (seconds). It covers a flush of the packet filter.
 //!
-//! While dark the address is not on the interface, and nothing of it is said or heard: no packet from or to it, no
-//! ARP with it as the sender, no advertisement, no question whether it is a duplicate.
+//! A blocked ("dark") address is not on the interface. The rules drop packets from and to it, ARP with it as
+//! the sender, advertisements, and duplicate address detection.
 //!
-//! What it trusts: the kernel's monotonic clock runs as fast as everybody's within the bound on drift. A hypervisor
-//! that stops a whole guest stops that clock too.
+//! Assumption: the monotonic clocks of all hosts run at the same rate, within the drift bound. A hypervisor
+//! that pauses a guest stops that clock too.
 
 mod address;
 mod announce;
@@ -59,7 +59,7 @@ pub struct Netlink {
     place: Place,
     layers: Layers,
     accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
-    /// Where connections are accepted.
+    /// The runtime that accepts connections.
     runtime: Handle,
     earlier: Earlier,
     state: Mutex<State>,
@@ -69,25 +69,26 @@ pub struct Netlink {
 struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
-    /// None while the place could not be taken over: it is tried again with every grant.
+    /// `None` until the takeover succeeds. Every grant retries it.
     keeper: Option<Arc<Keeper>>,
-    /// Why not.
+    /// Why the takeover failed.
     not_taken: Option<String>,
     lease: Option<Lease>,
     listening: PortListeners,
-    /// What listened before, until the address is dark or held anew.
+    /// Former listeners, kept until the address is blocked or held again.
     deaf: Vec<Deaf>,
 }
 
 impl Netlink {
-    /// An address that nobody holds here yet. Nothing is done before it is held: another holder of this process may
-    /// only just be letting it go. Then whatever an earlier life has left of it is made dark and taken away first.
-    /// `accepted` makes a taker of connections for a lease; `earlier` knows the connections that were open under
-    /// earlier tokens than one, whose clients are told when the address is light under that one (`tickle.rs`).
+    /// Creates an address that is not held yet. The host is not changed before the first hold, because
+    /// another holder in this process may still be releasing it. The first hold blocks and removes any
+    /// leftovers of an earlier incarnation.
     ///
-    /// Connections are accepted on the runtime in which this is called.
+    /// `accepted` creates the connection handler for a lease. `earlier` returns the connections that were
+    /// open under tokens older than the given one. Their clients get tickle ACKs once the address is
+    /// unblocked (`tickle.rs`). Connections are accepted on the caller's runtime.
     ///
-    /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` to tell the network, and
+    /// Needs `CAP_NET_ADMIN` for the rules and the address, `CAP_NET_RAW` for announcements, and
     /// `CAP_NET_BIND_SERVICE` for ports below 1024.
     pub fn new(
         name: &FloatingIpName,
@@ -107,8 +108,8 @@ impl Netlink {
         }
     }
 
-    /// The same, ended by some of its layers only: for the proof that each is needed, and enough by itself. Nothing else may
-    /// call it, and clippy.toml sees to that.
+    /// Enables only some layers, for the tests that prove each one necessary and sufficient. clippy.toml
+    /// forbids any other use.
     #[doc(hidden)]
     #[must_use]
     pub fn with_layers_only(mut self, layers: &[Layer]) -> Self {
@@ -120,7 +121,7 @@ impl Netlink {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Who keeps the address, once the place could be taken over.
+    /// Returns the firewall refresher, and starts it if needed.
     fn keeper(&self) -> Result<Arc<Keeper>, ProviderError> {
         let mut state = self.state();
         if let Some(keeper) = state.keeper.as_ref().filter(|keeper| !keeper.has_ended()) {
@@ -142,10 +143,10 @@ impl Netlink {
         refused(&self.place, error)
     }
 
-    /// Extends the lease if it is this one; whether everything else is as it should be already.
+    /// Extends the lease if the token matches. Returns whether the address is already being served.
     fn extend(&self, token: Token, until: BootTime) -> bool {
         let state = self.state();
-        // One that has run out is not revived: what belongs to it has ended, and everything begins anew.
+        // An expired lease is not revived: its resources are gone, so the address is set up again.
         let running = |lease: &&Lease| lease.token() == token && lease.holds();
         let Some(lease) = state.lease.as_ref().filter(running) else { return false };
         lease.extend(until);
@@ -158,15 +159,15 @@ impl Netlink {
             self.follow_ports().await?;
             return keeper.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
         }
-        // What listens under another lease would serve under that one.
+        // Listeners of another lease would keep serving under that lease.
         self.stop_listening().await;
         self.state().deaf.clear();
         let lease = Lease::new(token, until);
-        // Known before anything is done, so that `end` ends it, whatever is under way.
+        // Store the lease first, so that `end` can end it during the setup.
         self.state().lease = Some(lease.clone());
         let lit = self.light(&keeper, lease).await;
         if lit.is_err() {
-            // The next grant begins anew.
+            // The next grant starts over.
             keeper.begin_to_darken();
             self.stop_listening().await;
             if let Some(lease) = self.state().lease.take() {
@@ -176,7 +177,7 @@ impl Netlink {
         lit
     }
 
-    /// Opens the ports that are missing and closes those that are not wanted any more, while the others serve.
+    /// Opens missing ports and closes unwanted ones, while the others keep serving.
     async fn follow_ports(&self) -> Result<(), ProviderError> {
         let unwanted = {
             let mut state = self.state();
@@ -196,7 +197,7 @@ impl Netlink {
 
     async fn light(&self, keeper: &Keeper, lease: Lease) -> Result<(), ProviderError> {
         keeper.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
-        // Before it is light: who comes first finds somebody who listens, and is not refused.
+        // Listen before unblocking, so that the first client is not refused.
         let taker = (self.accepted)(lease.clone());
         {
             let mut state = self.state();
@@ -251,10 +252,10 @@ impl Provider for Netlink {
     fn close(&self) -> Work<'_, ()> {
         Box::pin(async move {
             if let Some(keeper) = self.started().filter(|_| self.is_over()) {
-                // The connections that end now must say nothing any more: another host may answer already.
+                // Connections that close now must not send packets, because another host may already answer.
                 if let Err(error) = keeper.darken().await {
-                    tracing::error!(ip = %self.place.address, %error, "a floating IP could not be darkened at once");
-                    tokio::time::sleep(LIT_AT_MOST).await; // so long at most it is light by itself
+                    tracing::error!(ip = %self.place.address, %error, "blocking a floating IP failed; waiting for its window to expire");
+                    tokio::time::sleep(LIT_AT_MOST).await; // the kernel blocks the address after this time
                 }
             }
             self.stop_listening().await;
@@ -270,7 +271,7 @@ impl Provider for Netlink {
             let removed = match self.started() {
                 Some(keeper) if keeper.has_ended() => keeper::clear(&self.place),
                 Some(keeper) => keeper.remove().await,
-                None => Ok(()), // nothing was ever held
+                None => Ok(()), // the address was never held
             };
             removed.map_err(|error| self.refused(&error))?;
             self.state().deaf.clear();
@@ -294,34 +295,34 @@ impl Provider for Netlink {
 
 impl Drop for Netlink {
     fn drop(&mut self) {
-        // Whoever keeps it lit, or on its interface, looks at the lease.
+        // The threads that refresh the firewall and the address stop when the lease ends.
         if let Some(lease) = self.state().lease.take() {
             lease.end();
         }
     }
 }
 
-/// Makes this host ready to hold the address one day: its rules are there, dark, and what an earlier life has left is
-/// taken away. Says what is missing: the interface, a capability, nftables.
+/// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an earlier
+/// incarnation. The error names the missing interface, capability or nftables support.
 pub fn take_over(name: &FloatingIpName, ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
     let place = place(name, ip, interface);
-    // Looked at first: an address that nobody is told of would leave the clients with the earlier owner.
+    // Check this first, because without announcements clients would stay with the earlier owner.
     let ready = announce::may_tell(ip).and_then(|()| keeper::take_over(&place).map(drop));
     ready.map_err(|error| refused(&place, &error))
 }
 
-/// Clears away what a process has left that is gone: dark, and without the address; read back.
+/// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
 pub fn clear(name: &FloatingIpName, ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
     let place = place(name, ip, interface);
     keeper::clear(&place).map_err(|error| refused(&place, &error))
 }
 
-/// Puts an address on an interface for good, if no interface of this host has it.
+/// Adds an address to an interface permanently, unless this host already has it.
 pub(crate) fn keep_there(ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
     if_missing(ip, interface, |address| address.put(None))
 }
 
-/// Whether an address is on this host, or could be put on an interface that there is. Nothing is changed.
+/// Checks that this host has the address, or that the interface for it exists. Read-only.
 pub(crate) fn could_keep_there(ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
     if_missing(ip, interface, |address| address.interface().map(drop))
 }
@@ -350,7 +351,7 @@ fn if_missing(
     })
 }
 
-/// Whether an interface of this host has an address, or what to do.
+/// Checks that an interface of this host has the address. The error gives the remedy.
 pub(crate) fn is_there(ip: IpAddr) -> Result<(), ProviderError> {
     match Address::open(ip, "lo").and_then(|mut address| address.is_there()) {
         Ok(true) => Ok(()),
@@ -359,7 +360,7 @@ pub(crate) fn is_there(ip: IpAddr) -> Result<(), ProviderError> {
     }
 }
 
-/// Whether this host has an address of its own, so that a program can listen there.
+/// Whether the address is local to this host, so that a program can listen on it.
 pub fn is_local(ip: IpAddr) -> io::Result<bool> {
     Address::open(ip, "lo")?.is_delivered_here()
 }
@@ -400,7 +401,7 @@ mod tests {
             interface: "eth0".to_owned(),
         };
         let said = |errno: Errno| refused(&place, &errno.into()).to_string();
-        // Without `nfnetlink` there is no such socket, and without `nf_tables` nobody takes the batch.
+        // Without `nfnetlink` the socket cannot be opened, and without `nf_tables` the batch is rejected.
         for errno in [Errno::PROTONOSUPPORT, Errno::OPNOTSUPP, Errno::AFNOSUPPORT] {
             let said = said(errno);
             assert!(said.starts_with("192.0.2.7 on `eth0`: this kernel has no nftables ("), "{said}");

@@ -1,4 +1,4 @@
-//! What is said to the kernel's packet filter, whatever the rules are for.
+//! nftables requests shared by the firewall and media forwarding.
 
 use super::socket::{Line, is};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
@@ -12,18 +12,18 @@ use netlink_packet_netfilter::{
 use rustix::io::Errno;
 use std::io;
 
-/// `NFNL_SUBSYS_NFTABLES`: whom a batch is for.
+/// `NFNL_SUBSYS_NFTABLES`: the subsystem that a batch addresses.
 const NFTABLES: u16 = 10;
 /// `NFNL_MSG_BATCH_BEGIN` and its attribute, the generation of the rule set (`include/uapi/linux/netfilter/nfnetlink.h`).
 const BATCH_BEGIN: u8 = 16;
 const NFNL_BATCH_GENID: u16 = 1;
-/// The kind of a rule's user data that `nft list` shows as its comment.
+/// The type of a rule's user data that `nft list` shows as its comment.
 const COMMENT: u8 = 0;
 
 /// One change, with the flags of its message.
 pub(super) type Change = (NetfilterProtoFamily, NfTablesMessage, u16);
 
-/// Makes all these changes or none; none either if `generation` is given and is not the rule set's.
+/// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
 pub(super) fn commit(line: &mut Line, generation: Option<u32>, changes: Vec<Change>) -> io::Result<()> {
     let generation =
         generation.map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
@@ -33,7 +33,7 @@ pub(super) fn commit(line: &mut Line, generation: Option<u32>, changes: Vec<Chan
         |what| NetfilterMessage::new(NetfilterHeader::new(NetfilterProtoFamily::Unspec, 0, NFTABLES), what);
     let last = changes.len().saturating_sub(1);
     let within = changes.into_iter().enumerate().map(|(at, (family, inner, flags))| {
-        // The kernel answers when all is done, good or bad; one word is enough.
+        // The kernel responds after the whole batch, so one acknowledgement is enough.
         let answer = if at == last { NLM_F_ACK } else { 0 };
         (message(family, inner), NLM_F_REQUEST | flags | answer)
     });
@@ -70,7 +70,7 @@ pub(super) fn rules(
     Ok(rules.collect())
 }
 
-/// Whether a table is not there, or switched off by somebody.
+/// Whether a table is missing or dormant.
 pub(super) fn is_dormant(line: &mut Line, family: NetfilterProtoFamily, table: &str) -> io::Result<bool> {
     let answers = match line.get(message(family, NfTablesMessage::GetTable(named(table)))) {
         Err(error) if is(&error, Errno::NOENT) => return Ok(true),
@@ -85,7 +85,7 @@ pub(super) fn is_dormant(line: &mut Line, family: NetfilterProtoFamily, table: &
     ))
 }
 
-/// A rule's name as its user data: kind, length, text, and the zero that ends it.
+/// Encodes a rule's name as user data: type, length, text and a terminating zero.
 pub(super) fn comment(text: &str) -> Vec<u8> {
     let length = u8::try_from(text.len() + 1).unwrap_or(u8::MAX);
     [&[COMMENT, length], text.as_bytes(), &[0]].concat()

@@ -1,11 +1,13 @@
-//! TCP connections that an earlier life of the address has left in this kernel.
+//! Destroys the TCP connections that an earlier incarnation left in this kernel.
 //!
-//! A process that is killed leaves its connections to its kernel, which goes on for minutes to send what had been written
-//! to them: later each time, and in vain while the address is dark. If this host is given the address again within that
-//! time, a client reads an answer that was given under an older token, after others have answered under newer ones. (Seen
-//! in a drill: 27 s after the answer was written, 8 s after the next token.) So before the address is light these
-//! connections are broken off (`SOCK_DESTROY`, `sock_diag(7)`, Linux 4.5 with `CONFIG_INET_DIAG_DESTROY`), while the rules
-//! hold back the resets that the kernel would say farewell with.
+//! After a process is killed, its kernel retransmits unsent data for minutes, with growing delays. The rules
+//! drop that data while the address is blocked. If this host regains the address in that time, a client could
+//! read a response under an old token after responses under newer ones. A drill showed this 27 s after the
+//! write and 8 s after the next token.
+//!
+//! These connections are therefore destroyed before the address is unblocked, while the rules still drop the
+//! resulting resets. See `SOCK_DESTROY` in `sock_diag(7)`; it needs Linux 4.5 with
+//! `CONFIG_INET_DIAG_DESTROY`.
 
 use super::socket::{Line, is};
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
@@ -16,7 +18,7 @@ use rustix::io::Errno;
 use std::io;
 use std::net::IpAddr;
 
-/// Those that may still say something: not listeners, and not what is only remembered (`TIME_WAIT`).
+/// The states in which a socket may still send. Excludes listeners and `TIME_WAIT`.
 const MAY_SPEAK: StateFlags = StateFlags::ESTABLISHED
     .union(StateFlags::SYN_RECV)
     .union(StateFlags::FIN_WAIT1)
@@ -25,7 +27,7 @@ const MAY_SPEAK: StateFlags = StateFlags::ESTABLISHED
     .union(StateFlags::LAST_ACK)
     .union(StateFlags::CLOSING);
 
-/// Breaks off every TCP connection of this kernel with this address of ours. Says how many there were.
+/// Destroys every TCP connection with this local address, and returns their number.
 pub(super) fn break_off(address: IpAddr) -> io::Result<usize> {
     let mut line = Line::open(NETLINK_SOCK_DIAG)?;
     let (family, anything) = match address {
@@ -50,7 +52,7 @@ pub(super) fn break_off(address: IpAddr) -> io::Result<usize> {
         }
         match line.change(SockDiagDestroy::new(about(socket)), 0) {
             Ok(()) => broken_off += 1,
-            // It has ended meanwhile.
+            // The connection has closed meanwhile.
             Err(error) if is(&error, Errno::NOENT) => {}
             Err(error) => return Err(error),
         }

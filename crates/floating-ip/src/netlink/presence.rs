@@ -1,4 +1,4 @@
-//! The address on its interface, which is there only while its rules are there to keep it dark.
+//! Keeps the address on its interface only while the rules that can block it are in place.
 
 use super::address::{Address, Interface};
 use super::layers::Layers;
@@ -10,32 +10,32 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long is waited for the kernel to route an address to this host that was put there.
+/// Timeout for the kernel to add the local route of a new address.
 const DELIVERED_WITHIN: Duration = Duration::from_millis(500);
-/// How often that is looked at.
+/// Interval between checks for that route.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// Whoever has it (there is a lock around it) may put the address there or take it away.
+/// The address on its interface. Only the holder of the surrounding mutex may add or remove it.
 pub(super) struct Presence {
     address: Address,
     layers: Layers,
-    /// The interface for which the rules are there; none: the address must not be.
+    /// Index of the interface that the rules protect. `None`: the address must be absent.
     guarded: Option<u32>,
-    /// The same for who does not want to wait for the lock.
+    /// Mirrors `guarded` for readers that must not wait for the lock.
     is_guarded: Arc<AtomicBool>,
-    /// Under which the address is there.
+    /// The lease under which the address is assigned.
     lease: Option<Lease>,
 }
 
 impl Presence {
-    /// The address is not there, and its rules are.
+    /// Starts with the address absent and the rules in place.
     pub(super) fn new(mut address: Address, layers: Layers, is_guarded: Arc<AtomicBool>) -> io::Result<Self> {
         let index = address.interface()?.index;
         is_guarded.store(true, Ordering::Release);
         Ok(Self { address, layers, guarded: Some(index), is_guarded, lease: None })
     }
 
-    /// The rules are there.
+    /// Notes that the rules are in place.
     pub(super) fn guard(&mut self) -> io::Result<Interface> {
         let interface = self.address.interface()?;
         if !interface.is_up {
@@ -46,26 +46,26 @@ impl Presence {
         Ok(interface)
     }
 
-    /// The rules are not there, or that cannot be told: so the address must not be.
+    /// Notes that the rules are missing or unverified, and removes the address.
     pub(super) fn unguard(&mut self) -> io::Result<()> {
         self.guarded = None;
         self.is_guarded.store(false, Ordering::Release);
         self.address.remove()
     }
 
-    /// Puts the address there under this lease.
+    /// Adds the address under this lease.
     pub(super) fn begin(&mut self, lease: Lease) -> io::Result<()> {
         self.lease = Some(lease);
         self.keep().map(drop)
     }
 
-    /// Begins the address's own lifetime anew; false when its lease is over. In the end the kernel takes it away.
+    /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then removes the address.
     pub(super) fn keep(&mut self) -> io::Result<bool> {
         let Some(lease) = self.lease.clone() else { return Ok(false) };
         let Some(guarded) = self.guarded else { return Ok(lease.holds()) };
         let interface = self.address.interface()?;
         if interface.index != guarded || !interface.is_up {
-            // Made anew under the same name: what held the address back there went with the old one.
+            // The interface is down or was recreated, and its egress rules vanished with the old one.
             self.unguard()?;
             return Ok(lease.holds());
         }
@@ -75,14 +75,15 @@ impl Presence {
         }
         self.address.put(self.layers.lifetime(rest))?;
         if !lease.holds() {
-            // This process stood still meanwhile, and the address would be there for longer than it may.
+            // The process stalled meanwhile, so the lifetime would exceed the lease.
             self.address.remove()?;
         }
         Ok(true)
     }
 
-    /// Waits until packets to it are this host's own: before, it would be announced and answer nothing. Rules of its own
-    /// for routes may hide that from us, so in the end it is announced all the same, and the proof from outside tells.
+    /// Waits until packets to the address are delivered locally, so that it is not announced before it can
+    /// answer. Custom routing rules may hide the route, so a timeout only warns. The external probe then
+    /// shows whether the address works.
     pub(super) fn wait_delivered(&mut self) -> io::Result<()> {
         let until = Instant::now() + DELIVERED_WITHIN;
         while !self.address.is_delivered_here()? {
@@ -95,7 +96,7 @@ impl Presence {
         Ok(())
     }
 
-    /// Takes it away for good, and reads back that it is.
+    /// Removes the address permanently, and verifies the removal.
     pub(super) fn clear(&mut self) -> io::Result<()> {
         self.lease = None;
         self.address.clear()
@@ -106,7 +107,7 @@ impl Presence {
     }
 }
 
-/// What is left of a lease.
+/// Returns the remaining time of a lease.
 pub(super) fn rest(lease: &Lease) -> Duration {
     if lease.holds() { lease.until().since(boot_now()) } else { Duration::ZERO }
 }

@@ -1,11 +1,9 @@
-//! The rules behind which a floating IP is dark or light, as data: which tables, chains and rules there are, and what
-//! each lets through. `firewall.rs` brings them into the kernel.
+//! The tables, chains and rules that block or unblock a floating IP, as data. `firewall.rs` installs them in the kernel.
 //!
-//! A packet that carries the address is let through only while the address is an element of the set `lit` *and* the
-//! wall clock is before the time in the chain `deadline`. Elements end by themselves (their timeout runs on the
-//! kernel's monotonic clock), and a missing set element, a missing deadline and a deadline that has passed all mean
-//! the same: dropped. So whatever happens to the process, and whatever is removed from these chains but the rules
-//! that lead there, the address goes dark.
+//! A packet with the address passes only while the address is in the set `lit` *and* the wall clock is before
+//! the time in the chain `deadline`. Elements expire on the kernel's monotonic clock. A missing element, a
+//! missing deadline and an expired deadline all drop the packet. The address is thus blocked if the process
+//! fails, or if any rule other than the jumps to these chains is removed.
 
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -15,12 +13,12 @@ use netlink_packet_netfilter::nftables::{
 };
 use std::net::IpAddr;
 
-/// The set that holds the address while it is light.
+/// The set that contains the address while it is unblocked.
 pub(super) const LIT: &str = "lit";
-/// The chain that accepts until a time.
+/// The chain that accepts packets until a deadline.
 pub(super) const DEADLINE: &str = "deadline";
 
-/// Where a packet's headers begin (`enum nft_payload_bases`).
+/// Payload bases (`enum nft_payload_bases`).
 const NETWORK_HEADER: u32 = 1;
 const TRANSPORT_HEADER: u32 = 2;
 /// Verdicts (`include/uapi/linux/netfilter.h`).
@@ -33,7 +31,7 @@ const NFTA_BYTEORDER_OP: u16 = 3;
 const NFTA_BYTEORDER_LEN: u16 = 4;
 const NFTA_BYTEORDER_SIZE: u16 = 5;
 const NFT_BYTEORDER_HTON: u32 = 1;
-/// `nft`'s numbers of data types, for who lists the set by hand.
+/// `nft`'s data type numbers, so that `nft list` can display the set.
 const TYPE_IPV4: u32 = 7;
 const TYPE_IPV6: u32 = 8;
 
@@ -44,10 +42,10 @@ const NEIGHBOUR_SOLICITATION: u8 = 135;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
 const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 
-/// The register that everything is compared in.
+/// The register used for all comparisons.
 pub(super) const REGISTER: Register = Register::Reg1;
 
-/// Where in a packet the address stands.
+/// Position of a field in a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Place {
     base: u32,
@@ -59,7 +57,7 @@ pub(super) const IPV4_SOURCE: Place = Place { base: NETWORK_HEADER, offset: 12, 
 pub(super) const IPV4_DESTINATION: Place = Place { base: NETWORK_HEADER, offset: 16, length: 4 };
 pub(super) const IPV6_SOURCE: Place = Place { base: NETWORK_HEADER, offset: 8, length: 16 };
 pub(super) const IPV6_DESTINATION: Place = Place { base: NETWORK_HEADER, offset: 24, length: 16 };
-/// Of UDP and TCP alike.
+/// The same for UDP and TCP.
 pub(super) const DESTINATION_PORT: Place = Place { base: TRANSPORT_HEADER, offset: 2, length: 2 };
 /// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
 const ARP_SENDER: Place = Place { base: NETWORK_HEADER, offset: 14, length: 4 };
@@ -67,16 +65,16 @@ const ARP_SENDER: Place = Place { base: NETWORK_HEADER, offset: 14, length: 4 };
 const ND_TARGET: Place = Place { base: TRANSPORT_HEADER, offset: 8, length: 16 };
 const ICMPV6_TYPE: Place = Place { base: TRANSPORT_HEADER, offset: 0, length: 1 };
 
-/// What sees a packet.
+/// The hook at which a chain sees packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Seen {
     /// Packets to this host.
     Input,
     /// Packets from this host.
     Output,
-    /// ARP that the kernel says: the family counts its hooks by itself.
+    /// ARP sent by the kernel. This family has its own hook numbers.
     ArpOutput,
-    /// Everything that leaves by this interface, frames that programs made by hand included.
+    /// All frames that leave this interface, including raw frames from programs.
     Egress(String),
 }
 
@@ -84,11 +82,11 @@ pub(super) enum Seen {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) name: &'static str,
-    /// None: only what other chains send here.
+    /// `None` for a chain that only receives packets from other chains.
     pub(super) seen: Option<Seen>,
 }
 
-/// One rule. Its name is kept in the kernel too, so that it can be found missing.
+/// One rule. Its name is stored in the kernel, so that a missing rule can be detected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Rule {
     pub(super) chain: &'static str,
@@ -96,7 +94,7 @@ pub(super) struct Rule {
     pub(super) expressions: Vec<Expressions>,
 }
 
-/// One table with a set of its own: sets cannot be shared between tables.
+/// One table with its own set, because tables cannot share sets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Table {
     pub(super) family: NetfilterProtoFamily,
@@ -106,8 +104,8 @@ pub(super) struct Table {
     pub(super) rules: Vec<Rule>,
 }
 
-/// All tables for an address on an interface. With `egress` (since Linux 5.16) frames that programs made by hand are
-/// held back at the interface too, such as a gratuitous ARP of a process that was frozen before it sent it.
+/// Returns all tables for an address on an interface. With `egress` (since Linux 5.16) they also drop raw
+/// frames, such as a gratuitous ARP from a process that froze before sending it.
 pub(super) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Table> {
     match address {
         IpAddr::V4(address) => {
@@ -146,8 +144,9 @@ fn ipv4(key: Vec<u8>) -> Table {
     }
 }
 
-/// Every ARP with the address as its sender: a dark host's open socket would otherwise announce the address by asking
-/// for its peer's. What the kernel says is held back on all interfaces: it answers on each for the addresses of all.
+/// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would announce
+/// the address when it resolves its peer. The kernel's ARP is gated on all interfaces, because it answers on
+/// each for all addresses.
 fn arp(key: Vec<u8>, seen: Seen) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
     let (family, expressions) = match seen {
@@ -180,8 +179,8 @@ fn ipv6(key: Vec<u8>) -> Table {
     };
     let about_us = [load(ND_TARGET), equals(&key), jump("gate-target")];
     let advertised = [&neighbour(NEIGHBOUR_ADVERTISEMENT)[..], &about_us].concat();
-    // Who looks for a duplicate asks from no address at all. To ask where the address is (from another one) is not to
-    // claim it, and the other nodes do that when they look at it from outside.
+    // Duplicate address detection uses the unspecified source address. A solicitation from another address
+    // claims no ownership, and other nodes send those for their external probes.
     let nobody = [load(IPV6_SOURCE), equals(&[0; 16])];
     let duplicate = [&neighbour(NEIGHBOUR_SOLICITATION)[..], &nobody, &about_us].concat();
     let out = [&version[..], &[load(IPV6_SOURCE), equals(&key), jump("gate-out")]].concat();
@@ -211,7 +210,7 @@ fn ipv6(key: Vec<u8>) -> Table {
     }
 }
 
-/// Lets through what is lit and before its deadline.
+/// Passes a packet if its address is in the set and the deadline has not passed.
 fn gate(chain: &'static str, place: Place) -> [Rule; 2] {
     let lit = Expressions::Lookup(vec![Lookup::Set(LIT.to_owned()), Lookup::SourceRegister(REGISTER)]);
     [
@@ -220,9 +219,9 @@ fn gate(chain: &'static str, place: Place) -> [Rule; 2] {
     ]
 }
 
-/// The rule that accepts before a time: nanoseconds of the wall clock since 1970.
+/// The rule that accepts packets before a wall-clock time, in nanoseconds since 1970.
 pub(super) fn before(nanos: u64) -> Rule {
-    // Comparisons are of bytes, the most significant first; the clock is in the machine's order.
+    // Comparisons are big-endian, but the clock is in host byte order.
     let byteorder = |kind: u16, value: u32| DefaultNla::new(kind, value.to_be_bytes().to_vec());
     let in_order = Expressions::Other {
         expression_type: "byteorder".to_owned(),
@@ -280,7 +279,7 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Every chain that a rule is in or leads to exists, and comes before the base chains that lead to it.
+    /// Every chain that a rule is in or jumps to exists, and precedes the base chains that jump to it.
     #[test]
     fn rules_only_name_chains_that_are_there() {
         let addresses: [IpAddr; 2] = ["192.0.2.7".parse().unwrap(), "2001:db8::7".parse().unwrap()];

@@ -1,7 +1,7 @@
-//! A netlink socket: one question after the other, each answered before the next.
+//! A netlink socket with one request in flight at a time.
 //!
-//! The kernel works a request off within the `sendmsg` that brings it, so its whole answer waits to be read when that
-//! returns; nothing here blocks on another process.
+//! The kernel handles a request within `sendmsg`, so the whole response is ready when that call returns. No
+//! call here waits for another process.
 
 use netlink_packet_core::{
     NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkDeserializable, NetlinkHeader, NetlinkMessage,
@@ -11,17 +11,17 @@ use netlink_sys::{Socket, SocketAddr};
 use rustix::io::Errno;
 use std::io;
 
-/// Messages begin at multiples of this, in bytes (`NLMSG_ALIGNTO` in `include/uapi/linux/netlink.h`).
+/// Alignment of messages, in bytes (`NLMSG_ALIGNTO` in `include/uapi/linux/netlink.h`).
 const ALIGNMENT: usize = 4;
 
-/// A line to one subsystem of the kernel.
+/// A socket to one kernel subsystem.
 pub(super) struct Line {
     socket: Socket,
     sequence: u32,
 }
 
 impl Line {
-    /// Opens it; `protocol` is one of `netlink_sys::protocols`.
+    /// Opens the socket; `protocol` is one of `netlink_sys::protocols`.
     pub(super) fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
@@ -30,7 +30,7 @@ impl Line {
         Ok(Self { socket, sequence: 0 })
     }
 
-    /// Asks for a change and waits for the kernel's word that it is done.
+    /// Requests a change and reads the acknowledgement.
     pub(super) fn change<M>(&mut self, message: M, flags: u16) -> io::Result<()>
     where
         M: NetlinkSerializable + NetlinkDeserializable,
@@ -39,7 +39,7 @@ impl Line {
         self.answers::<M>().map(drop)
     }
 
-    /// Asks for one thing.
+    /// Requests one object.
     pub(super) fn get<M>(&mut self, message: M) -> io::Result<Vec<M>>
     where
         M: NetlinkSerializable + NetlinkDeserializable,
@@ -48,7 +48,7 @@ impl Line {
         self.answers()
     }
 
-    /// Asks for all things of a kind.
+    /// Requests a dump of all objects of a kind.
     pub(super) fn list<M>(&mut self, message: M) -> io::Result<Vec<M>>
     where
         M: NetlinkSerializable + NetlinkDeserializable,
@@ -57,7 +57,7 @@ impl Line {
         self.answers()
     }
 
-    /// Hands over several messages that are carried out together or not at all.
+    /// Sends several messages that the kernel applies atomically.
     pub(super) fn transact<M>(&mut self, messages: impl IntoIterator<Item = (M, u16)>) -> io::Result<()>
     where
         M: NetlinkSerializable + NetlinkDeserializable,
@@ -70,7 +70,7 @@ impl Line {
         &mut self,
         messages: impl IntoIterator<Item = (M, u16)>,
     ) -> io::Result<()> {
-        // What an earlier question left unread is not an answer to this one.
+        // Discard unread responses to earlier requests.
         while self.receive()?.is_some() {}
         let mut bytes = Vec::new();
         for (message, flags) in messages {
@@ -88,7 +88,7 @@ impl Line {
         if sent == bytes.len() { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
     }
 
-    /// All that the kernel has to say, up to its word that this is all.
+    /// Reads all responses up to the kernel's final message.
     fn answers<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
         let mut failed = None;
@@ -130,7 +130,7 @@ impl Line {
     }
 }
 
-/// Whether the kernel said this.
+/// Whether the error has this errno.
 pub(super) fn is(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno.raw_os_error())
 }

@@ -1,23 +1,23 @@
-//! Tickle ACKs: what makes the clients of a silently lost owner notice at once that their connections are gone.
+//! Tickle ACKs make the clients of a lost owner notice immediately that their connections are gone.
 //!
-//! A client that waits for a message from an owner that has died without a word would wait on: nothing tells it. The new
-//! owner knows which connections there were, and sends each client one TCP segment in the address's name: an ACK with
-//! numbers that fit nothing. A segment outside the window must be answered by an ACK that says what was expected (RFC
-//! 9293, section 3.10.7.4; RFC 5961, section 5 calls it the challenge ACK). That answer comes to this host, where no such
-//! connection is known, and this kernel answers it by a reset (RFC 9293, section 3.10.7.1 and, where somebody listens,
-//! 3.10.7.2). Its number is the one that the client just said it expects, so the client believes it (RFC 5961, section 3.2).
-//! So no sequence number need be known, and only the client itself decides: one that has this connection with nobody
-//! answers by a reset, which no one waits for, and one that has meanwhile made a new connection between the same ports to
-//! this very host goes on with it. CTDB has done the same for twenty years.
+//! A client that waits for data from a dead owner would wait indefinitely. The new owner knows the
+//! connections, and sends each client an ACK from the address with numbers outside the window. The client
+//! must respond with an ACK that carries the expected numbers (RFC 9293, section 3.10.7.4; the challenge ACK
+//! of RFC 5961, section 5). This kernel does not know the connection, and responds with a reset (RFC 9293,
+//! section 3.10.7.1; with a listener, section 3.10.7.2). The reset has the expected number, so the client
+//! accepts it (RFC 5961, section 3.2).
 //!
-//! Routers that translate addresses, as most clients have at home, keep book of the numbers of each connection, and let
-//! nothing through that is ahead of them; what is behind them is passed on as something that was late (`tcp_in_window` in
-//! Linux's `net/netfilter/nf_conntrack_proto_tcp.c`). Of any two numbers half the circle apart one is behind, so of the four
-//! segments that have one or the other as their own number and as the number they acknowledge, one passes whatever the
-//! router knows.
+//! No sequence number has to be known, and the client alone decides. A client without such a connection sends
+//! a harmless reset. A client that has reconnected to this host with the same ports keeps its connection.
+//! CTDB has used this method for twenty years.
 //!
-//! The segments go through the kernel (a raw socket, to which the header is given), so that its routes and neighbours are
-//! used, and so that the rules hold them back like any other word from the address when it is dark.
+//! Most clients are behind a NAT router, which tracks sequence numbers. It drops segments that are ahead, and
+//! forwards those that are behind as late ones (`tcp_in_window` in Linux's
+//! `net/netfilter/nf_conntrack_proto_tcp.c`). Of two numbers half the sequence space apart, one is behind. So
+//! one of the four combinations of sequence and acknowledgement number always passes.
+//!
+//! The segments go through a raw socket with a supplied header. They thus use the kernel's routes and
+//! neighbours, and the rules drop them while the address is blocked.
 
 use super::socket::is;
 use crate::connection::Connection;
@@ -28,38 +28,39 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The connections of earlier owners, whenever asked.
+/// Returns the current list of the earlier owners' connections.
 pub(super) type Orphans = Arc<dyn Fn() -> Vec<Connection> + Send + Sync>;
 
-/// When a round begins, after the address became light. A segment may be lost, and the answer too. A kernel answers such
-/// segments once in half a second for each connection (`tcp_invalid_ratelimit` in Linux), so rounds are farther apart.
+/// Start times of the rounds after the address is unblocked. They repeat because a segment or its response
+/// may be lost. They are over half a second apart, because a kernel responds only that often per connection
+/// (`tcp_invalid_ratelimit` in Linux).
 const ROUNDS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(700), Duration::from_millis(2_500)];
-/// Connections in one turn; with the pauses between turns some five thousand in a second.
+/// Connections per batch. With the pauses between batches, that is about five thousand a second.
 const TURN_MAX: usize = 128;
-/// The numbers of the segments for one connection, their own and what they acknowledge.
+/// Sequence and acknowledgement numbers of the segments for one connection.
 const NUMBERS: [(u32, u32); 4] = [(0, 0), (0, HALF), (HALF, 0), (HALF, HALF)];
 const HALF: u32 = 1 << 31;
-/// `IPPROTO_RAW`: the header is given, and nothing is received.
+/// `IPPROTO_RAW`: a send-only socket whose caller supplies the header.
 const HEADER_GIVEN: i32 = 255;
 
 const TCP: u8 = 6;
 const TCP_LENGTH: u8 = 20;
 const IPV4_LENGTH: u8 = 20;
 const ACK: u8 = 0x10;
-/// Whatever: a segment outside the window changes none.
+/// Arbitrary, because a segment outside the window does not update the window.
 const WINDOW: u16 = 1_024;
-/// As kernels begin with (RFC 1700).
+/// The usual initial TTL (RFC 1700).
 const HOPS: u8 = 64;
-/// Not to be taken apart on its way.
+/// The Don't Fragment flag.
 const DO_NOT_FRAGMENT: [u8; 2] = [0x40, 0];
 
-/// Sends them for one address, from the moment on at which it became light.
+/// Sends the tickle ACKs for one address, starting when it is unblocked.
 pub(super) struct Tickling {
     address: IpAddr,
     orphans: Orphans,
-    /// Rounds that have begun.
+    /// Number of rounds started.
     begun: usize,
-    /// What is left of the present one.
+    /// Connections remaining in the current round.
     left: Vec<Connection>,
     socket: Option<Socket>,
 }
@@ -69,14 +70,15 @@ impl Tickling {
         Self { address, orphans, begun: 0, left: Vec::new(), socket: None }
     }
 
-    /// Does what is due so long after the address became light; `may` is asked right before each segment.
+    /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
+    /// before each segment.
     pub(super) fn turn(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
         if self.left.is_empty() {
             if ROUNDS.get(self.begun).is_none_or(|at| since < *at) {
                 return Ok(());
             }
             self.begun += 1;
-            // Asked again for each round: what other nodes told of it may come late.
+            // Fetch the list for each round, because updates from other nodes may arrive late.
             self.left = (self.orphans)();
             self.left.retain(|connection| connection.client.is_ipv4() == self.address.is_ipv4());
             if self.left.is_empty() {
@@ -89,7 +91,7 @@ impl Tickling {
             None => open(self.address)?,
         };
         self.send(&socket, may);
-        // Kept while there is more to send: making one is not free.
+        // Keep the socket until the round ends, because opening one is costly.
         self.socket = (!self.left.is_empty()).then_some(socket);
         Ok(())
     }
@@ -104,9 +106,9 @@ impl Tickling {
                 let to = SockAddr::from(SocketAddr::new(connection.client, 0));
                 match socket.send_to(&packet(self.address, *connection, numbers), &to) {
                     Err(error) if is_for_later(&error) => return,
-                    // No way leads to this one client any more, or somebody's rules forbid it.
+                    // This client is unreachable, or a firewall rule forbids the packet.
                     Err(error) => {
-                        tracing::debug!(client = %connection.client, %error, "a client cannot be tickled");
+                        tracing::debug!(client = %connection.client, %error, "tickle ACK failed");
                     }
                     Ok(_) => metrics::counter!("twinsite_tickle_acks_total").increment(1),
                 }
@@ -116,7 +118,7 @@ impl Tickling {
     }
 }
 
-/// Whether the kernel has no room now.
+/// Whether the kernel's buffers are full.
 fn is_for_later(error: &io::Error) -> bool {
     is(error, Errno::AGAIN) || is(error, Errno::NOBUFS)
 }
@@ -125,7 +127,7 @@ fn open(address: IpAddr) -> io::Result<Socket> {
     let domain = Domain::for_address(SocketAddr::new(address, 0));
     let socket = Socket::new(domain, Type::RAW, Some(Protocol::from(HEADER_GIVEN)))?;
     socket.set_nonblocking(true)?;
-    // So that routes are chosen as for the address's own packets.
+    // Bind, so that the kernel routes the segments like other packets from the address.
     socket.bind(&SockAddr::from(SocketAddr::new(address, 0)))?;
     Ok(socket)
 }
@@ -135,7 +137,7 @@ fn packet(address: IpAddr, connection: Connection, numbers: (u32, u32)) -> Vec<u
     let segment = segment(address, connection, numbers);
     let header = match (address, connection.client) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
-            // The kernel fills in the checksum and the number of the packet (raw(7)).
+            // The kernel fills in the checksum and the packet ID (raw(7)).
             let fixed = [0x45, 0, 0, IPV4_LENGTH + TCP_LENGTH, 0, 0];
             [&fixed[..], &DO_NOT_FRAGMENT, &[HOPS, TCP, 0, 0], &from.octets(), &to.octets()].concat()
         }
@@ -156,7 +158,7 @@ fn segment(address: IpAddr, connection: Connection, (own, acknowledged): (u32, u
         &acknowledged.to_be_bytes(),
         &[(TCP_LENGTH / 4) << 4, ACK],
         &WINDOW.to_be_bytes(),
-        &[0; 4], // the checksum, and nothing urgent
+        &[0; 4], // checksum and urgent pointer
     ]
     .concat();
     let pseudo = [&octets(address)[..], &octets(connection.client), &[0, TCP, 0, TCP_LENGTH]].concat();
@@ -191,7 +193,7 @@ mod tests {
         Connection::new(client.parse().unwrap(), port)
     }
 
-    /// Byte by byte as RFC 791, RFC 8200 and RFC 9293 have it.
+    /// Byte for byte as in RFC 791, RFC 8200 and RFC 9293.
     #[test]
     fn a_segment_says_nothing_but_ack() {
         let packet_v4 =
@@ -215,7 +217,7 @@ mod tests {
         assert_eq!(packet_v6[44..52], [0, 0, 0, 1, 0, 0, 0, 2]);
     }
 
-    /// A receiver adds everything up, checksum included, and finds all ones.
+    /// A receiver sums all words, including the checksum, and gets all ones.
     #[test]
     fn a_receiver_finds_the_checksum_right() {
         for (address, client) in [("192.0.2.7", "198.51.100.9:50000"), ("2001:db8::7", "[2001:db8:1::9]:1")] {
@@ -228,7 +230,7 @@ mod tests {
         }
     }
 
-    /// Whatever a router knows of a connection, one segment is behind it in both directions.
+    /// For any numbers that a router tracks, one segment is behind in both directions.
     #[test]
     fn one_segment_is_behind_whatever_the_numbers_are() {
         let is_behind = |number: u32, at: u32| at.wrapping_sub(number) < HALF;
@@ -245,7 +247,7 @@ mod tests {
         let count = Arc::clone(&asked);
         let orphans = Arc::new(move || {
             count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            vec![connection("[2001:db8::9]:1", 443)] // of the other kind: nothing can be sent
+            vec![connection("[2001:db8::9]:1", 443)] // other address family: no segment is sent
         });
         let mut tickling = Tickling::new("192.0.2.7".parse().unwrap(), orphans);
         let said = Cell::new(0);

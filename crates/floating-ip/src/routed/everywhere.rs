@@ -1,11 +1,11 @@
-//! What a host does with an address that a provider may route to it.
+//! The host's side of an address that a provider may route to it.
 //!
-//! Every host that may own the address has it, all the time, and serves what arrives: packets go where the provider sends
-//! them, and nowhere else, so no second host can answer. That way a move costs what the provider's own change costs, a
-//! process that restarts is missed only while it does, and an owner that has lost its lease and every quorum goes on serving
-//! whom it still can. What only one may do, to say that it holds the address, follows the lease as everywhere.
+//! Every possible owner always has the address, and serves all traffic that arrives. No second host can
+//! answer, because the provider sends packets to one server only. A move thus takes only as long as the
+//! provider's change, and a restart interrupts service only while it lasts. An owner without lease or quorum
+//! keeps serving the clients that still reach it. Only the claim to hold the address follows the lease.
 //!
-//! The address is on an interface already (the network configuration of the host), or is put on one and left there.
+//! The host's network configuration assigns the address, or this program adds it to an interface and leaves it there.
 
 use crate::clock::Lease;
 use crate::netlink;
@@ -21,24 +21,24 @@ use tokio::time::sleep;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
-/// How often it is looked whether to serve.
+/// Interval between admission checks.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// With every so many of these looks the address is looked for.
+/// Number of admission checks between checks that the address is assigned.
 const SEEK_EVERY: u32 = 10;
 
-/// Whom a host serves at a routed address.
+/// The clients that a host serves at a routed address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Admission {
-    /// Everybody who arrives.
+    /// All clients.
     Open = 0,
-    /// Who is there already, and nobody new.
+    /// Existing connections only.
     NothingNew = 1,
-    /// Nobody.
+    /// No clients.
     Closed = 2,
 }
 
-/// The right to answer at a routed address, as long as this host serves there.
+/// Permission to answer at a routed address, valid while this host serves there.
 #[derive(Clone)]
 pub struct Serving(Arc<State>);
 
@@ -48,7 +48,7 @@ impl Serving {
         self.0.lease().as_ref().map_or(Token::new(0, 0), Lease::token)
     }
 
-    /// Whether anything may be said.
+    /// Whether data may be sent.
     pub fn holds(&self) -> bool {
         self.0.admission.load(Ordering::Acquire) != Admission::Closed as u8
     }
@@ -63,9 +63,9 @@ struct State {
     /// Notified when `addresses` changes.
     ports_changed: Notify,
     admission: AtomicU8,
-    /// The right to say that it is held here.
+    /// The lease that allows this node to claim the address.
     lease: Mutex<Option<Lease>>,
-    /// Why it cannot be served; nothing is known before the first look.
+    /// Why the address cannot be served. Holds a placeholder until the first check.
     trouble: Mutex<Option<String>>,
     /// Why one of its ports is not open while others are.
     closed_port: Mutex<Option<String>>,
@@ -88,19 +88,19 @@ impl State {
         self.closed_port.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says it when something goes wrong, or is well again.
+    /// Records the error, and logs failures and recoveries.
     fn set_trouble(&self, trouble: Option<String>) {
         let before = std::mem::replace(&mut *self.trouble(), trouble.clone());
         match trouble {
             Some(why) if before.as_ref() != Some(&why) => {
-                tracing::error!(ip = %self.ip, %why, "a routed floating IP cannot be served here");
+                tracing::error!(ip = %self.ip, %why, "routed floating IP cannot be served");
             }
-            None if before.is_some() => tracing::info!(ip = %self.ip, "a routed floating IP is served here"),
+            None if before.is_some() => tracing::info!(ip = %self.ip, "routed floating IP is served"),
             Some(_) | None => {}
         }
     }
 
-    /// Sees to it that the address is on this host.
+    /// Ensures that this host has the address.
     fn be_there(&self) -> Result<(), ProviderError> {
         match &self.interface {
             Some(interface) => netlink::keep_there(self.address, interface),
@@ -109,11 +109,11 @@ impl State {
     }
 }
 
-/// Whether this host could serve a routed address, which is on it, or is to be put on an interface. Nothing is changed.
+/// Checks that this host has a routed address, or could add it to the interface. Read-only.
 ///
 /// # Errors
 ///
-/// What is missing, and what to do.
+/// The missing address or interface, with the remedy.
 pub fn examine_routed(address: IpAddr, interface: Option<&InterfaceName>) -> Result<(), ProviderError> {
     interface.map_or_else(|| netlink::is_there(address), |on| netlink::could_keep_there(address, on))
 }
@@ -125,8 +125,9 @@ pub struct Everywhere {
 }
 
 impl Everywhere {
-    /// Serves from now on, as far as `admission` says, which is asked several times a second. `interface`: where to put the
-    /// address if it is on none (needs `CAP_NET_ADMIN`). `accepted` makes the taker of connections.
+    /// Starts to serve as far as `admission` allows; it is polled several times a second. `interface`
+    /// receives the address if the host lacks it (needs `CAP_NET_ADMIN`). `accepted` creates the connection
+    /// handler.
     pub fn start(
         ip: &FloatingIpName,
         address: IpAddr,
@@ -169,7 +170,7 @@ impl Doors {
             self.state.admission.store(wanted as u8, Ordering::Release);
             if wanted != Admission::Open {
                 self.close().await;
-                // Wanted, and no trouble to speak of.
+                // Closed on purpose, so this is not logged.
                 *self.state.trouble() = Some("no quorum is known, or this node ends".to_owned());
                 looks = 0;
             } else if looks.is_multiple_of(SEEK_EVERY) || !self.are_open() {
@@ -192,12 +193,12 @@ impl Doors {
         self.listening.are_at(&self.state.addresses())
     }
 
-    /// Opens what is missing and closes what is not wanted any more, while the others serve.
+    /// Opens missing ports and closes unwanted ones, while the others keep serving.
     async fn open(&mut self) -> Result<(), ProviderError> {
         let state = Arc::clone(&self.state);
-        // It asks the kernel, which may take a moment.
+        // The netlink request may block briefly.
         let there = tokio::task::spawn_blocking(move || state.be_there()).await;
-        there.unwrap_or(Ok(()))?; // the process is ending
+        there.unwrap_or(Ok(()))?; // the process is shutting down
         let addresses = self.state.addresses().clone();
         let opened = self.listening.open(&addresses, &self.taker, &Handle::current());
         *self.state.closed_port() = self.listening.error();
@@ -254,12 +255,12 @@ impl Provider for Everywhere {
         lease.as_ref().filter(|lease| lease.token() == token && lease.holds()).map(Lease::until)
     }
 
-    /// What arrives is served on: it arrives because the provider still routes it here.
+    /// Keeps serving, because traffic arrives only while the provider routes it here.
     fn close(&self) -> Work<'_, ()> {
         Box::pin(std::future::ready(()))
     }
 
-    /// What is let go is the right to say that it is held.
+    /// Releases only the claim to hold the address.
     fn release(&self) -> Work<'_, Result<(), ProviderError>> {
         if let Some(lease) = self.state.lease().as_ref() {
             lease.end();

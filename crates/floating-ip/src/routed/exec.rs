@@ -1,7 +1,7 @@
-//! A program of the operators' that knows how an address is routed. `OVERVIEW.md` has what it is told and what it answers.
+//! Routes an address through a program that the operator supplies. `OVERVIEW.md` describes its requests and responses.
 //!
-//! It is started for each question, in a process group of its own, which is killed as a whole when its time is over, when it
-//! says too much, or when nobody waits for it any more.
+//! Each request starts the program in a new process group. The whole group is killed on a timeout, on too
+//! much output, or when the caller cancels.
 
 mod group;
 
@@ -16,56 +16,56 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{BootTime, Errand};
 
-/// The version of what is said on both sides.
+/// Version of the request and response format.
 const VERSION: u32 = 1;
 
-/// The program.
+/// Configuration of the program.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecConfig {
-    /// Its path.
+    /// Path of the program.
     pub program: PathBuf,
-    /// What it is started with.
+    /// Its command-line arguments.
     pub arguments: Vec<String>,
-    /// How long an answer may take. A call that moves an address has at most what is left of its errand.
+    /// Timeout for a response. A move is also limited by the deadline of its provider call.
     pub timeout: Duration,
 }
 
-/// The way to a program for all addresses that it routes.
+/// Client for one program, shared by all addresses that it routes.
 #[derive(Debug, Clone)]
 pub struct Exec(Arc<ExecConfig>);
 
 impl Exec {
-    /// Starts nothing yet.
+    /// Creates the client without starting the program.
     pub fn new(config: ExecConfig) -> Self {
         Self(Arc::new(config))
     }
 
-    /// The way for one address.
+    /// Returns the API for one address.
     pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
         Arc::new(Route { config: Arc::clone(&self.0), to })
     }
 }
 
-/// What the program is told, as one line of JSON.
+/// The request to the program, sent as one line of JSON.
 #[derive(Serialize)]
 struct Question<'a> {
     version: u32,
     action: &'static str,
     floating_ip: &'a str,
     address: String,
-    /// What is moved: the address alone, or its block.
+    /// The prefix to move: the address alone, or its block.
     moved: String,
     servers: Vec<Place<'a>>,
-    /// Where to, for `route`.
+    /// The target server, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
     to: Option<Place<'a>>,
-    /// The number of the errand, which is never used twice, for `route`.
+    /// ID of the provider call, never reused, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
     errand: Option<u64>,
-    /// The fencing token, for `route`: only grows.
+    /// The fencing token, which only grows, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
-    /// After this the program is killed, and must have changed nothing more.
+    /// Time after which the program is killed. It must make no changes after that.
     within_ms: u64,
 }
 
@@ -75,7 +75,7 @@ struct Place<'a> {
     server: &'a str,
 }
 
-/// Every answer.
+/// The response to any action.
 #[derive(Deserialize)]
 struct Answer {
     version: u32,
@@ -84,10 +84,10 @@ struct Answer {
     routed_to: Option<String>,
     #[serde(default)]
     busy: bool,
-    /// For `route`: it was not done, and nothing was changed.
+    /// For `route`: the reason for a rejection that left the routing unchanged.
     #[serde(default)]
     refused: Option<String>,
-    /// For `route`: it is done, or under way.
+    /// For `route`: the move is done or in progress.
     #[serde(default)]
     accepted: bool,
     /// For `check`.
@@ -156,7 +156,7 @@ impl Route {
         };
         tracing::info!(
             ip = %self.to.ip, errand = %errand.id, server = %target.server, program = %self.config.program.display(),
-            "a program is asked to move a floating IP"
+            "calling the program to move a floating IP"
         );
         let answer = self.ask(&question, Some(until)).await?;
         match (answer.refused, answer.accepted) {

@@ -1,10 +1,10 @@
-//! Hetzner: failover addresses of dedicated servers, by the API of the Robot
+//! Hetzner failover addresses of dedicated servers, through the Robot API
 //! (`https://robot.hetzner.com/doc/webservice/en.html`, section "Failover").
 //!
-//! A call that moves an address is answered only when it is routed, which takes up to a minute, and meanwhile the address
-//! is locked, which nobody can ask. So a call that was sent, or found a lock, counts as busy for that long. An hour has room
-//! for about a hundred questions of all hosts together, so they are asked seldom, and more often only for a while when
-//! something is expected.
+//! A move call returns only when the address is routed, which takes up to a minute. Meanwhile the address is
+//! locked, and the API does not expose the lock. A call that was sent, or hit the lock, therefore counts as
+//! busy for that long. The rate limit is about a hundred reads an hour for all hosts together. Polling is
+//! slow, and speeds up only briefly while a change is expected.
 
 use super::https::{Answer, Endpoint, Https, NoAnswer, secret_header, segment};
 use super::secret::Secret;
@@ -26,32 +26,32 @@ use tokio::time::Instant;
 use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, Errand};
 
-/// How long an address may take to be routed; the documentation says 40 to 60 seconds.
+/// Time allowed for a move; the documentation states 40 to 60 seconds.
 const ROUTED_WITHIN: Duration = Duration::from_secs(90);
-/// How long one question may take.
+/// Timeout of one read.
 const READ_WITHIN: Duration = Duration::from_secs(8);
-/// The pause between questions when nothing is expected.
+/// Polling interval while no change is expected.
 const SELDOM: Duration = Duration::from_mins(5);
-/// The same while something is, as long as there were few of them.
+/// Polling interval while a change is expected, within the hourly budget.
 const OFTEN: Duration = Duration::from_secs(10);
-/// So many questions in an hour are asked soon after each other.
+/// Number of reads per hour up to which the short interval is used.
 const OFTEN_MAX: usize = 16;
 const HOUR: Duration = Duration::from_hours(1);
 
-/// Where and as whom the Robot is called.
+/// Endpoint and credentials of the Robot API.
 #[derive(Debug, Clone)]
 pub struct HetznerConfig {
     /// The API: `https://robot-ws.your-server.de`.
     pub endpoint: Endpoint,
-    /// A PEM file with the authorities to trust; none: those of this host.
+    /// A PEM file with the trusted CA certificates; `None` for the system's.
     pub authorities: Option<PathBuf>,
-    /// The user of the web service, which is no secret.
+    /// The web service user, which is not secret.
     pub user: String,
-    /// Its password.
+    /// The user's password.
     pub password: Secret,
 }
 
-/// The way to the Robot for all addresses of one customer.
+/// Robot API client, shared by all addresses of one customer.
 #[derive(Clone)]
 pub struct HetznerRobot(Arc<Client>);
 
@@ -62,7 +62,7 @@ struct Client {
 }
 
 impl HetznerRobot {
-    /// Calls nobody yet.
+    /// Creates the client without making a call.
     ///
     /// # Errors
     ///
@@ -72,7 +72,7 @@ impl HetznerRobot {
         Ok(Self(Arc::new(Client { https, user: config.user, password: config.password })))
     }
 
-    /// The way for one address.
+    /// Returns the API for one address.
     pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
         let moved = to.moved();
         let address = moved.split('/').next().unwrap_or_default();
@@ -105,7 +105,7 @@ struct Error {
     message: String,
 }
 
-/// Why a call came to nothing.
+/// Why a call failed.
 enum CallError {
     NoAnswer(NoAnswer),
     Said { status: StatusCode, error: Error },
@@ -152,7 +152,7 @@ struct Route {
     /// `/failover/203.0.113.7`.
     path: String,
     settling: Settling<()>,
-    /// When it was asked within the last hour.
+    /// Times of the reads within the last hour.
     asked: Mutex<VecDeque<Instant>>,
 }
 
@@ -206,9 +206,9 @@ impl Route {
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("active_server_ip", target.as_str())
             .finish();
-        // Before it is sent: this is given up long before it is answered.
+        // Record the call before sending, because the caller gives up long before the response arrives.
         self.settling.begin(errand.to, (), ROUTED_WITHIN);
-        tracing::info!(ip = %self.to.ip, errand = %errand.id, server = %target, "Hetzner is asked to move a floating IP");
+        tracing::info!(ip = %self.to.ip, errand = %errand.id, server = %target, "calling Hetzner to move a floating IP");
         let called = self.call(Method::POST, form, until.since(boot_now()), Some(until)).await;
         match called {
             Ok(routed)
@@ -225,7 +225,7 @@ impl Route {
                 self.settling.over();
                 Ok(())
             }
-            // Somebody's call works on it, perhaps an earlier one from here.
+            // Another call is in progress, perhaps an earlier one from this node.
             Err(error) if error.code() == "FAILOVER_LOCKED" => Err(error.into()),
             Err(error) => {
                 let error = RoutedError::from(error);

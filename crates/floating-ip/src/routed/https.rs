@@ -1,7 +1,7 @@
-//! Calls at a provider by HTTPS: one request and its whole, bounded answer, on a connection of its own.
+//! HTTPS calls to a provider: one request and its size-limited response per connection.
 //!
-//! What matters more than speed is to know whether a call that failed may have been taken. So it is noted when the first
-//! byte of a request leaves this process; whatever goes wrong before has changed nothing.
+//! Knowing whether a failed call may have taken effect matters more than speed. The client therefore records
+//! when the first byte of a request is written. A failure before that has had no effect.
 
 mod connect;
 
@@ -20,21 +20,21 @@ use tokio::time::timeout;
 use twinsite_connector::{Connector, TlsSetupError, client_config, send_request, start_tls};
 use twinsite_model::BootTime;
 
-/// The largest answer that is read, in bytes. Lists of destinations are the longest.
+/// Size limit of a response, in bytes. Lists of destinations are the longest.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoAnswer {
-    /// Nothing was sent.
+    /// The request was not sent.
     #[error("not reached: {0}")]
     NotSent(String),
-    /// Something was sent, and may have been taken.
+    /// The request was at least partly sent, and may have taken effect.
     #[error("{0}")]
     Lost(String),
 }
 
-/// An answer, read to its last byte.
+/// A complete response.
 #[derive(Debug, Clone)]
 pub(super) struct Answer {
     pub(super) status: StatusCode,
@@ -42,7 +42,7 @@ pub(super) struct Answer {
     pub(super) body: Bytes,
 }
 
-/// The way to one provider.
+/// HTTPS client for one provider.
 #[derive(Clone)]
 pub(super) struct Https {
     endpoint: Endpoint,
@@ -51,25 +51,26 @@ pub(super) struct Https {
 }
 
 impl Https {
-    /// Trusts the authorities in a file, or those of this host.
+    /// Trusts the CA certificates in a file, or the system's.
     pub(super) fn new(endpoint: Endpoint, authorities: Option<&Path>) -> Result<Self, TlsSetupError> {
         let mut config = client_config(authorities)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self { endpoint, connector: Arc::new(Connector::persistent()), tls: Arc::new(config) })
     }
 
-    /// The same authorities, another place.
+    /// Returns a client with the same trust settings for another endpoint.
     pub(super) fn at(&self, endpoint: Endpoint) -> Self {
         Self { endpoint, ..self.clone() }
     }
 
-    /// Where it leads.
+    /// The endpoint.
     pub(super) const fn endpoint(&self) -> &Endpoint {
         &self.endpoint
     }
 
-    /// Sends a request and reads the answer, everything within `within`. `path` comes after that of the endpoint.
-    /// Nothing leaves this process after `until`, if that is given: the boot clock is asked before every write.
+    /// Sends a request and reads the response, with the overall timeout `within`. `path` is appended to the
+    /// endpoint's path. No data is sent after `until`, if given: the boot clock is checked before every
+    /// write.
     pub(super) async fn ask(
         &self,
         request: http::request::Builder,
@@ -120,7 +121,7 @@ impl Https {
     }
 }
 
-/// A header that holds a secret: never shown, and never kept in a table of HTTP/2.
+/// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.
 pub(super) fn secret_header(value: &str) -> Result<HeaderValue, NoAnswer> {
     let mut value = HeaderValue::from_str(value)
         .map_err(|_| NoAnswer::NotSent("a secret has characters that no header can hold".to_owned()))?;
@@ -128,7 +129,7 @@ pub(super) fn secret_header(value: &str) -> Result<HeaderValue, NoAnswer> {
     Ok(value)
 }
 
-/// A part of a path, with everything in `%XX` that is not a letter, a digit or one of `-._~:` (RFC 3986 section 3.3).
+/// Percent-encodes a path segment, except for letters, digits and `-._~:` (RFC 3986 section 3.3).
 pub(super) fn segment(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len() + 8);
     for byte in text.bytes() {

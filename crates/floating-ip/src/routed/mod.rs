@@ -1,9 +1,9 @@
-//! Addresses that a provider routes.
+//! Addresses that a hosting provider routes.
 //!
-//! Such a provider (OVH, Hetzner) routes an address to one server at a time, takes calls that change this, works on
-//! them for a minute or so as tasks, and knows nothing of tokens: whoever called last wins. When and by whom it is called
-//! is journaled by the cluster (see `twinsite_model::errand`); here is the way to it ([`RoutedApi`]), for each provider
-//! that there is, and what a host does with an address that may be routed to it ([`Everywhere`]).
+//! Such a provider (OVH, Hetzner) routes an address to one server at a time. A call to change the route
+//! starts a task of about a minute. The provider does not know tokens: the last call wins. The cluster
+//! therefore journals which node calls, and when (see `twinsite_model::errand`). This module has the client
+//! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`Everywhere`]).
 
 mod everywhere;
 mod exec;
@@ -29,53 +29,52 @@ use crate::provider::Work;
 use std::time::Duration;
 use twinsite_model::{BootTime, Errand, NodeId};
 
-/// What a provider says about an address.
+/// The routing state of an address, as the provider reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routing {
-    /// The node to which it routes it; none: to something that is no node.
+    /// Node that the provider routes the address to; `None` if the target is not in the cluster.
     pub to: Option<NodeId>,
-    /// Whether a task for this address is not finished, whoever asked for it.
+    /// Whether a task for this address is unfinished, regardless of its origin.
     pub busy: bool,
 }
 
-/// Why a provider did not do, or did not say, what it was asked.
+/// Why a provider call failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RoutedError {
-    /// It said no, or was never asked: nothing was changed.
+    /// The provider rejected the call or never received it. The routing is unchanged.
     #[error("the provider refused: {0}")]
     Refused(String),
-    /// There was no answer, or none that is understood. A call may have been taken all the same.
+    /// No valid response arrived. The call may still have taken effect.
     #[error("the provider did not answer: {0}")]
     Unanswered(String),
 }
 
 impl RoutedError {
-    /// Whether trying again may help, without anything else being changed.
+    /// Whether a plain retry may succeed.
     pub const fn retryable(&self) -> bool {
         matches!(self, Self::Unanswered(_))
     }
 }
 
-/// The way to a provider, for one address.
+/// A provider's API for one address.
 pub trait RoutedApi: Send + Sync + 'static {
-    /// Where the address is routed, and whether that is about to change.
+    /// Returns where the address is routed, and whether a change is in progress.
     fn routing(&self) -> Work<'_, Result<Routing, RoutedError>>;
 
-    /// Goes on an errand: asks for the address to be routed to `errand.to`. Done when the provider has taken the task,
-    /// not when it has carried it out. A call that is given up may still be taken.
+    /// Makes a provider call that routes the address to `errand.to`. Completes when the provider has accepted
+    /// the task, before it is carried out. A cancelled call may still take effect.
     ///
-    /// Nothing is sent after `until`, which the boot clock is asked for right before: a process that stood still while
-    /// it connected must not call when it goes on.
+    /// No data is sent after `until`, which is checked on the boot clock before each write. A process that
+    /// stalled while connecting must not make the call when it resumes.
     fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>>;
 
-    /// The shortest pause between two looks that the provider bears: while it is expected to change something, and
-    /// otherwise.
+    /// Shortest polling interval that the provider tolerates, depending on whether a change is expected.
     fn pause(&self, _awaited: bool) -> Duration {
         Duration::ZERO
     }
 
-    /// What would keep this host from moving the address, were it asked to now: one line for each thing, with what to
-    /// do. Nothing is changed.
+    /// Returns the problems that would keep this host from moving the address now, one line each with the
+    /// remedy. Read-only.
     fn examine(&self) -> Work<'_, Vec<String>> {
         Box::pin(std::future::ready(Vec::new()))
     }

@@ -1,18 +1,18 @@
-//! Secrets of a provider's customer: in files, and nowhere else.
+//! Provider credentials, which are stored only in files.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use tokio::io::AsyncReadExt;
 
-/// The longest secret, in bytes. Keys of providers have a few dozen.
+/// Size limit of a secret, in bytes. Provider keys have a few dozen.
 const BYTES_MAX: u64 = 4_096;
 
-/// A secret in a file. It is read whenever it is needed, so that a new one counts from the moment that it is written.
+/// A secret in a file. The file is read on every use, so that a new secret takes effect immediately.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Secret(PathBuf);
 
 impl Secret {
-    /// The secret in this file, without the white space around it.
+    /// Refers to the secret in this file. Surrounding white space is ignored.
     pub fn in_file(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
     }
@@ -22,7 +22,7 @@ impl Secret {
         &self.0
     }
 
-    /// The secret now, or one line about why there is none.
+    /// Reads the secret, or returns a one-line error.
     pub(super) async fn read(&self) -> Result<String, String> {
         let told = |problem: &dyn fmt::Display| format!("{}: {problem}", self.0.display());
         let file = tokio::fs::File::open(&self.0).await.map_err(|error| told(&error))?;

@@ -1,19 +1,19 @@
-//! Which node is which server at the provider.
+//! Maps nodes to their servers at the provider.
 
 use std::net::IpAddr;
 use twinsite_model::spec::{Cidr, ServerName};
 use twinsite_model::{FloatingIpName, NodeId, NodeName};
 
-/// An address, and where it may be routed.
+/// An address, and the servers it may be routed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
     /// Its name.
     pub ip: FloatingIpName,
     /// The address.
     pub address: IpAddr,
-    /// What the provider moves as a whole, if it is more than the address.
+    /// The block that the provider moves as a whole, if larger than the address.
     pub block: Option<Cidr>,
-    /// The nodes with a server there.
+    /// The nodes that have a server at the provider.
     pub servers: Vec<Server>,
 }
 
@@ -24,14 +24,14 @@ pub struct Server {
     pub node: NodeId,
     /// Its name.
     pub name: NodeName,
-    /// What the provider calls its server.
+    /// The provider's name for the server.
     pub server: ServerName,
-    /// Whether it may own the address.
+    /// Whether the node may own the address.
     pub is_candidate: bool,
 }
 
 impl Destination {
-    /// What the provider moves: `198.51.100.7/32`, or the block.
+    /// The prefix that the provider moves: `198.51.100.7/32`, or the block.
     pub(super) fn moved(&self) -> String {
         let alone = if self.address.is_ipv4() { 32 } else { 128 };
         self.block.map_or_else(|| format!("{}/{alone}", self.address), |block| block.to_string())
@@ -42,19 +42,19 @@ impl Destination {
         self.servers.iter().find(|server| server.node == node)
     }
 
-    /// The node on a server, which a provider may write in other letters, or an address in another form.
+    /// Returns the node on a server. The provider may use another letter case, or another notation of an address.
     pub(super) fn node_on(&self, server: &str) -> Option<NodeId> {
         let is_it = |known: &&Server| is_same(known.server.as_str(), server);
         self.servers.iter().find(is_it).map(|server| server.node)
     }
 }
 
-/// Why nothing can be routed to a node.
+/// Error message for a node without a server name.
 pub(super) fn unnamed(node: NodeId) -> String {
     format!("the specification does not say what the provider calls the server of node {node}")
 }
 
-/// Whether two names are one server's.
+/// Whether two names denote the same server.
 pub(super) fn is_same(one: &str, other: &str) -> bool {
     match (one.parse::<IpAddr>(), other.parse::<IpAddr>()) {
         (Ok(one), Ok(other)) => one == other,

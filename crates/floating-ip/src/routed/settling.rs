@@ -1,37 +1,37 @@
-//! What may still come of a call that was made from here, while its provider does not show it yet.
+//! Tracks this node's last call while the provider does not show its effect yet.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_model::NodeId;
 
-/// The last call from here that may still change something. Not every provider shows a task at once, or at all: to look
-/// where the address is routed and to call again would only add a second one.
+/// This node's last call that may still take effect. Some providers list a task late or never, so calling
+/// again would only start a second task.
 #[derive(Debug, Default)]
 pub(super) struct Settling<T>(Mutex<Option<Call<T>>>);
 
 /// One call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Call<T> {
-    /// Where the address is to be routed.
+    /// The target node of the call.
     pub(super) to: NodeId,
-    /// What the provider said about it.
+    /// Data from the provider's response.
     pub(super) told: T,
     until: Instant,
 }
 
 impl<T: Copy> Settling<T> {
-    /// A call is being made, or was answered by this: it may come to something for so long.
+    /// Records a call that is being sent or was answered. It may take effect during `within`.
     pub(super) fn begin(&self, to: NodeId, told: T, within: Duration) {
         self.put(Some(Call { to, told, until: Instant::now() + within }));
     }
 
-    /// Nothing will come of it any more, or everything has.
+    /// Clears the call, because it has failed or completed.
     pub(super) fn over(&self) {
         self.put(None);
     }
 
-    /// The call that may still come to something.
+    /// Returns the call that may still take effect.
     pub(super) fn call(&self) -> Option<Call<T>> {
         let call = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         call.filter(|call| Instant::now() < call.until)

@@ -1,4 +1,4 @@
-//! An API by HTTPS for tests: it answers what the test says, and remembers what it was asked.
+//! A mock HTTPS API for tests: responds as the test directs, and records the requests.
 
 use super::https::Endpoint;
 use bytes::Bytes;
@@ -19,11 +19,11 @@ use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// What was asked.
+/// A recorded request.
 #[derive(Debug, Clone)]
 pub(super) struct Asked {
     pub(super) method: String,
-    /// With its question.
+    /// Includes the query string.
     pub(super) path: String,
     pub(super) headers: http::HeaderMap,
     pub(super) body: String,
@@ -40,24 +40,24 @@ impl Asked {
     }
 }
 
-/// What is answered.
+/// The server's reaction to a request.
 pub(super) enum Said {
     /// This status and body, with these headers.
     Answer(u16, String, Vec<(&'static str, String)>),
-    /// The connection is closed without a word.
+    /// Closes the connection without a response.
     Nothing,
-    /// Nothing is said, and the connection stays.
+    /// Keeps the connection open without a response.
     Silence,
 }
 
-/// JSON with a status.
+/// Builds a JSON response.
 pub(super) fn says(status: u16, json: &serde_json::Value) -> Said {
     Said::Answer(status, json.to_string(), vec![("x-ovh-queryid", "EU.ext-3.test".to_owned())])
 }
 
 type Answers = Box<dyn FnMut(&Asked) -> Said + Send>;
 
-/// The server, until it is dropped.
+/// The mock server. It stops when dropped.
 pub(super) struct StrictServer {
     pub(super) port: u16,
     folder: TempDir,
@@ -97,14 +97,14 @@ impl StrictServer {
         self.folder.path().join("ca.pem")
     }
 
-    /// A file with a secret.
+    /// Writes a secret to a file.
     pub(super) fn secret(&self, name: &str, secret: &str) -> super::Secret {
         let path = self.folder.path().join(name);
         std::fs::write(&path, secret).unwrap();
         super::Secret::in_file(path)
     }
 
-    /// All that was asked so far.
+    /// Returns all requests so far.
     pub(super) fn asked(&self) -> Vec<Asked> {
         self.asked.lock().unwrap().clone()
     }

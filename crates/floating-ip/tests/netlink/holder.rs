@@ -1,4 +1,4 @@
-//! A holder in a process of its own, which can be frozen and killed: this test's program, run again on a host.
+//! A holder in a separate process that can be frozen and killed: this test program, run again on a host.
 
 use crate::hosts::{Hosts, PORT};
 use crate::{eth0, name};
@@ -15,16 +15,16 @@ use tokio::task::JoinHandle;
 use twinsite_floating_ip::{Accepted, Connection, Layer, Lease, Netlink, Provider, boot_now};
 use twinsite_model::Token;
 
-/// Names the address that the process holds, and its host.
+/// Environment variable with the holder's host and address.
 const ROLE: &str = "TWINSITE_HOLDER";
-/// Long enough for a busy machine not to miss its renewals.
+/// Long enough that a busy machine does not miss a renewal.
 pub(crate) const LEASE: Duration = Duration::from_secs(1);
 const RENEW_EVERY: Duration = Duration::from_millis(25);
 const WORD: &str = "holder: ";
-/// All layers of the dead-man.
+/// All layers of the dead-man switch.
 pub(crate) const ALL: [Layer; 3] = [Layer::Element, Layer::Deadline, Layer::Lifetime];
 
-/// The holder, as the test sees it.
+/// The test's handle of a holder process.
 pub(crate) struct Holder {
     child: Child,
     orders: Option<ChildStdin>,
@@ -32,12 +32,12 @@ pub(crate) struct Holder {
 }
 
 impl Holder {
-    /// Starts it on a host. It holds nothing yet.
+    /// Starts a holder on a host, without holding the address yet.
     pub(crate) fn start(hosts: &Hosts, host: &str, address: IpAddr) -> Self {
         Self::with_layers(hosts, host, address, &ALL)
     }
 
-    /// The same, with some of the layers of its dead-man only.
+    /// Starts a holder with only some layers of the dead-man switch.
     pub(crate) fn with_layers(hosts: &Hosts, host: &str, address: IpAddr, layers: &[Layer]) -> Self {
         let test = thread::current().name().unwrap().to_owned();
         let mut command = Command::new("ip");
@@ -68,50 +68,50 @@ impl Holder {
         assert_eq!(self.answer(), "done", "{order}");
     }
 
-    /// Holds the address under an epoch and renews its lease as long as that runs.
+    /// Holds the address under an epoch, and keeps renewing the lease while it is valid.
     pub(crate) fn hold(&mut self, epoch: u64) {
         self.order(&format!("hold {epoch}"));
     }
 
-    /// Holds it for so long and no longer; until when at most.
+    /// Holds the address for one lease without renewal. Returns the latest possible expiry.
     pub(crate) fn hold_once(&mut self, epoch: u64, lease: Duration) -> Instant {
         self.order(&format!("once {epoch} {}", lease.as_millis()));
         Instant::now() + lease
     }
 
-    /// A client that an earlier owner had.
+    /// Registers a client of an earlier owner.
     pub(crate) fn orphan(&mut self, client: SocketAddr) {
         self.order(&format!("orphan {client}"));
     }
 
-    /// Closes the connections of those who want silence, by resets.
+    /// Resets the idle connections.
     pub(crate) fn reset(&mut self) {
         self.order("reset");
     }
 
-    /// Says a word to those who want silence.
+    /// Sends one byte on each idle connection.
     pub(crate) fn say(&mut self) {
         self.order("say");
     }
 
-    /// Accepts nothing more; dark, if its lease is over.
+    /// Stops accepting, and blocks the address if the lease has expired.
     pub(crate) fn close(&mut self) {
         self.order("close");
     }
 
-    /// Those who want silence.
+    /// Returns the clients of the idle connections.
     pub(crate) fn clients(&mut self) -> Vec<SocketAddr> {
         writeln!(self.orders.as_mut().unwrap(), "clients").unwrap();
         self.answer().split_whitespace().map(|client| client.parse().unwrap()).collect()
     }
 
-    /// Who else answers for the address.
+    /// Returns the conflicting host, if any.
     pub(crate) fn stranger(&mut self) -> String {
         writeln!(self.orders.as_mut().unwrap(), "stranger").unwrap();
         self.answer()
     }
 
-    /// Lets it go.
+    /// Releases the address.
     pub(crate) fn release(&mut self) {
         self.order("release");
     }
@@ -130,11 +130,11 @@ impl Holder {
     }
 
     fn signal(&self, signal: Signal) {
-        // `ip netns exec` becomes the program that it runs.
+        // `ip netns exec` execs the program, so the PID is the holder's.
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Ends the process in good order.
+    /// Shuts the process down cleanly.
     pub(crate) fn end(mut self) {
         self.orders = None;
         assert!(self.child.wait().unwrap().success());
@@ -148,7 +148,7 @@ impl Drop for Holder {
     }
 }
 
-/// Whether this process was a holder. Then it is over when this returns.
+/// Runs the holder to completion if this process was started as one, and returns whether it was.
 pub(crate) fn is_played() -> bool {
     let Ok(role) = std::env::var(ROLE) else { return false };
     let [host, address, layers] = role.split(' ').collect::<Vec<_>>()[..] else { panic!("{role}") };
@@ -226,14 +226,14 @@ fn play(host: String, address: IpAddr, layers: &[Layer]) {
     }
     runtime.block_on(netlink.release()).unwrap();
     drop(netlink);
-    thread::sleep(Duration::from_millis(100)); // its thread takes the rules away
+    thread::sleep(Duration::from_millis(100)); // lets its thread clean up
 }
 
 fn hold(runtime: &Runtime, netlink: &Netlink, token: Token, lease: Duration) {
     runtime.block_on(netlink.hold(token, boot_now() + lease)).unwrap();
 }
 
-/// As a node does it: a lease that has run out is never renewed.
+/// Renews like a node: an expired lease is never renewed.
 async fn renew(netlink: Arc<Netlink>, token: Token) {
     loop {
         let sent = boot_now();
@@ -250,8 +250,8 @@ async fn renew(netlink: Arc<Netlink>, token: Token) {
 type Orphans = Arc<Mutex<Vec<Connection>>>;
 type Open = Arc<Mutex<Vec<TcpStream>>>;
 
-/// Says which host this is to who asks, keeps talking to who asks for that, and is silent to who wants silence. Like the
-/// proxy it asks its lease before each word.
+/// Test service. On request it returns the host's name, streams data, or stays idle. Like the proxy, it
+/// checks the lease before each write to a stream.
 struct Service {
     host: String,
     open: Open,
@@ -270,7 +270,7 @@ impl Accepted for Service {
             match asked {
                 [b'w'] => drop(stream.write_all(host.as_bytes())),
                 [b's'] => {
-                    let mut open = open.lock().unwrap(); // who reads the answer finds it noted
+                    let mut open = open.lock().unwrap(); // a client that has read the response is already in the list
                     stream.write_all(b".").ok();
                     open.push(stream);
                 }
@@ -278,7 +278,7 @@ impl Accepted for Service {
                     while lease.holds() && stream.write_all(b".").is_ok() {
                         thread::sleep(Duration::from_millis(10));
                     }
-                    // To close it would be a word too.
+                    // Closing the socket would send a packet too.
                     loop {
                         thread::park();
                     }

@@ -9,10 +9,10 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 pub(crate) const PORT: u16 = 8_443;
-/// How long one look at the service may take.
+/// Timeout of one probe of the service.
 const LOOK: Duration = Duration::from_millis(200);
 
-/// Says that a check cannot run on this machine, where `cargo xtask test` finds it for its summary.
+/// Records that a check cannot run on this machine, for the summary of `cargo xtask test`.
 pub(crate) fn left_out(what: &str, why: &str) {
     let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
         eprintln!("left out: {what}: {why}");
@@ -22,7 +22,7 @@ pub(crate) fn left_out(what: &str, why: &str) {
     writeln!(file, "{what}: {why}").unwrap();
 }
 
-/// Runs a test with hosts, where they can be made.
+/// Creates the hosts for a test, or skips the test if that is impossible.
 macro_rules! hosts_or_return {
     ($name:literal) => {
         match crate::hosts::Hosts::for_test($name) {
@@ -36,13 +36,13 @@ macro_rules! hosts_or_return {
 }
 pub(crate) use hosts_or_return;
 
-/// The namespaces of one test; they go with it.
+/// The namespaces of one test, deleted on drop.
 pub(crate) struct Hosts {
     prefix: String,
 }
 
 impl Hosts {
-    /// Makes them, or says why that is not possible here.
+    /// Creates the namespaces, or returns why that is impossible here.
     pub(crate) fn for_test(test: &str) -> Result<Self, String> {
         if !rustix::process::geteuid().is_root() {
             return Err("making network namespaces needs root".to_owned());
@@ -52,7 +52,7 @@ impl Hosts {
                 return Err(format!("`{tool}` is not installed"));
             }
         }
-        // Interfaces and namespaces have short names; two runs side by side must not meet.
+        // Interface and namespace names are short, and parallel runs must not collide.
         let digest = crc32c::crc32c(format!("{test} {}", std::process::id()).as_bytes());
         let hosts = Self { prefix: format!("tw{digest:08x}") };
         hosts.make().map_err(|error| format!("network namespaces cannot be made here: {error}"))?;
@@ -86,19 +86,19 @@ impl Hosts {
         format!("{}-{host}", self.prefix)
     }
 
-    /// Runs a command on a host; what it printed.
+    /// Runs a command on a host, and returns its output.
     pub(crate) fn at(&self, host: &str, command: &str) -> String {
         run(&format!("ip netns exec {} {command}", self.namespace(host))).unwrap()
     }
 
-    /// Takes a host off the network, without a word to anybody, or puts it back.
+    /// Silently disconnects a host from the network, or reconnects it.
     pub(crate) fn set_cut(&self, host: &str, is_cut: bool) {
         let bridge = if is_cut { "nomaster" } else { "master br0" };
         self.at("client", &format!("ip link set port-{host} {bridge}"));
     }
 
-    /// A client behind a router that translates its address and drops what fits no connection: the namespace `home`. Says
-    /// why that cannot be made here.
+    /// Adds the namespace `home`: a client behind a NAT router that drops invalid packets. Returns the reason
+    /// if that is impossible here.
     pub(crate) fn add_home(&self) -> Result<(), String> {
         let (home, router) = (self.namespace("home"), self.namespace("client"));
         run(&format!("ip netns add {home}"))?;
@@ -119,7 +119,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Does something on a thread of a host.
+    /// Runs a closure on a thread in a host's namespace.
     pub(crate) fn inside<T: Send + 'static>(
         &self,
         host: &str,
@@ -134,7 +134,7 @@ impl Hosts {
         .unwrap()
     }
 
-    /// Our rules on a host, without what moves.
+    /// Returns a host's rules, without deadlines and set elements.
     pub(crate) fn rules(&self, host: &str) -> String {
         let all = self.at(host, "nft -s list ruleset");
         all.lines()
@@ -143,33 +143,33 @@ impl Hosts {
             .join("\n")
     }
 
-    /// All that may explain what a host does.
+    /// Returns a host's state, for diagnosis.
     pub(crate) fn describe(&self, host: &str) -> String {
         let commands = ["nft list ruleset", "ip address show dev eth0", "ss -ltn"];
         commands.map(|command| self.at(host, command)).join("\n")
     }
 
-    /// A connection of a client to whom the host keeps talking.
+    /// Opens a connection on which the host streams data.
     pub(crate) fn connect(&self, address: IpAddr) -> TcpStream {
         self.connect_for("client", 0, b'k', address)
     }
 
-    /// A connection of a client that waits for a message that never comes.
+    /// Opens an idle connection, whose client waits for data.
     pub(crate) fn connect_silently(&self, address: IpAddr) -> TcpStream {
         self.connect_silently_from("client", address)
     }
 
-    /// The same, from another namespace.
+    /// Opens an idle connection from another namespace.
     pub(crate) fn connect_silently_from(&self, from: &str, address: IpAddr) -> TcpStream {
         self.connect_for(from, 0, b's', address)
     }
 
-    /// The same as the first, from a port.
+    /// Opens an idle connection from a given port.
     pub(crate) fn connect_silently_by(&self, port: u16, address: IpAddr) -> TcpStream {
         self.connect_for("client", port, b's', address)
     }
 
-    /// From whatever port if it is 0.
+    /// Port 0 means any port.
     fn connect_for(&self, from: &str, port: u16, what: u8, address: IpAddr) -> TcpStream {
         self.inside(from, move || {
             let here = match address {
@@ -188,7 +188,7 @@ impl Hosts {
         })
     }
 
-    /// Which host serves a client that comes now.
+    /// Returns the host that serves a new client now.
     pub(crate) fn served(&self, address: IpAddr) -> Option<String> {
         self.inside("client", move || {
             let mut stream = TcpStream::connect_timeout(&SocketAddr::new(address, PORT), LOOK).ok()?;
@@ -200,7 +200,7 @@ impl Hosts {
         })
     }
 
-    /// Which host serves the first client that is served.
+    /// Retries until a client is served, and returns the host.
     pub(crate) fn served_within(&self, address: IpAddr, within: Duration) -> Option<String> {
         let deadline = Instant::now() + within;
         while Instant::now() < deadline {
@@ -220,7 +220,7 @@ impl Drop for Hosts {
     }
 }
 
-/// Puts the present thread into a namespace.
+/// Moves the current thread into a namespace.
 pub(crate) fn enter(namespace: &str) {
     let file = File::open(format!("/run/netns/{namespace}")).unwrap();
     let kind = rustix::thread::LinkNameSpaceType::Network;

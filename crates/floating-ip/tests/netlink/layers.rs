@@ -1,4 +1,4 @@
-//! The dead-man of a holder that stands still: all its layers together, each by itself, and what would be without each.
+//! Tests the dead-man switch of a frozen holder: all layers together, each alone, and each left out.
 
 use crate::holder::{self, ALL, Holder, LEASE};
 use crate::hosts::{Hosts, left_out};
@@ -11,15 +11,14 @@ use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::Layer;
 
-/// The longest that an address is there after its holder was frozen, without the packet filter: its lifetime is what
-/// is left of the lease (a second here), a second more, and rounded up; the kernel looks at lifetimes about once a second
-/// and rounds once more (`check_lifetime` in `net/ipv4/devinet.c`).
+/// Longest time that an address outlives a freeze without the packet filter. Its lifetime is the remaining
+/// lease (a second here) plus a second, rounded up. The kernel checks lifetimes about once a second and
+/// rounds again (`check_lifetime` in `net/ipv4/devinet.c`).
 const ADDRESS_OUTLIVES: Duration = Duration::from_millis(4_500);
-/// Open sockets of the holder would ask for their peer, or say something again, within so long.
+/// Time within which the holder's open sockets would resolve their peer or retransmit.
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
-/// Does something with every kind of address, or of what else there is of a kind, at once: each has hosts of its own, and
-/// most of the time all of them wait.
+/// Runs `work` concurrently for all variants, such as address families. Each has its own hosts, and mostly waits.
 fn at_once<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts, T) + Sync) {
     let hosts: Result<Vec<_>, _> =
         kinds.iter().map(|kind| Hosts::for_test(&format!("{test} {kind:?}"))).collect();
@@ -29,15 +28,14 @@ fn at_once<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts
     };
     thread::scope(|scope| {
         for (hosts, kind) in hosts.iter().zip(kinds) {
-            // A holder asks the thread which test it belongs to.
+            // A holder takes the test's name from the thread.
             let thread = thread::Builder::new().name(thread::current().name().unwrap().to_owned());
             thread.spawn_scoped(scope, || work(hosts, *kind)).unwrap();
         }
     });
 }
 
-/// A holder that has just been frozen, with a client to whom it was talking: an open socket, whose kernel would ask for its
-/// peer, and say again what nobody has confirmed.
+/// A just-frozen holder with a streaming client. Its kernel would resolve the peer and retransmit unacknowledged data.
 struct Frozen {
     holder: Holder,
     _client: TcpStream,
@@ -56,13 +54,13 @@ impl Frozen {
         Self { holder, _client: client, at }
     }
 
-    /// How long it went on saying anything in the name of the address. Looked at is for so long, and a while more.
+    /// Returns how long the host kept sending from the address. Observes for `limit` and a little longer.
     fn spoke_for(&self, watch: &Watch, limit: Duration) -> Duration {
         sleep((limit + AFTERWARDS).saturating_sub(self.at.elapsed()));
         watch.last(Kind::Anything).unwrap().saturating_duration_since(self.at)
     }
 
-    /// What it does when it goes on, late: its lease is over, and nothing of it is heard.
+    /// Resumes the holder after its lease has expired, and checks that it sends no frames.
     fn thaw(self, watch: &Watch) -> Holder {
         sleep((LEASE + GRANULARITY).saturating_sub(self.at.elapsed()));
         let thawed = Instant::now();
@@ -73,7 +71,7 @@ impl Frozen {
     }
 }
 
-/// The process stands still; nobody but the kernel can make it dark.
+/// The process is frozen, so only the kernel can block the address.
 #[test]
 fn the_kernel_of_a_frozen_holder_goes_dark() {
     if holder::is_played() {
@@ -93,7 +91,7 @@ fn the_kernel_of_a_frozen_holder_goes_dark() {
     });
 }
 
-/// Somebody flushes the packet filter while the holder stands still: the address's own lifetime ends it.
+/// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it.
 #[test]
 fn a_frozen_holder_goes_dark_without_its_rules_too() {
     if holder::is_played() {
@@ -114,7 +112,7 @@ fn a_frozen_holder_goes_dark_without_its_rules_too() {
     });
 }
 
-/// Each layer ends the address with the others left out, as fast as it can.
+/// Each layer alone blocks the address within its granularity.
 #[test]
 fn each_layer_alone_ends_a_frozen_holder() {
     if holder::is_played() {
@@ -137,7 +135,7 @@ fn each_layer_alone_ends_a_frozen_holder() {
     });
 }
 
-/// Without the timeout of the element it is as late as the lease; the deadline and the lifetime end it no sooner.
+/// Without the element's timeout, the address answers until the lease expires. The other layers are no faster.
 #[test]
 fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
     if holder::is_played() {
@@ -155,7 +153,7 @@ fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
     });
 }
 
-/// Without the lifetime of the address nothing ends it once the rules are gone.
+/// Without its lifetime, the address stays active once the rules are gone.
 #[test]
 fn without_its_lifetime_a_frozen_holder_answers_for_ever_when_its_rules_are_flushed() {
     if holder::is_played() {

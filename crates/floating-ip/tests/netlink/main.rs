@@ -1,5 +1,5 @@
-//! Floating IPs in a real kernel: hosts are network namespaces, joined by a bridge in the clients' namespace. Needs
-//! root, `ip` (iproute2) and `nft`; what cannot run is said.
+//! Floating IPs in a real kernel: hosts are network namespaces, joined by a bridge in the clients' namespace.
+//! Needs root, `ip` (iproute2) and `nft`; skipped tests are reported.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -26,7 +26,7 @@ use twinsite_model::{FloatingIpName, InterfaceName};
 
 const V4: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 77, 0, 100));
 const V6: IpAddr = IpAddr::V6(Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, 0x100));
-/// The kernel's ticks, and the scheduler of a busy machine.
+/// Tolerance for kernel ticks and the scheduler of a busy machine.
 const GRANULARITY: Duration = Duration::from_millis(20);
 const SOON: Duration = Duration::from_secs(5);
 
@@ -87,7 +87,7 @@ fn another_host_takes_over_and_clients_follow_at_once() {
             a.release();
             b.hold(epoch + 1);
             let held = Instant::now();
-            // The clients' neighbour tables still have the other host.
+            // The clients' neighbour tables still point to the other host.
             assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
             let gap = held.elapsed();
             assert!(gap < Duration::from_millis(500), "{address}: clients found it after {gap:?}");
@@ -143,7 +143,7 @@ fn rules_that_somebody_removes_are_there_again() {
     }
 }
 
-/// A holder that was killed leaves the address on the interface, lit for a moment more.
+/// A killed holder leaves the address on the interface, unblocked for one more window.
 #[test]
 fn what_a_killed_holder_left_is_cleared_away() {
     if holder::is_played() {
@@ -162,7 +162,7 @@ fn what_a_killed_holder_left_is_cleared_away() {
         std::thread::sleep(LIT_AT_MOST + GRANULARITY);
         assert_eq!(watch.seen_after(Kind::Anything, cleared), 0);
 
-        // And the next life begins with it dark, whoever cleared what.
+        // The next incarnation starts with the address blocked, regardless of the cleanup.
         let mut holder = Holder::start(&hosts, "a", address);
         holder.hold(2);
         watch.wait("it answers again", &hosts, |watch| watch.seen_after(Kind::Answer, cleared) > 0);

@@ -1,15 +1,15 @@
-//! What a test has measured, where `cargo xtask accept` finds it for its report.
+//! Records a test's measurements for the report of `cargo xtask accept`.
 
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::time::Duration;
 
-/// How often a test repeats itself: its sample, or what the environment asks for.
+/// Number of repetitions: the environment variable's value, or `sample`.
 pub(crate) fn count(variable: &str, sample: usize) -> usize {
     std::env::var(variable).ok().and_then(|text| text.parse().ok()).unwrap_or(sample)
 }
 
-/// Times that must not exceed a limit. They are said when this is dropped, so that those of a test that fails are too.
+/// Durations that must not exceed a limit. They are reported on drop, so that a failing test reports them too.
 pub(crate) struct Times {
     what: String,
     limit: Duration,

@@ -1,4 +1,4 @@
-//! Media that comes to the address goes to the instance whose ports they are, through whoever holds it and nobody else.
+//! Media to the address reaches the instance that owns the port, and only through the current holder.
 
 use crate::hosts::{Hosts, hosts_or_return};
 use crate::{Holder, SOON, V4, V6, holder};
@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use twinsite_floating_ip::{Forwarded, forward_media};
 use twinsite_model::spec::media::MediaRoute;
 
-/// The port at which each instance is asked.
+/// The test port of each instance.
 const PORTS: [(&str, u16); 2] = [("a", 40_010), ("b", 41_010)];
 
 fn unspecified(like: IpAddr) -> IpAddr {
@@ -24,13 +24,13 @@ fn forwarded(address: IpAddr) -> Vec<Forwarded> {
     vec![Forwarded { address, routes: vec![route("40000-40999", 2), route("41000-41999", 3)] }]
 }
 
-/// An instance on a host, which says on which one.
+/// Starts an instance that responds with its host's name.
 fn receive(hosts: &Hosts, host: &'static str, port: u16, like: IpAddr) {
     let here = SocketAddr::new(unspecified(like), port);
     let bind = move || {
         let socket = Socket::new(Domain::for_address(here), Type::DGRAM, None).unwrap();
         if here.is_ipv6() {
-            socket.set_only_v6(true).unwrap(); // that of IPv4 is still there
+            socket.set_only_v6(true).unwrap(); // the IPv4 socket is still bound
         }
         socket.bind(&here.into()).unwrap();
         UdpSocket::from(socket)
@@ -43,7 +43,7 @@ fn receive(hosts: &Hosts, host: &'static str, port: u16, like: IpAddr) {
     });
 }
 
-/// A client that goes on with the same socket.
+/// A client that keeps using one socket.
 struct Client(UdpSocket);
 
 impl Client {
@@ -95,7 +95,7 @@ fn media_goes_to_its_instance_through_whoever_holds_the_address() {
         let flow = Client::new(&hosts, SocketAddr::new(address, PORTS[1].1));
         assert_eq!(flow.ask().as_deref(), Some("b"));
 
-        // It goes on with its conversation, and the host that has let the address go says nothing in it.
+        // The client keeps sending, and the host that released the address must not respond.
         a.release();
         std::thread::sleep(Duration::from_millis(50));
         while flow.0.recv(&mut [0; 64]).is_ok() {}

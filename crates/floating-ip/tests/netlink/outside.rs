@@ -1,5 +1,5 @@
-//! What the clients' network sees of an address: everything that is said in its name, with the time, while it is asked
-//! for several hundred times a second.
+//! Observes an address from the clients' network. Probes it several hundred times a second, and timestamps
+//! every frame sent from it.
 
 use crate::hosts::{Hosts, enter};
 use pnet_datalink::{Channel, Config, DataLinkSender, NetworkInterface};
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How often it is asked for.
+/// Probe interval.
 const ASK_EVERY: Duration = Duration::from_millis(2);
 const SOON: Duration = Duration::from_secs(5);
 const IPV4: [u8; 2] = [0x08, 0x00];
@@ -21,9 +21,9 @@ const IPV6: [u8; 2] = [0x86, 0xdd];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Anything,
-    /// To us.
+    /// Unicast.
     Answer,
-    /// To everybody.
+    /// Broadcast or multicast.
     Announcement,
 }
 
@@ -65,7 +65,7 @@ impl Watch {
         Self { seen, over }
     }
 
-    /// Forgets what it saw, so that looking at it does not take ever longer.
+    /// Clears the recorded frames, so that queries stay fast.
     pub(crate) fn forget(&self) {
         self.seen.lock().unwrap().clear();
     }
@@ -88,7 +88,7 @@ impl Watch {
         wanted.map(|(at, _)| *at).collect()
     }
 
-    /// Waits until it has seen something.
+    /// Waits until the condition holds.
     pub(crate) fn wait(&self, what: &str, hosts: &Hosts, wanted: impl Fn(&Self) -> bool) {
         let deadline = Instant::now() + SOON;
         while !wanted(self) {
@@ -110,7 +110,7 @@ impl Drop for Watch {
     }
 }
 
-/// Whether a frame says something in the name of an address.
+/// Whether a frame comes from the address or advertises it.
 fn is_of(address: IpAddr, frame: &[u8]) -> bool {
     let at = |from: usize, length: usize| frame.get(from..from + length);
     let kind = at(12, 2);
@@ -127,7 +127,7 @@ fn is_of(address: IpAddr, frame: &[u8]) -> bool {
     }
 }
 
-/// Asks where the address is, and whether it is there.
+/// Sends neighbour requests and pings for the address.
 fn ask(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>, over: &AtomicBool) {
     let (domain, protocol, echo) = match address {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, vec![8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
@@ -141,7 +141,7 @@ fn ask(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSend
         IpAddr::V6(address) => solicitation(address, hardware),
     };
     while !over.load(Ordering::Relaxed) {
-        // Nobody has it, the host is away: that is what is being found out.
+        // Send errors are expected while the address is unreachable.
         drop(socket.send_to(&echo, &to));
         drop(out.send_to(&question, None));
         thread::sleep(ASK_EVERY);

@@ -1,4 +1,4 @@
-//! What becomes of connections, and of others that have the address, when an owner is lost or another one begins.
+//! Connections and address conflicts when an owner is lost or a new one starts.
 
 use crate::holder::{self, Holder};
 use crate::hosts::{Hosts, hosts_or_return, left_out};
@@ -9,12 +9,12 @@ use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::{HostFinding, examine};
 
-/// Within which a client hears of it: the second round comes 0.7 s after the first.
+/// Time within which a client notices. The second tickle round comes 0.7 s after the first.
 const AT_ONCE: Duration = Duration::from_secs(1);
-/// All rounds of segments, and the burst of questions for strangers, are over after this.
+/// Time after which all tickle rounds and the first conflict probes are over.
 const ALL_SAID: Duration = Duration::from_millis(3_500);
 
-/// How a client that only waits hears of its connection's end within this time.
+/// Returns how an idle client's connection ends within this time, if it does.
 fn ends(client: &mut TcpStream, within: Duration) -> Option<ErrorKind> {
     client.set_read_timeout(Some(within)).unwrap();
     match client.read(&mut [0]) {
@@ -25,7 +25,7 @@ fn ends(client: &mut TcpStream, within: Duration) -> Option<ErrorKind> {
     }
 }
 
-/// A client that waits for a message of an owner whose host was cut off, and what it hears when another host has taken over.
+/// Disconnects the owner of an idle connection, and returns the client's error after another host takes over.
 fn hears(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option<ErrorKind> {
     let (mut a, mut b) = (Holder::start(hosts, "a", address), Holder::start(hosts, "b", address));
     a.hold(1);
@@ -57,7 +57,7 @@ fn clients_of_a_silent_owner_are_reset_at_once() {
     }
 }
 
-/// At home most clients are behind a router that knows the numbers of their connections, and nobody else does.
+/// Most home clients are behind a NAT router, which tracks sequence numbers that the new owner does not know.
 #[test]
 fn a_client_behind_a_router_is_reset_too() {
     if holder::is_played() {
@@ -68,7 +68,7 @@ fn a_client_behind_a_router_is_reset_too() {
         left_out("netlink: a client behind a router", &why);
         return;
     }
-    // Numbers of connections begin anywhere.
+    // Initial sequence numbers are random.
     for round in 0..6 {
         let (mut a, mut b) = (Holder::start(&hosts, "a", V4), Holder::start(&hosts, "b", V4));
         a.hold(1);
@@ -85,7 +85,7 @@ fn a_client_behind_a_router_is_reset_too() {
     }
 }
 
-/// Who has come again between the same ports meanwhile, to the new owner itself, is not disturbed.
+/// A client that has reconnected to the new owner with the same ports is not disturbed.
 #[test]
 fn a_connection_that_is_served_outlives_its_tickles() {
     if holder::is_played() {
@@ -99,7 +99,7 @@ fn a_connection_that_is_served_outlives_its_tickles() {
         let from = earlier.local_addr().unwrap();
         drop(earlier);
         a.orphan(from);
-        // A new moment of being light begins, and with it the rounds; the second comes when the client is here again.
+        // A new holding period starts the tickle rounds. The second one comes after the client has reconnected.
         a.hold(2);
         let mut client = hosts.connect_silently_by(from.port(), address);
         assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
@@ -108,7 +108,7 @@ fn a_connection_that_is_served_outlives_its_tickles() {
     }
 }
 
-/// What a killed process had written goes on in its kernel, and would be said in the name of the next token.
+/// The kernel keeps retransmitting a killed process's data, which would arrive under the next token.
 #[test]
 fn what_an_earlier_life_had_to_say_is_never_said() {
     if holder::is_played() {
@@ -119,7 +119,7 @@ fn what_an_earlier_life_had_to_say_is_never_said() {
         let mut a = Holder::start(&hosts, "a", address);
         a.hold(1);
         let mut client = hosts.connect_silently(address);
-        // Said into the void, and left to the kernel by a process that is gone.
+        // The data is dropped, and the killed process leaves it to the kernel.
         hosts.at("a", "nft add table inet void");
         hosts.at("a", "nft add chain inet void out { type filter hook output priority 0 ; policy drop ; }");
         a.say();
@@ -135,14 +135,14 @@ fn what_an_earlier_life_had_to_say_is_never_said() {
         again.hold(2);
         assert_eq!(left(), 0, "{address}");
         hosts.at("a", "nft delete table inet void");
-        // The kernel would have asked again within this time.
+        // The kernel would have retransmitted within this time.
         assert_eq!(ends(&mut client, ALL_SAID), None, "{address}");
         assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
         again.release();
     }
 }
 
-/// A node that has lost its lease ends its connections, by resets, in the dark; whether its rules were there or not.
+/// A node that has lost its lease resets its connections while blocked, even if its rules were flushed.
 #[test]
 fn connections_of_a_lost_address_end_in_silence() {
     if holder::is_played() {
@@ -155,7 +155,7 @@ fn connections_of_a_lost_address_end_in_silence() {
         for (round, flushed) in [(0, false), (1, true)] {
             a.hold(2 * round + 1);
             let mut client = hosts.connect_silently(address);
-            // What nobody has read makes any kind of close a reset.
+            // Unread data turns any close into a reset.
             client.write_all(b"unread").unwrap();
             let frozen = Instant::now();
             a.freeze();
@@ -172,7 +172,7 @@ fn connections_of_a_lost_address_end_in_silence() {
             let seen = watch.seen_after(Kind::Anything, dark);
             assert_eq!(seen, 0, "{address}, its rules flushed: {flushed}");
 
-            // The same in the light is heard.
+            // While the address is unblocked, the client does receive the reset.
             a.hold(2 * round + 2);
             let mut client = hosts.connect_silently(address);
             a.reset();
@@ -204,7 +204,7 @@ fn a_host_that_is_none_of_ours_and_has_the_address_is_found() {
         a.release();
         hosts.at("b", &format!("ip address del {} dev eth0", by_hand.replace(" nodad", "")));
 
-        // A node that has had it a moment ago is no stranger.
+        // A node that held the address a moment ago is not a conflict.
         let mut b = Holder::start(&hosts, "b", address);
         b.hold(2);
         assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));

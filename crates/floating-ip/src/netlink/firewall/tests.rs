@@ -1,4 +1,4 @@
-//! Rules in a real kernel, in a network namespace of the test's own.
+//! Tests of the rules in a real kernel, in a private network namespace.
 
 use super::*;
 use crate::clock::{Lease, boot_now};
@@ -19,7 +19,8 @@ fn ip(arguments: &str) -> bool {
     output.is_ok_and(|output| output.status.success())
 }
 
-/// Does something on a host of its own whose loopback interface has the address. Says it where that cannot be.
+/// Runs `work` in a new namespace whose loopback interface has the address. Records the test as skipped if
+/// that is impossible.
 fn on_a_host(what: &str, work: impl FnOnce() + Send + 'static) {
     let namespace = format!("twfw{}", std::process::id());
     if !rustix::process::geteuid().is_root() || !ip(&format!("netns add {namespace}")) {
@@ -40,7 +41,7 @@ fn on_a_host(what: &str, work: impl FnOnce() + Send + 'static) {
     done.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
 }
 
-/// Whether a packet from the address to itself comes through.
+/// Whether a packet from the address to itself passes.
 fn passes() -> bool {
     let socket = UdpSocket::bind((ADDRESS, 0)).unwrap();
     socket.set_read_timeout(Some(Duration::from_millis(30))).unwrap();
@@ -48,8 +49,8 @@ fn passes() -> bool {
     sent.is_ok() && socket.recv(&mut [0]).is_ok()
 }
 
-/// The process stands still between its look at the lease and its word to the kernel. The element comes too late, and is
-/// light all the same; the deadline, which was written with it, has passed.
+/// The process stalls between checking the lease and writing to the kernel. The late set element is valid,
+/// but the deadline written with it has passed.
 #[test]
 fn what_is_lit_too_late_is_dark_by_its_deadline() {
     on_a_host("what_is_lit_too_late_is_dark_by_its_deadline", || {

@@ -1,4 +1,4 @@
-//! On an address that every Linux host has.
+//! Tests on a loopback address, which every Linux host has.
 
 use super::*;
 use crate::clock::boot_now;
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 const SOON: Duration = Duration::from_secs(10);
 
-/// Says under which token it answers.
+/// Responds with the token under which it serves.
 struct Says(Serving);
 
 impl Accepted for Says {
@@ -59,7 +59,7 @@ async fn becomes(what: &str, condition: impl Fn() -> bool) {
 }
 
 impl Host {
-    /// What it answers; none if nobody listens.
+    /// Returns the host's response; `None` if the connection fails.
     fn answers(&self) -> Option<String> {
         let mut said = String::new();
         TcpStream::connect(self.address).ok()?.read_to_string(&mut said).ok()?;
@@ -79,12 +79,12 @@ async fn everybody_who_arrives_is_served_and_only_the_lease_says_that_it_is_held
     assert_eq!((host.provider.observe().attached, host.answers().unwrap()), (Some(first), "1.1".to_owned()));
     assert!(host.provider.until(first).is_some() && host.provider.until(second).is_none());
 
-    // The lease ends, and whoever still arrives is served.
+    // The lease ends, and arriving clients are still served.
     host.provider.end(first);
     host.provider.close().await;
     host.provider.release().await.unwrap();
     assert_eq!((host.provider.observe().attached, host.answers().unwrap()), (None, "1.1".to_owned()));
-    // It is renewed after all, and then another one comes.
+    // The lease is renewed after all, and then a newer token arrives.
     host.provider.hold(first, boot_now() + SOON).await.unwrap();
     assert_eq!(host.provider.observe().attached, Some(first));
     host.provider.hold(second, boot_now() + SOON).await.unwrap();

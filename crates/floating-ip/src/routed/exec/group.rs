@@ -1,4 +1,4 @@
-//! One run of a program, with everything that it starts.
+//! Runs a program in its own process group.
 
 use crate::clock::boot_now;
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
@@ -11,24 +11,24 @@ use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use twinsite_model::BootTime;
 
-/// The longest answer, in bytes.
+/// Size limit of the response, in bytes.
 const ANSWER_BYTES_MAX: u64 = 64 * 1024;
-/// So much of what it complains of is read, and its last line is told.
+/// Bytes of stderr that are kept. Their last line is reported.
 const COMPLAINT_BYTES_MAX: u64 = 16 * 1024;
-/// The longest line that is told, in characters.
+/// Length limit of the reported line, in characters.
 const COMPLAINT_LENGTH_MAX: usize = 160;
 
-/// Why there is no answer.
+/// Why there is no response.
 #[derive(Debug)]
 pub(super) enum Ended {
-    /// It never ran.
+    /// The program was not started.
     NotStarted(String),
-    /// It ran, and did not say what it should.
+    /// The program ran, but failed or did not respond properly.
     Badly(String),
 }
 
-/// Runs a program, says `question` to it, and gives what it answers if it ends well. It is not started after `until`, and has
-/// ended then, with all that it started.
+/// Runs a program with `question` on stdin, and returns its output if it succeeds. The program is not started
+/// after `until`, and its whole group has ended by then.
 pub(super) async fn run(
     program: &Path,
     arguments: &[String],
@@ -59,7 +59,7 @@ async fn converse(group: &mut Group, question: Vec<u8>) -> io::Result<(ExitStatu
         return Err(io::Error::other("it has no standard streams"));
     };
     let say = async {
-        // One that answers without having listened is as good.
+        // A program may respond without reading its input.
         drop(stdin.write_all(&question).await);
         drop(stdin);
         Ok(())
@@ -74,11 +74,11 @@ async fn converse(group: &mut Group, question: Vec<u8>) -> io::Result<(ExitStatu
     let complaint = async {
         let mut stderr = stderr;
         let complaint = read(&mut stderr, COMPLAINT_BYTES_MAX).await?;
-        // The rest is taken and forgotten, so that it does not wait for us.
+        // Discard the rest, so that the program does not block on a full pipe.
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
         Ok(complaint)
     };
-    // What it started and left behind may hold its streams open: it has ended when it has, and takes them along.
+    // Leftover children may hold the pipes open, so kill the group when the program exits.
     let id = group.id;
     let exited = tokio::task::spawn_blocking(move || {
         waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
@@ -106,8 +106,8 @@ fn last_line(complaint: &[u8]) -> String {
     if line.is_empty() { line } else { format!(": {line}") }
 }
 
-/// A child that leads a process group. Its number stays its own, and with it the group's, until it is waited for; so the
-/// group is killed before.
+/// A child that leads a process group. Its PID, which is also the group's ID, is reserved only until it is
+/// reaped. The group is therefore killed first.
 struct Group {
     child: Child,
     id: Pid,
@@ -121,14 +121,14 @@ impl Group {
     }
 
     fn kill(&self) {
-        // None of it may be left, which is what was wanted.
+        // An error means that the group is already gone.
         let _gone = kill_process_group(self.id, Signal::KILL);
     }
 }
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // Once it was waited for, the number may be somebody else's.
+        // After the child is reaped, its PID may be reused.
         if self.child.id().is_some() {
             self.kill();
         }

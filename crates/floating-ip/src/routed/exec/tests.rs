@@ -1,4 +1,4 @@
-//! With real programs.
+//! Tests with real programs.
 
 use super::*;
 use crate::routed::servers::destination;
@@ -23,11 +23,11 @@ fn errand(to: u64) -> Errand {
     }
 }
 
-/// A program of these lines.
+/// Creates a shell script from these lines.
 fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("program");
-    // Written by another process: a file that is open for writing anywhere cannot be run, and tests beside this one fork.
+    // Written by another process, because a file open for writing cannot be executed, and parallel tests fork.
     let written = std::process::Command::new("sh")
         .args(["-c", "printf '%s' \"$1\" > \"$0\""])
         .arg(&program)
@@ -108,7 +108,7 @@ async fn what_a_program_refuses_was_not_done_and_all_else_may_have_been() {
 
 fn is_alive(pid: &Path) -> bool {
     let pid = std::fs::read_to_string(pid).unwrap();
-    // One that was killed and that nobody has waited for yet does nothing any more.
+    // A zombie counts as dead.
     let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim())).unwrap_or_default();
     stat.rsplit_once(')').is_some_and(|(_, rest)| !rest.trim_start().starts_with(['Z', 'X']))
 }
@@ -137,7 +137,7 @@ async fn a_slow_program_is_ended_with_all_that_it_started() {
     assert!(late.contains("no answer within 1000 ms"), "{late}");
     is_gone(&folder.path().join("child")).await;
 
-    // Nobody waits for it any more.
+    // The caller cancels.
     let (folder, api) = script(lines, Duration::from_mins(1));
     let child = folder.path().join("child");
     let asking = tokio::spawn(async move { api.routing().await });

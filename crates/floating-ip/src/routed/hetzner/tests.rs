@@ -1,4 +1,4 @@
-//! Against a server that keeps to the published contract.
+//! Tests against a mock server that follows the published API.
 
 use super::*;
 use crate::routed::servers::destination;

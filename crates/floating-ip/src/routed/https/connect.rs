@@ -1,4 +1,4 @@
-//! Where a provider is, and the connection there.
+//! A provider's endpoint, and the connection to it.
 
 use crate::clock::boot_now;
 use serde::Deserialize;
@@ -38,12 +38,12 @@ impl Endpoint {
         self.port
     }
 
-    /// The path before everything that is asked for, without a slash at its end.
+    /// The base path of all requests, without a trailing slash.
     pub(super) fn path(&self) -> &str {
         &self.path
     }
 
-    /// The host as it is written in a request.
+    /// The value of the `Host` header.
     pub(super) fn host_and_port(&self) -> String {
         let host = if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() };
         if self.port == 443 { host } else { format!("{host}:{}", self.port) }
@@ -79,7 +79,7 @@ impl FromStr for Endpoint {
     }
 }
 
-/// A connection on which nothing is written after a point in time, and which notes whether anything was.
+/// A stream that rejects writes after a deadline, and records whether a write was attempted.
 pub(super) struct Line<S> {
     stream: S,
     until: Option<BootTime>,
@@ -91,12 +91,12 @@ impl<S> Line<S> {
         Self { stream, until, is_sent }
     }
 
-    /// Before every write: a process that stood still until now must not call.
+    /// Runs before every write, so that a process that stalled past the deadline cannot send the call.
     fn begin(&self) -> io::Result<()> {
         if self.until.is_some_and(|until| boot_now() >= until) {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "its time is over: not sent"));
         }
-        // Before the write and not after it: of one that breaks off nobody knows what was taken.
+        // Set before the write, because a failed write may have sent part of the data.
         self.is_sent.store(true, Ordering::Release);
         Ok(())
     }

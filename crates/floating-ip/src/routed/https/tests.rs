@@ -1,4 +1,4 @@
-//! Against a server with a certificate of its own.
+//! Tests against a server with a self-signed certificate.
 
 use super::*;
 use crate::clock::boot_now;
@@ -35,7 +35,7 @@ async fn what_was_never_sent_is_told_from_what_may_have_been_taken() {
     let lost = ask(&https(&silent), Duration::from_millis(500), None).await;
     assert!(matches!(&lost, Err(NoAnswer::Lost(why)) if why.contains("within 500 ms")), "{lost:?}");
 
-    // Nobody there, nobody who is trusted, nobody who speaks TLS.
+    // No listener, an untrusted certificate, no TLS.
     let nobody: Endpoint = "https://localhost:1/1.0".parse().unwrap();
     assert!(matches!(ask(&right.at(nobody), SOON, None).await, Err(NoAnswer::NotSent(_))));
     let stranger = StrictServer::start(|_| Said::Nothing).await;

@@ -1,4 +1,4 @@
-//! One call at OVH's API.
+//! Single calls to OVH's API.
 
 use super::credential::{Credential, findings};
 use super::signature::{TheirTime, sign};
@@ -16,65 +16,65 @@ use tokio::time::{Instant, sleep};
 use twinsite_connector::TlsSetupError;
 use twinsite_model::BootTime;
 
-/// How long one question may take, with everything that is repeated.
+/// Timeout of one read, including retries.
 const READ_WITHIN: Duration = Duration::from_secs(8);
-/// How long one attempt of it may take.
+/// Timeout of one attempt.
 const ATTEMPT_WITHIN: Duration = Duration::from_secs(4);
-/// The pause before the second attempt; twice as long before each one after it.
+/// Delay before the first retry. It doubles for each further one.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
-/// How long nothing is asked after the answer that too much was, if it does not say.
+/// Pause after a rate limit response without `Retry-After`.
 const RATE_LIMITED_FOR: Duration = Duration::from_secs(10);
-/// The longest that it may say.
+/// Upper limit for `Retry-After`.
 const RATE_LIMITED_MAX: Duration = Duration::from_mins(5);
-/// A token is not used any more so long before its end.
+/// A token is discarded this long before it expires.
 const TOKEN_SPARE: Duration = Duration::from_mins(1);
 
-/// Where and as whom OVH is called.
+/// Endpoint and credentials of OVH's API.
 #[derive(Debug, Clone)]
 pub struct OvhConfig {
     /// The API: `https://eu.api.ovh.com/1.0` for customers in Europe.
     pub endpoint: Endpoint,
-    /// A PEM file with the authorities to trust; none: those of this host.
+    /// A PEM file with the trusted CA certificates; `None` for the system's.
     pub authorities: Option<PathBuf>,
-    /// As whom.
+    /// The credentials.
     pub login: OvhLogin,
 }
 
-/// As whom OVH is called.
+/// Credentials for OVH's API.
 #[derive(Debug, Clone)]
 pub enum OvhLogin {
-    /// An application that a customer has given a key to.
+    /// An application with a customer's consumer key.
     Application {
-        /// The application's key, which is no secret.
+        /// The application key, which is not secret.
         key: String,
         /// The application's secret.
         secret: Secret,
-        /// The customer's key.
+        /// The consumer key.
         consumer: Secret,
     },
-    /// A service account, by `OAuth2`.
+    /// A service account, using `OAuth2`.
     ServiceAccount {
-        /// Its client id, which is no secret.
+        /// The client ID, which is not secret.
         id: String,
-        /// Its secret.
+        /// The client secret.
         secret: Secret,
-        /// Where tokens are given: `https://www.ovh.com/auth/oauth2/token`.
+        /// The token endpoint: `https://www.ovh.com/auth/oauth2/token`.
         tokens: Endpoint,
     },
 }
 
-/// Why a call came to nothing.
+/// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CallError {
     NoAnswer(NoAnswer),
-    /// It said something else than it was asked for.
+    /// OVH responded with an error status.
     Said {
         status: StatusCode,
         complaint: Complaint,
-        /// What OVH's support asks for.
+        /// The query ID, which OVH's support asks for.
         query: String,
     },
-    /// It said yes, and what else is not understood.
+    /// OVH responded with success, but the body cannot be parsed.
     NotUnderstood {
         why: String,
         query: String,
@@ -90,7 +90,7 @@ impl CallError {
         if let Self::Said { complaint, .. } = self { complaint.code() } else { "" }
     }
 
-    /// Whether another attempt may end otherwise without anything else being changed.
+    /// Whether a plain retry may succeed.
     fn may_pass(&self) -> bool {
         match self {
             Self::NoAnswer(_) | Self::NotUnderstood { .. } => true,
@@ -130,7 +130,7 @@ impl From<NoAnswer> for CallError {
     }
 }
 
-/// What a call that was to change something has done.
+/// Classifies a failed call by whether it may have taken effect.
 impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
         let is_no = match &error {
@@ -142,7 +142,7 @@ impl From<CallError> for RoutedError {
     }
 }
 
-/// A token, until it is given up.
+/// A bearer token, and the time at which it is discarded.
 #[derive(Clone)]
 struct Bearer {
     token: String,
@@ -152,10 +152,10 @@ struct Bearer {
 pub(super) struct Client {
     https: Https,
     login: OvhLogin,
-    /// What time it is there, once it was asked for.
+    /// OVH's clock, once fetched.
     time: Mutex<Option<TheirTime>>,
     bearer: Mutex<Option<Bearer>>,
-    /// Until when nothing is asked.
+    /// End of the pause after a rate limit response.
     limited_until: Mutex<Option<Instant>>,
 }
 
@@ -174,7 +174,7 @@ impl Client {
         })
     }
 
-    /// Asks, and asks again where that may help.
+    /// Sends a GET request, and retries transient failures.
     pub(super) async fn read<T: DeserializeOwned>(&self, path: &str) -> Result<T, CallError> {
         let deadline = Instant::now() + READ_WITHIN;
         let (mut pause, mut renewed) = (FIRST_PAUSE, false);
@@ -197,7 +197,7 @@ impl Client {
         }
     }
 
-    /// Changes something: one call, never repeated, and nothing of it is sent after `until`. With what OVH's support asks for.
+    /// Sends a POST request once, without retries and never after `until`. Returns the response and its query ID.
     pub(super) async fn change<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -208,25 +208,25 @@ impl Client {
         let called = self.call(&Method::POST, path, body, within, Some(until)).await;
         let called = called.and_then(|(answer, query)| understood(&answer, query));
         if let Err(error) = &called {
-            tracing::warn!(path, %error, "a call at OVH that was to change something");
+            tracing::warn!(path, %error, "OVH API call failed");
             self.renew_after(error);
         }
         called
     }
 
-    /// What a customer's key may not do, or not for long.
+    /// Returns findings about the consumer key's permissions and expiry.
     pub(super) async fn examine_credential(&self, moves: &str) -> Vec<String> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
-            return Vec::new(); // it has no end, and what it may do shows when it does it
+            return Vec::new(); // it never expires, and its permissions show only in use
         }
         match self.read::<Credential>("/auth/currentCredential").await {
             Ok(credential) => {
                 let now = locked(&self.time).map_or(0, TheirTime::now);
                 findings(&credential, moves, now)
             }
-            // Not every key may ask about itself; what it may do otherwise is seen otherwise.
+            // Not every key may read its own details. Other checks reveal its permissions.
             Err(error) => {
-                tracing::debug!(%error, "OVH does not tell what the consumer key may do");
+                tracing::debug!(%error, "reading the OVH consumer key's permissions failed");
                 Vec::new()
             }
         }
@@ -242,10 +242,10 @@ impl Client {
         Ok(())
     }
 
-    /// Forgets what the error says is not good any more; whether there was anything.
+    /// Drops the cached clock or token if the error invalidates it. Returns whether one was dropped.
     fn renew_after(&self, error: &CallError) -> bool {
         match error.code() {
-            // The first says it; a signature is wrong for its time, too, if that is far off.
+            // A timestamp that is far off can also cause INVALID_SIGNATURE.
             "QUERY_TIME_OUT" | "INVALID_SIGNATURE" => locked(&self.time).take().is_some(),
             _ if matches!(error, CallError::Said { status, .. } if *status == StatusCode::UNAUTHORIZED) => {
                 locked(&self.bearer).take().is_some()
@@ -303,7 +303,7 @@ impl Client {
             return Ok(time);
         }
         let request = Request::builder().method(Method::GET);
-        // Whatever becomes of it, nothing was changed.
+        // A failure here means that the actual call was not sent.
         let answer = self.https.ask(request, "/auth/time", "", within, None).await.map_err(not_sent)?;
         let query = query(&answer);
         if let Some(error) = refusal(&answer, &query) {
@@ -356,7 +356,7 @@ impl Client {
     }
 }
 
-/// Of what had to be asked before a call: the call itself was not sent.
+/// Converts the error of a preparatory request: the call itself was not sent.
 fn not_sent(error: NoAnswer) -> NoAnswer {
     match error {
         NoAnswer::NotSent(why) | NoAnswer::Lost(why) => NoAnswer::NotSent(why),

@@ -1,16 +1,17 @@
-//! What a consumer key may do, and until when: by default for a day only, and then the address cannot be moved.
+//! Checks a consumer key's permissions and expiry. By default a key expires after a day, and the address then
+//! cannot be moved.
 
 use serde::Deserialize;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// So long before its end a key is spoken of.
+/// A key is reported this long before it expires.
 const SOON: Duration = Duration::from_hours(14 * 24);
 
 /// `api.Credential`.
 #[derive(Debug, Deserialize)]
 pub(super) struct Credential {
     status: Option<String>,
-    /// When it ends, as `2026-01-01T00:00:00+01:00`; none: never.
+    /// Expiry time, such as `2026-01-01T00:00:00+01:00`; `None` for never.
     expiration: Option<String>,
     #[serde(default)]
     rules: Vec<Rule>,
@@ -22,8 +23,8 @@ struct Rule {
     path: String,
 }
 
-/// What keeps the key from moving an address, or will. `moves` is the path of the call that does; `now` is in seconds since
-/// 1970.
+/// Returns the problems that keep the key from moving an address, now or soon. `moves` is the path of the
+/// move call; `now` is in seconds since 1970.
 pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<String> {
     let mut findings = Vec::new();
     if let Some(status) = credential.status.as_deref().filter(|status| *status != "validated") {
@@ -52,7 +53,7 @@ pub(super) fn findings(credential: &Credential, moves: &str, now: u64) -> Vec<St
     findings
 }
 
-/// Whether a path fits a rule, in which `*` stands for anything.
+/// Whether a path matches a rule, in which `*` is a wildcard.
 fn fits(rule: &str, path: &str) -> bool {
     let mut parts = rule.split('*');
     let Some(mut rest) = parts.next().and_then(|first| path.strip_prefix(first)) else { return false };
@@ -70,7 +71,7 @@ fn fits(rule: &str, path: &str) -> bool {
     true
 }
 
-/// Seconds since 1970 of `2026-01-01T00:00:00+01:00`.
+/// Parses a time such as `2026-01-01T00:00:00+01:00` into seconds since 1970.
 fn seconds(text: &str) -> Option<u64> {
     let (local, zone) = (text.get(..19)?, text.get(19..)?);
     let local = humantime::parse_rfc3339_weak(local).ok()?.duration_since(UNIX_EPOCH).ok()?.as_secs();

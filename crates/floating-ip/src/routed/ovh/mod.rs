@@ -1,15 +1,15 @@
-//! OVH: additional IPs, by the API v1 (`https://eu.api.ovh.com/console`, section `/ip`).
+//! OVH additional IPs, through API v1 (`https://eu.api.ovh.com/console`, section `/ip`).
 //!
-//! | module | what it knows |
+//! | module | content |
 //! |---|---|
-//! | `client` | one call: signed or with a token, repeated where that is safe, its errors in words |
-//! | `signature` | how a call is signed, and what time it is there |
-//! | `words` | what the API says |
-//! | `credential` | what a customer key may do, and until when |
+//! | `client` | one call: authentication, safe retries, error messages |
+//! | `signature` | request signing, and OVH's clock |
+//! | `words` | the API's response types |
+//! | `credential` | permissions and expiry of a consumer key |
 //!
-//! An address is moved by a task that takes about a minute. It may not be shown yet when the call has been answered, and a
-//! call that was not answered may have begun one: either counts as busy until the task is seen to have ended, or its time
-//! is over.
+//! A task moves the address in about a minute. The task may not be listed yet when the call returns, and an
+//! unanswered call may have started one. Both cases count as busy until the task is seen to finish, or a
+//! timeout passes.
 
 mod client;
 mod credential;
@@ -33,21 +33,21 @@ use twinsite_connector::TlsSetupError;
 use twinsite_model::{BootTime, Errand};
 use words::{IpView, Movable, Task};
 
-/// How long a task may take to be shown after the call that began it was answered. Users saw more than three seconds.
+/// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
 const SHOWN_WITHIN: Duration = Duration::from_secs(15);
-/// How long a call that was not answered may take to come to something.
+/// Time in which an unanswered call may still take effect.
 const TAKEN_WITHIN: Duration = Duration::from_secs(15);
-/// Of the tasks that an address ever had so many are looked at, the newest ones.
+/// Number of an address's most recent tasks that are checked.
 const TASKS_MAX: usize = 16;
 /// The function of a task that moves an address.
 const MOVES: &str = "genericMoveFloatingIp";
 
-/// The way to OVH for all addresses of one customer.
+/// OVH API client, shared by all addresses of one customer.
 #[derive(Clone)]
 pub struct Ovh(Arc<Client>);
 
 impl Ovh {
-    /// Calls nobody yet.
+    /// Creates the client without making a call.
     ///
     /// # Errors
     ///
@@ -56,7 +56,7 @@ impl Ovh {
         Ok(Self(Arc::new(Client::new(config)?)))
     }
 
-    /// The way for one address.
+    /// Returns the API for one address.
     pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
         let path = format!("/ip/{}", segment(&to.moved()));
         let client = Arc::clone(&self.0);
@@ -64,21 +64,21 @@ impl Ovh {
     }
 }
 
-/// The way for one address.
+/// The API for one address.
 struct Route {
     client: Arc<Client>,
     to: Destination,
     /// `/ip/198.51.100.7%2F32`.
     path: String,
-    /// The last call from here, with the number of its task if it was answered.
+    /// This node's last call, with its task ID if it was answered.
     settling: Settling<Option<u64>>,
-    /// Tasks that were seen to have ended: none begins again.
+    /// Tasks known to have finished. A task never restarts.
     ended: Mutex<BTreeSet<u64>>,
 }
 
 impl Route {
     async fn look(&self) -> Result<Routing, CallError> {
-        // Tasks first: one that ends meanwhile has done its work when the address is asked for.
+        // Read the tasks first, so that the routing reflects any task that finishes in between.
         let busy = self.is_busy().await?;
         let view: IpView = self.client.read(&self.path).await?;
         let to = view.routed_to().and_then(|server| self.to.node_on(server));
@@ -100,7 +100,7 @@ impl Route {
             }
         }
         match self.settling.call() {
-            // What was answered is over with its task, and not before that was shown.
+            // An answered call is settled when its task has been listed and has finished.
             Some(call) if call.told.is_some_and(|task| tasks.contains(&task)) => {
                 if !busy {
                     self.settling.over();
@@ -115,7 +115,7 @@ impl Route {
         let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path)).await {
             Ok(seen) => {
                 if let Some(trouble) = seen.trouble() {
-                    tracing::warn!(ip = %self.to.ip, task, "OVH ended a move without having done it: {trouble}");
+                    tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {trouble}");
                 }
                 seen.has_ended()
             }
@@ -136,7 +136,7 @@ impl Route {
         let target = self.to.server_of(errand.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?;
         let body = serde_json::json!({ "to": target.server }).to_string();
-        // Before it is sent: this may be given up at any moment.
+        // Record the call before sending, because it may be cancelled at any moment.
         self.settling.begin(errand.to, None, TAKEN_WITHIN);
         match self.client.change::<Task>(&format!("{}/move", self.path), body, until).await {
             Ok((task, query)) => {

@@ -1,11 +1,11 @@
-//! How a call is signed: `$1$`, and the SHA-1 of the secrets, the call and the time.
+//! Signs a call: `$1$`, followed by the SHA-1 of the secrets, the request and the time.
 
 use crate::clock::boot_now;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::fmt::Write;
 use twinsite_model::BootTime;
 
-/// What time it is at OVH, by this machine's boot clock: nobody sets that one.
+/// OVH's time, tracked on this machine's boot clock, which cannot be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct TheirTime {
     seconds: u64,
@@ -13,18 +13,18 @@ pub(super) struct TheirTime {
 }
 
 impl TheirTime {
-    /// It was told just now, in seconds since 1970.
+    /// Records the time that OVH just returned, in seconds since 1970.
     pub(super) fn told(seconds: u64) -> Self {
         Self { seconds, at: boot_now() }
     }
 
-    /// Seconds since 1970, there.
+    /// Returns OVH's current time, in seconds since 1970.
     pub(super) fn now(self) -> u64 {
         self.seconds + boot_now().since(self.at).as_secs()
     }
 }
 
-/// The signature of a call. `url` and `body` are exactly what is sent.
+/// Returns the signature of a call. `url` and `body` must be exactly as sent.
 pub(super) fn sign(
     secret: &str,
     consumer: &str,
@@ -45,7 +45,7 @@ pub(super) fn sign(
 mod tests {
     use super::*;
 
-    /// The first two are those of OVH's own client for Python.
+    /// The first two vectors come from OVH's Python client.
     #[test]
     fn calls_are_signed_as_the_api_asks() {
         let sign = |method, url, body| {

@@ -1,4 +1,4 @@
-//! Against a server that keeps to the published contract.
+//! Tests against a mock server that follows the published API.
 
 use super::signature::sign;
 use super::*;
@@ -29,14 +29,14 @@ fn soon() -> BootTime {
     boot_now() + Duration::from_secs(10)
 }
 
-/// What the API knows, and how it does what it is asked.
+/// State and behaviour of the mock API.
 #[derive(Default)]
 struct Contract {
     routed_to: Mutex<Option<&'static str>>,
     tasks: Mutex<Vec<(u64, &'static str)>>,
-    /// Answers that come instead of the usual ones, the next one last.
+    /// Responses that override the usual ones, the next one last.
     instead: Mutex<Vec<Said>>,
-    /// Its clock is ahead of what it said first.
+    /// Whether the server's clock has jumped ahead.
     is_ahead: AtomicBool,
 }
 
@@ -89,7 +89,7 @@ impl Contract {
     }
 }
 
-/// What the API says to a call that is not signed as it should be.
+/// Returns the API's error response if the call is not signed correctly.
 fn is_wrong(asked: &Asked, time: u64) -> Option<Said> {
     let refuses = |status, code: &str| Some(says(status, &json!({ "errorCode": code, "message": "no" })));
     if asked.header("x-ovh-application") != "AK" {
@@ -301,7 +301,7 @@ async fn a_service_account_has_a_token_until_shortly_before_its_end() {
         api.routing().await.unwrap();
     }
     assert_eq!(*given.lock().unwrap(), 1);
-    // The second one is not taken: a third is asked for, once.
+    // The second token is rejected, so a third is requested, once.
     *given.lock().unwrap() = 2;
     *life.lock().unwrap() = 30;
     api.routing().await.unwrap();

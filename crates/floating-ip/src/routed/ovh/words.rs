@@ -1,4 +1,4 @@
-//! What the API says, as far as it matters here. Unknown fields are left alone: it gets new ones.
+//! The needed parts of the API's responses. Unknown fields are ignored, because OVH adds new ones.
 
 use serde::Deserialize;
 
@@ -16,7 +16,7 @@ struct RoutedTo {
 }
 
 impl IpView {
-    /// The service to which it is routed; none: it is parked.
+    /// The service that the address is routed to; `None` if it is parked.
     pub(super) fn routed_to(&self) -> Option<&str> {
         self.routed_to.as_ref()?.service_name.as_deref()
     }
@@ -33,17 +33,17 @@ pub(super) struct Task {
 }
 
 impl Task {
-    /// Its number.
+    /// The task ID.
     pub(super) const fn id(&self) -> u64 {
         self.id
     }
 
-    /// Whether nothing more will come of it. What is not known to be an end is none.
+    /// Whether the task has finished. An unknown status counts as unfinished.
     pub(super) fn has_ended(&self) -> bool {
         matches!(&*self.status, "done" | "cancelled" | "customerError" | "ovhError")
     }
 
-    /// Why it came to nothing, if it did.
+    /// Returns the reason if the task failed.
     pub(super) fn trouble(&self) -> Option<String> {
         let comment = self.comment.as_deref().unwrap_or("without a comment");
         (self.has_ended() && self.status != "done").then(|| format!("{}, {comment}", self.status))
@@ -68,7 +68,7 @@ struct Place {
 }
 
 impl Movable {
-    /// Whether it may be moved to a service.
+    /// Whether the address may be moved to this service.
     pub(super) fn allows(&self, service: &str) -> bool {
         let kinds = [
             &self.dedicated_server,
@@ -82,7 +82,7 @@ impl Movable {
     }
 }
 
-/// An error.
+/// The body of an error response.
 #[derive(Debug, Default, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Complaint {
@@ -99,12 +99,12 @@ struct Details {
 }
 
 impl Complaint {
-    /// What it is called.
+    /// The error code.
     pub(super) fn code(&self) -> &str {
         self.error_code.as_deref().unwrap_or_default()
     }
 
-    /// What a person can do about it, where that is known.
+    /// The remedy for the operator, if one is known.
     pub(super) fn remedy(&self) -> Option<String> {
         if let Some(actions) = self.details.as_ref().and_then(|details| details.unauthorized.as_deref()) {
             return Some(format!("allow it in a policy of the service account: {actions}"));
@@ -124,7 +124,7 @@ impl Complaint {
     }
 }
 
-/// `auth.AccessToken`, of the service that gives tokens.
+/// `auth.AccessToken`, returned by the token endpoint.
 #[derive(Deserialize)]
 pub(super) struct AccessToken {
     pub(super) access_token: String,
