@@ -3,13 +3,13 @@
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
 
-/// One thing that must hold.
+/// The result of one check.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Check {
-    /// Its name.
+    /// The check's name.
     pub name: Cow<'static, str>,
-    /// Whether it held.
+    /// Whether the check passed.
     pub holds: bool,
-    /// What was so, in a line.
+    /// One line that describes the result.
     pub line: String,
 }

@@ -1,4 +1,4 @@
-//! The cluster, as a drill uses it: over the public API, like any other caller.
+//! A drill's access to the cluster. It uses the public API like any other caller.
 
 use crate::engine::{ApiError, ClusterApi, ClusterStatus, RedisStatus, WatchItem};
 use crate::live::{LiveCluster, LiveStatus, PlannedMove, RuleSeen};
@@ -14,15 +14,15 @@ use twinsite_model::{
 };
 use twinsite_testbed::layout::Layout;
 
-/// Changes that wait for the drill.
+/// Maximum number of events queued for the drill.
 const QUEUE: usize = 4_096;
 
-/// The API of a demo's cluster.
+/// The cluster's API, as drills use it.
 #[derive(Clone)]
 pub struct DrillApi {
     client: Client,
     nodes: Vec<(NodeName, NodeId)>,
-    /// The address; none for the only one.
+    /// The floating IP; `None` selects the only one.
     ip: Option<FloatingIpName>,
 }
 
@@ -33,13 +33,13 @@ impl DrillApi {
         Self { client, nodes, ip: None }
     }
 
-    /// Of a cluster with this specification, for one of its addresses.
+    /// Wraps a client of a cluster with this specification, for one of its floating IPs.
     pub fn of(client: Client, spec: &ClusterSpec, ip: FloatingIpName) -> Self {
         let nodes = spec.nodes.iter().map(|node| (node.name.clone(), node.id)).collect();
         Self { client, nodes, ip: Some(ip) }
     }
 
-    /// The state and what the leader hears, as of now.
+    /// Fetches the current state and the leader's view of health.
     async fn answer(&self) -> Result<v1::GetStateResponse, ApiError> {
         self.client.state().await.map_err(refused)
     }
@@ -82,7 +82,7 @@ impl DrillApi {
         })
     }
 
-    /// A reason why a switchover to some node would be refused now.
+    /// Returns a reason why a switchover to some node would be refused now, if there is one.
     pub async fn obstacle_to_moves(&self) -> Result<Option<String>, ApiError> {
         let state = self.answer().await?.state.unwrap_or_default();
         if let Some(upstream) =
@@ -96,7 +96,7 @@ impl DrillApi {
         Ok(moving.or_else(|| unfit.find(|why| !why.is_empty())))
     }
 
-    /// The names of the cluster's nodes, for lines that people read.
+    /// Returns the names of the cluster's nodes, for human-readable output.
     pub async fn names(&self) -> twinsite_api::describe::Names {
         let state = self.client.state().await.ok().and_then(|answer| answer.state);
         state.as_ref().map(twinsite_api::describe::Names::of).unwrap_or_default()
@@ -118,7 +118,7 @@ fn refused(error: twinsite_api::ApiError) -> ApiError {
     ApiError { retryable: error.retryable(), forbidden, message: error.message }
 }
 
-/// What no later attempt changes.
+/// Returns an error that a retry cannot fix.
 fn nonsense(message: String) -> ApiError {
     ApiError { message, retryable: false, forbidden: false }
 }

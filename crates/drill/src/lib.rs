@@ -11,7 +11,7 @@ pub mod scenario;
 pub mod standing;
 mod time;
 
-/// Says what cannot be checked here, where `cargo xtask test` finds it for its summary.
+/// Records a check that cannot run here, for the summary of `cargo xtask test`.
 #[cfg(test)]
 pub(crate) fn left_out(what: &str) {
     let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {

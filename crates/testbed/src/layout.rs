@@ -1,15 +1,14 @@
-//! Who lives where in a cluster on one machine.
+//! The placement and addresses of a cluster on one machine.
 //!
-//! On loopback addresses: one block `127.P.0.0/16` for a cluster: the floating address is `127.P.0.10`; site number `s` lives in
-//! `127.P.s.0/24` (node N at `.N`, meeting instance N at `.(10+N)`, Redis at the last site's `.9`); from site `a`,
-//! site `b` is reached at `127.P.(10a+b).0/24`, where the WAN relay listens, and the floating address at
-//! `127.P.(10a).10`. Clients come from
-//! `127.(P+128).0.0/16`.
+//! On loopback addresses, a cluster has one block `127.P.0.0/16`. The floating address is `127.P.0.10`. Site
+//! number `s` uses `127.P.s.0/24`: node N at `.N`, meeting instance N at `.(10+N)`, and Redis at the last
+//! site's `.9`. Site `a` reaches site `b` through the WAN relay at `127.P.(10a+b).0/24`, and the floating
+//! address at `127.P.(10a).10`. Clients use `127.(P+128).0.0/16`.
 //!
-//! In a lab everything has the same places in `10.88.0.0/16`, on a network where all reach all: nothing is dialled through
-//! a relay. Clients come from `10.88.128.0/18`. In a lab of IPv6 alone the places are `fd88::S:H`, and clients come from
-//! `fd88:0:0:1::/64`, which is behind the lab's gateway: a kernel takes packets for a whole network, and answers for its own
-//! addresses only when neighbours ask.
+//! A lab uses the same numbering in `10.88.0.0/16`. All hosts reach each other there without a relay. Clients
+//! use `10.88.128.0/18`. An IPv6 lab uses `fd88::S:H`, and its clients use `fd88:0:0:1::/64`. That network is
+//! behind the lab's gateway, because a kernel accepts packets for a whole network but answers neighbour
+//! solicitations only for its own addresses.
 
 mod spec;
 
@@ -31,7 +30,7 @@ pub const API_PORT: u16 = 7101;
 pub const METRICS_PORT: u16 = 7102;
 /// The port on which nodes and the floating address serve HTTP.
 pub const HTTP_PORT: u16 = 8080;
-/// The same by TLS, where that is spoken.
+/// The HTTPS port, if TLS is enabled.
 pub const HTTPS_PORT: u16 = 8443;
 /// The port of the meeting instances.
 pub const MEETING_PORT: u16 = 3443;
@@ -40,17 +39,17 @@ pub const REDIS_PORT: u16 = 6379;
 /// The port of a Redis that the cluster manages.
 pub const MANAGED_REDIS_PORT: u16 = 6380;
 
-/// The blocks from which a cluster takes its own.
+/// The address blocks that a cluster can claim.
 pub const BLOCKS: std::ops::RangeInclusive<u8> = 64..=119;
-/// The first two numbers of all addresses of a lab.
+/// The first two octets of a lab's addresses.
 const LAB_NETWORK: [u8; 2] = [10, 88];
-/// The first number of all addresses of a lab of IPv6.
+/// The first group of an IPv6 lab's addresses.
 const LAB_NETWORK_V6: u16 = 0xfd88;
-/// The first third number of the clients' addresses in a lab.
+/// The lowest third octet of the clients' addresses in a lab.
 const LAB_CLIENTS: u8 = 128;
-/// The third number of the floating address.
+/// The third octet of the floating address.
 const FLOATING_NETWORK: u8 = 0;
-/// How far the clients' block is from the cluster's.
+/// Offset of the clients' block from the cluster's.
 const CLIENT_BLOCK_OFFSET: u8 = 128;
 
 /// The family of all addresses of a lab.
@@ -64,25 +63,25 @@ pub enum Family {
     Ipv6,
 }
 
-/// What a scenario asks of a cluster. The default is the standard shape: two sites with two proxies and three
-/// meeting instances each, and a witness.
+/// The size and features of a cluster. The default is two sites with two proxies and three meeting instances
+/// each, plus a witness.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Shape {
-    /// Proxy nodes at each of the two sites, 1 or 2 and up to 8.
+    /// Proxy nodes at each of the two sites, 1 to 8.
     pub nodes_per_site: u8,
     /// Meeting instances at each of the two sites, up to 8.
     pub instances_per_site: u8,
     /// Which address the meeting instances announce.
     pub announce: AnnounceMode,
-    /// In a lab: the size in MiB of a file system of its own for the data of each node; none for this machine's.
+    /// Lab only: size in MiB of each node's own data file system. `None` uses this machine's disk.
     pub disk_mib: Option<u32>,
-    /// In a lab: of which family all addresses are. Loopback addresses are of IPv4.
+    /// Lab only: the family of all addresses. Loopback addresses are IPv4.
     pub family: Family,
-    /// Whether the nodes speak TLS too, at ports of its own, with a certificate for `localhost`.
+    /// Whether the nodes also serve TLS on separate ports, with a certificate for `localhost`.
     pub https: bool,
-    /// In a lab: a provider that routes the floating address; none if its holder puts it on its interface.
+    /// Lab only: a provider that routes the floating address. With `None`, the holder adds the address to its interface.
     pub provider: Option<ProviderPlan>,
-    /// Whether the cluster keeps a Redis at each site for meeting servers, with an endpoint on every host of a proxy.
+    /// Whether the cluster manages a Redis at each site for meeting servers, with an endpoint on every proxy's host.
     pub managed_redis: bool,
     /// Kind of the health probe.
     pub probe: ProbeKind,
@@ -104,13 +103,13 @@ impl Default for Shape {
     }
 }
 
-/// On what the cluster's addresses are.
+/// The kind of network that a cluster runs on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Ground {
     /// Loopback addresses of this machine. No privileges are needed.
     #[default]
     Loopback,
-    /// A network of the machine's own, with a namespace for every host.
+    /// A private network on this machine, with a namespace for every host.
     Lab,
 }
 
@@ -119,48 +118,48 @@ pub enum Ground {
 pub enum Store {
     /// A Redis of the cluster's own, started and stopped with it.
     OwnRedis,
-    /// A Redis that runs already; faults are never injected into it.
+    /// An existing Redis. Faults are never injected into it.
     OtherRedis(String),
     /// The table in the replicated state.
     Embedded,
 }
 
-/// A node with its place.
+/// A node with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodePlace {
-    /// Its number.
+    /// The node's ID.
     pub id: NodeId,
-    /// Its name.
+    /// The node's name.
     pub name: NodeName,
-    /// Its site.
+    /// The node's site.
     pub site: SiteName,
-    /// What it is for.
+    /// The node's role.
     pub kind: NodeKind,
-    /// Its own address.
+    /// The node's own address.
     pub ip: IpAddr,
 }
 
-/// A meeting instance with its place.
+/// A meeting instance with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstancePlace {
-    /// Its name.
+    /// The instance's name.
     pub name: UpstreamName,
-    /// Its site.
+    /// The instance's site.
     pub site: SiteName,
-    /// Where it listens.
+    /// The instance's listen address.
     pub address: SocketAddr,
-    /// The node whose host it shares, because its Redis is there; else it has a host of its own.
+    /// The node whose host the instance shares to reach its Redis. `None` if it has its own host.
     pub beside: Option<NodeName>,
 }
 
 /// A whole cluster on one machine.
 #[derive(Debug, Clone)]
 pub struct Layout {
-    /// On what its addresses are.
+    /// The kind of network.
     pub ground: Ground,
-    /// The family of its addresses.
+    /// The address family.
     pub family: Family,
-    /// The second number of the cluster's addresses.
+    /// The second octet of the cluster's addresses.
     pub block: u8,
     /// The cluster's name.
     pub cluster: ClusterName,
@@ -180,17 +179,17 @@ pub struct Layout {
     pub store: Store,
     /// Which address the meeting instances announce.
     pub announce: AnnounceMode,
-    /// The folder of the certificate for clients, `tls.pem` and `tls.key`; none if no TLS is spoken.
+    /// The folder with the client-facing certificate, `tls.pem` and `tls.key`. `None` without TLS.
     pub https: Option<PathBuf>,
-    /// Whose API moves the floating address, if a provider routes it.
+    /// The provider API that moves the floating address, if a provider routes it.
     pub provider: Option<Api>,
-    /// Whether the cluster keeps a Redis at each site for meeting servers.
+    /// Whether the cluster manages a Redis at each site for meeting servers.
     pub managed_redis: bool,
     /// Kind of the health probe.
     pub probe: ProbeKind,
 }
 
-/// The floating address if a provider routes it: of no network that the hosts are in.
+/// The floating address if a provider routes it. It is outside the hosts' networks.
 const ROUTED: IpAddr = IpAddr::V4(Ipv4Addr::new(198, 51, 100, 10));
 
 /// The names of the sites; the last is the witness.
@@ -207,7 +206,7 @@ impl Layout {
         Self::on(Ground::Loopback, block, profile, shape, store)
     }
 
-    /// The standard cluster. In a lab the block is only a part of its name.
+    /// Returns the standard cluster. In a lab the block only appears in the cluster's name.
     pub fn on(ground: Ground, block: u8, profile: Profile, shape: &Shape, store: Store) -> Self {
         let family = match ground {
             Ground::Loopback => Family::Ipv4,
@@ -257,7 +256,7 @@ impl Layout {
             floating: SocketAddr::new(floating, HTTP_PORT),
             store,
             announce: shape.announce,
-            https: None, // nobody has made a certificate yet
+            https: None, // no certificate exists yet
             provider,
             managed_redis: shape.managed_redis,
             probe: shape.probe,
@@ -284,12 +283,12 @@ impl Layout {
         self.sites.iter().filter(|site| self.instances_at(site).next().is_some())
     }
 
-    /// Where the clients' HTTP goes on a node's own address.
+    /// Returns the HTTP listener on a node's own address.
     pub fn own_http(&self, node: &NodePlace) -> SocketAddr {
         SocketAddr::new(node.ip, HTTP_PORT)
     }
 
-    /// Where a node's API answers.
+    /// Returns the address of a node's API.
     pub fn api(&self, node: &NodePlace) -> SocketAddr {
         SocketAddr::new(node.ip, API_PORT)
     }
@@ -299,7 +298,7 @@ impl Layout {
         self.address(self.site_number(site), 100)
     }
 
-    /// What the instances of `site` should announce while `owner_site` holds the floating address.
+    /// Returns the address that the instances of `site` should announce while `owner_site` holds the floating address.
     pub fn announced(&self, site: &SiteName, owner_site: Option<&SiteName>) -> IpAddr {
         match self.announce {
             AnnounceMode::Floating if owner_site == Some(site) => self.floating.ip(),
@@ -321,7 +320,7 @@ impl Layout {
         }
     }
 
-    /// Where all clients of a lab come from.
+    /// Returns the network of a lab's clients.
     pub(crate) fn client_network(&self) -> String {
         match self.family {
             Family::Ipv4 => format!("{}/18", self.address(LAB_CLIENTS, 0)),
@@ -329,7 +328,7 @@ impl Layout {
         }
     }
 
-    /// How many bits of an address of a lab are the network's.
+    /// Returns the prefix length of a lab's network.
     pub(crate) fn network_bits(&self) -> u8 {
         match self.family {
             Family::Ipv4 => 16,
@@ -351,7 +350,7 @@ impl Layout {
         SocketAddr::new(self.address(self.sites.len() as u8, 9), REDIS_PORT)
     }
 
-    /// The nodes beside which runs a Redis that the cluster manages, the first of each site, and where it listens.
+    /// Returns the node and listen address of each managed Redis. It runs on the first node of each site.
     pub fn managed_servers(&self) -> impl Iterator<Item = (&NodePlace, SocketAddr)> {
         let sites = self.serving_sites().filter(|_| self.managed_redis);
         let first = sites.filter_map(|site| self.nodes_at(site).next());
@@ -403,7 +402,7 @@ impl Layout {
         to_others.chain([to_floating]).collect()
     }
 
-    /// The floating address as the nodes of each site dial it, wherever it is.
+    /// Returns the address through which each site's nodes reach the floating address, wherever it is held.
     pub fn floating_passages(&self) -> Vec<FloatingPassage> {
         let (Ground::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip()) else {
             return Vec::new();
@@ -417,7 +416,7 @@ impl Layout {
         passages.collect()
     }
 
-    /// An address of site `to` as the nodes of site `from` dial it.
+    /// Returns the address that nodes of site `from` dial to reach `address` at site `to`.
     pub fn seen_from(&self, from: &SiteName, to: &SiteName, address: SocketAddr) -> SocketAddr {
         match address.ip() {
             IpAddr::V4(ip) if from != to && self.ground == Ground::Loopback => {
@@ -472,13 +471,13 @@ impl Layout {
         seen
     }
 
-    /// Each node's number by name, as answers and tokens name them.
+    /// Returns each node's site, by node name.
     pub fn sites_by_node(&self) -> BTreeMap<NodeName, SiteName> {
         self.nodes.iter().map(|node| (node.name.clone(), node.site.clone())).collect()
     }
 }
 
-/// An address and no other one, as `ip` writes it.
+/// Formats an address as a host prefix for `ip`.
 pub(crate) fn alone(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }

@@ -10,7 +10,7 @@ pub mod provider;
 pub mod provider_plan;
 pub mod wan;
 
-/// Says what cannot be checked here, where `cargo xtask test` finds it for its summary.
+/// Records a check that cannot run here, for the summary of `cargo xtask test`.
 #[cfg(test)]
 pub(crate) fn left_out(what: &str) {
     let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {

@@ -1,5 +1,5 @@
-//! The provider that routes the floating address of a lab: a simulated one, where the clients are. Every host that may own the
-//! address has it all the time, and clients reach the one to which the provider routes it.
+//! A simulated provider that routes the floating address of a lab. It runs in the clients' namespace. Every
+//! host that may own the address always has it, and clients reach the host to which the provider routes it.
 
 use crate::lab::Lab;
 use crate::layout::{Layout, NodePlace};
@@ -13,39 +13,39 @@ use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
 use twinsite_provider_simulator::{Address, Config, PORT, Provider as Api, Server, Simulator, StartError};
 
-/// Why it does not do what a drill asks of it.
+/// An error of the simulated provider.
 #[derive(Debug, thiserror::Error)]
 pub enum ProviderError {
-    /// It cannot be started.
+    /// The provider cannot be started.
     #[error("the simulated provider cannot start: {0}")]
     Start(#[from] StartError),
-    /// A name is none that it knows; a defect of this program.
+    /// A name is invalid, which is a bug in this program.
     #[error("the simulated provider cannot start: {0}")]
     Name(String),
-    /// It knows no such trouble.
+    /// The provider does not support this fault.
     #[error("the simulated provider: {0}")]
     Trouble(String),
 }
 
-/// How nodes call it.
+/// The settings and credentials with which nodes call the provider.
 pub(crate) struct Access {
     /// The section of `node.toml`.
     pub(crate) section: &'static str,
-    /// What it says. Files are in the folder [`Access::FOLDER`] beside the node's own.
+    /// The section's keys. Files are in the folder [`Access::FOLDER`], next to the node's own folder.
     pub(crate) keys: BTreeMap<&'static str, String>,
     /// The files.
     pub(crate) files: Vec<(&'static str, String)>,
 }
 
 impl Access {
-    /// The folder of its files.
+    /// The folder of the provider's files.
     pub(crate) const FOLDER: &'static str = "provider";
 }
 
-/// The provider, at work.
+/// The running simulated provider.
 pub struct Provider {
     simulator: Simulator,
-    /// Troubles with higher numbers are a drill's.
+    /// The highest number of a permanent fault. Faults with higher numbers belong to a drill.
     usual_troubles: u64,
     nodes: BTreeMap<ServerName, NodeName>,
 }
@@ -57,7 +57,7 @@ impl fmt::Debug for Provider {
 }
 
 impl Provider {
-    /// Starts it, and routes the address to the first host.
+    /// Starts the provider and routes the address to the first host.
     pub async fn start(plan: &ProviderPlan, layout: &Layout, lab: &Lab) -> Result<Self, ProviderError> {
         let wrong = |error: &dyn fmt::Display| ProviderError::Name(error.to_string());
         let owners: Vec<_> = layout.nodes.iter().filter(|node| node.kind.may_own()).collect();
@@ -87,7 +87,7 @@ impl Provider {
         Ok(Self { simulator, usual_troubles, nodes })
     }
 
-    /// How nodes call it.
+    /// Returns the settings and credentials with which nodes call the provider.
     pub(crate) fn access(&self) -> Access {
         let config = self.simulator.config();
         let mut keys = BTreeMap::from([
@@ -116,21 +116,21 @@ impl Provider {
         Access { section: self.simulator.provider().as_str(), keys, files }
     }
 
-    /// Something goes wrong from now on.
+    /// Injects a fault.
     pub fn trouble(&self, trouble: &Trouble) -> Result<(), ProviderError> {
         self.simulator.trouble(trouble.0.clone()).map(drop).map_err(ProviderError::Trouble)
     }
 
-    /// Ends what a drill has made go wrong.
+    /// Clears the faults that a drill has injected.
     pub fn mend(&self) {
         let troubles = self.simulator.view().troubles;
         for trouble in troubles.iter().filter(|trouble| trouble.number > self.usual_troubles) {
-            // It may have ended by itself meanwhile.
+            // The fault may have expired meanwhile.
             drop(self.simulator.heal(Some(trouble.number)));
         }
     }
 
-    /// Whether the address is routed to this node, and nothing is under way that would change it.
+    /// Whether the address is routed to this node and no route change is pending.
     pub fn is_settled_at(&self, node: &NodeName) -> bool {
         self.simulator.view().addresses.iter().all(|address| {
             !address.is_busy
@@ -138,13 +138,13 @@ impl Provider {
         })
     }
 
-    /// For how much of a time it was at work on a move.
+    /// Returns how much of a period the provider spent on moves.
     pub fn worked_in(&self, period: Period) -> Duration {
         covered(&self.simulator.work(), period)
     }
 }
 
-/// The part of a period that is covered by others, which begin in their order and may overlap.
+/// Returns how much of a period the intervals in `work` cover. They are sorted by start and may overlap.
 fn covered(work: &[(std::time::Instant, Option<std::time::Instant>)], period: Period) -> Duration {
     let (mut covered, mut until) = (Duration::ZERO, period.from);
     for (from, to) in work {
@@ -155,7 +155,7 @@ fn covered(work: &[(std::time::Instant, Option<std::time::Instant>)], period: Pe
     covered
 }
 
-/// What a provider calls the server of a node.
+/// Returns the provider's name for a node's server.
 #[allow(clippy::expect_used)] // built from a node's name or address
 pub(crate) fn server_name(api: Api, node: &NodePlace) -> ServerName {
     let name = match api {

@@ -4,21 +4,21 @@ use serde::Deserialize;
 use std::fmt;
 use twinsite_provider_simulator::{Provider as Api, Scheduled, TimeScale};
 
-/// What a scenario says of it.
+/// The settings of the simulated provider.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ProviderPlan {
-    /// Whose API it has.
+    /// The provider API to simulate.
     pub api: Api,
-    /// How much faster than true time its clock runs: moves of 20 to 90 s take 1 to 4.5 s if it is 20.
+    /// Speed of the provider's clock relative to real time. At 20, moves of 20 to 90 s take 1 to 4.5 s.
     #[serde(default)]
     pub time_scale: TimeScale,
-    /// What is wrong with it all the time.
+    /// Faults that are always active.
     #[serde(default)]
     pub troubles: Vec<Trouble>,
 }
 
-/// Something that goes wrong, in the words of `twinsite simulate-provider trouble`.
+/// A provider fault, in the syntax of `twinsite simulate-provider trouble`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct Trouble(pub(crate) Scheduled);

@@ -1,8 +1,8 @@
-//! Who runs a drill: one at a time for each archive, found and asked to end by others.
+//! The lock that allows one drill per archive. Other processes use it to find the drill and to abort it.
 //!
-//! The claim is a lock on a file, which the kernel takes from whoever dies. What is in the file is for people, and for
-//! those who want the drill to end: they leave a file with the runner's number and start time as its name, which the
-//! runner looks for.
+//! The claim is a file lock, so the kernel releases it when the process dies. The file names the runner. To
+//! request an abort, a process creates a file named after the runner's PID and start time. The runner polls
+//! for that file.
 
 use super::{Archive, ArchiveError};
 use serde::{Deserialize, Serialize};
@@ -13,19 +13,19 @@ use twinsite_testbed::lab::life::Life;
 
 const LOCK: &str = "running.json";
 const ABORT: &str = ".abort-";
-/// What is noted of a running drill is far shorter.
+/// Size limit for reading the lock file. Its real content is far shorter.
 const RUNNING_BYTES_MAX: u64 = 4 * 1024;
 
-/// A drill that runs.
+/// A running drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Running {
-    /// The process.
+    /// The process that runs the drill.
     pub life: Life,
     /// The scenario's name.
     pub scenario: String,
 }
 
-/// The right to run a drill, until it is dropped.
+/// The exclusive right to run a drill. Released on drop.
 #[derive(Debug)]
 pub struct Claim {
     lock: File,
@@ -43,7 +43,7 @@ impl Archive {
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
-                // One that has the lock and has noted nothing yet, or no more, is just beginning or ending.
+                // The lock file is empty while its holder is starting or finishing.
                 let unknown = || Running { life: Life { pid: 0, started: 0 }, scenario: "?".to_owned() };
                 return Err(ArchiveError::Taken { running: noted(&path).unwrap_or_else(unknown) });
             }
@@ -57,12 +57,12 @@ impl Archive {
         Ok(Claim { lock, abort: self.wish(life) })
     }
 
-    /// The drill that runs, if one does.
+    /// Returns the running drill, if any.
     pub fn running(&self) -> Option<Running> {
         noted(&self.root().join(LOCK)).filter(|running| running.life.goes_on())
     }
 
-    /// Asks a running drill to end and to go its way back. Asking twice is asking once.
+    /// Requests that a running drill aborts and restores the cluster. Idempotent.
     pub fn ask_to_abort(&self, running: &Running) -> Result<(), ArchiveError> {
         let path = self.wish(running.life);
         let left = File::options().create(true).truncate(false).write(true).open(&path);
@@ -73,7 +73,7 @@ impl Archive {
         self.root().join(format!("{ABORT}{}-{}", life.pid, life.started))
     }
 
-    /// Removes what was wished of drills that have ended. It is never taken for a wish to another one.
+    /// Removes abort requests for drills that have ended. A leftover request never applies to another drill.
     fn forget_wishes(&self) {
         for entry in fs::read_dir(self.root()).into_iter().flatten().flatten() {
             if entry.file_name().to_str().is_some_and(|name| name.starts_with(ABORT)) {
@@ -84,7 +84,7 @@ impl Archive {
 }
 
 impl Claim {
-    /// Whether somebody wants this drill to end.
+    /// Whether an abort of this drill was requested.
     pub fn abort_is_wanted(&self) -> bool {
         self.abort.exists()
     }
@@ -92,7 +92,7 @@ impl Claim {
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // The file stays: were it removed, two could hold locks on two files of the same name.
+        // Keep the file. If it were removed, two processes could lock different files with the same name.
         let forgotten = self.lock.seek(SeekFrom::Start(0)).and_then(|_| self.lock.set_len(0));
         if let Err(error) = forgotten {
             tracing::warn!(%error, "the end of the drill cannot be noted in its archive");

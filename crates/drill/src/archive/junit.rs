@@ -1,27 +1,27 @@
-//! A report as JUnit XML: a test suite for the drill, a test case for each thing that must hold.
+//! A report as JUnit XML: one test suite for the drill, one test case per check.
 
 use super::markup::Escaped;
 use super::utc;
 use crate::engine::{Report, RunReport, Verdict};
 use std::fmt::Write as _;
 
-/// One thing that must hold.
+/// One check, as a test case.
 struct Case {
     name: String,
     seconds: f64,
     end: End,
 }
 
-/// How it ended.
+/// The outcome of a test case.
 enum End {
     Passed,
-    /// With what was wrong.
+    /// Holds the failure message.
     Failed(String),
-    /// With why nobody can say.
+    /// Holds the reason why the case was not evaluated.
     Skipped(String),
 }
 
-/// The report as JUnit XML. A case has failed if and only if the drill did not pass.
+/// Renders the report as JUnit XML. Some case fails if and only if the drill did not pass.
 pub fn junit(report: &Report) -> String {
     let cases = cases(report);
     let failures = cases.iter().filter(|case| matches!(case.end, End::Failed(_))).count();
@@ -130,7 +130,7 @@ fn cases(report: &Report) -> Vec<Case> {
     cases
 }
 
-/// The steps with the way back, and each expectation.
+/// Returns one case for the steps and the return phase, and one per expectation.
 fn of_run(run: &RunReport) -> Vec<Case> {
     let unexpected: Vec<_> = run.expectations.iter().filter(|check| !check.holds).collect();
     let is_expectation = |line: &&String| unexpected.iter().any(|check| check.line == **line);

@@ -1,8 +1,8 @@
-//! Text inside XML and HTML.
+//! Escaping for XML and HTML.
 
 use std::fmt;
 
-/// Text that is nothing but text wherever it is put: between tags, and between quotes.
+/// Displays text escaped, so that it is safe between tags and in quoted attributes.
 pub(super) struct Escaped<T>(pub(super) T);
 
 impl<T: AsRef<str>> fmt::Display for Escaped<T> {
@@ -16,7 +16,7 @@ impl<T: AsRef<str>> fmt::Display for Escaped<T> {
                 '"' => f.write_str("&quot;")?,
                 '\'' => f.write_str("&#39;")?,
                 '\t' | '\n' => f.write_char(c)?,
-                // XML has no way to write these.
+                // XML cannot represent these characters.
                 '\u{fffe}' | '\u{ffff}' => f.write_char('\u{fffd}')?,
                 c if c.is_control() => f.write_char('\u{fffd}')?,
                 c => f.write_char(c)?,

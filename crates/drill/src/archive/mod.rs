@@ -1,8 +1,9 @@
-//! Reports as files: a folder for each drill, with the report as JSON, as JUnit XML and as a page, and the scenario; what
-//! the nodes and guardians wrote last too, if it failed.
+//! Stores reports as files, one folder per drill. A folder holds the scenario and the report as JSON, JUnit
+//! XML and HTML. For a failed drill it also holds the last log output of nodes and guardians.
 //!
-//! A report is written under another name and renamed, so that it is there whole or not at all. The newest
-//! [`ENTRIES_MAX`] are kept. Who runs a drill holds the archive's [`Claim`], by which it is found and can be aborted.
+//! A report is written under a temporary name and then renamed, so it is never partly visible. The newest
+//! [`ENTRIES_MAX`] reports are kept. The runner of a drill holds the archive's [`Claim`], through which other
+//! processes find and abort the drill.
 
 mod claim;
 mod junit;
@@ -29,62 +30,62 @@ use twinsite_testbed::lab::life::Life;
 pub const ENTRIES_MAX: usize = 200;
 /// The longest report that is read or written, in bytes.
 pub const REPORT_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The file with the page, for those who look.
+/// File name of the HTML report.
 pub const PAGE: &str = "report.html";
 const JSON: &str = "report.json";
 const JUNIT: &str = "report.xml";
 const SCENARIO: &str = "scenario.toml";
 const LOGS: &str = "logs";
-/// What is not whole yet has this at the beginning of its name, then whose it is.
+/// Name prefix of an unfinished entry. The writer's PID and start time follow it.
 const NEW: &str = ".new-";
-/// As much of a scenario's name as goes into that of an entry.
+/// Maximum length of the scenario name within an entry's name.
 const NAME_MAX: usize = 64;
-/// Drills of one name that begin in the same second.
+/// Maximum number of drills with the same name that start in the same second.
 const SAME_SECOND_MAX: u32 = 99;
-/// The last second that has a year of four digits, in milliseconds since 1970.
+/// The last second with a four-digit year, in milliseconds since 1970.
 const LAST_MS: u64 = 253_402_300_799_000;
 
-/// Why a report cannot be kept, found or read.
+/// An error in storing, finding or reading a report.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
-    /// The system refused.
+    /// A file operation failed.
     #[error("archive of drills: {}: {source}; --reports DIR or TWINSITE_REPORTS names another folder", path.display())]
     Io {
-        /// What.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// There is no such report.
     #[error("there is no report `{id}` in {}; `twinsite drill history` lists them", root.display())]
     Unknown {
-        /// What was asked for.
+        /// The requested report ID.
         id: String,
-        /// Where.
+        /// The archive's folder.
         root: PathBuf,
     },
-    /// There is no report.
+    /// The archive has no reports.
     #[error("there is no report in {} yet; `twinsite drill run` makes one", root.display())]
     Empty {
-        /// Where.
+        /// The archive's folder.
         root: PathBuf,
     },
-    /// A report cannot be understood.
+    /// A report cannot be read or parsed.
     #[error("{}: {problem}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// Somebody runs a drill.
+    /// Another drill is running.
     #[error(
         "a drill runs already: `{}`, process {}; wait for its end, or end it with `twinsite drill abort`",
         running.scenario,
         running.life.pid
     )]
     Taken {
-        /// Which.
+        /// The running drill.
         running: Running,
     },
 }
@@ -92,11 +93,11 @@ pub enum ArchiveError {
 /// A report in the archive.
 #[derive(Debug)]
 pub struct Entry {
-    /// Its name: when it began, in UTC, and the scenario's name.
+    /// The entry's name: the start time in UTC and the scenario's name.
     pub id: String,
-    /// Its folder.
+    /// The entry's folder.
     pub folder: PathBuf,
-    /// What is in it, or why that cannot be read.
+    /// The report, or the error from reading it.
     pub report: Result<Report, ArchiveError>,
 }
 
@@ -107,17 +108,18 @@ pub struct Archive {
 }
 
 impl Archive {
-    /// The archive in this folder, which need not be there yet.
+    /// Returns the archive in this folder. The folder need not exist yet.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Where it is.
+    /// Returns the archive's folder.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// Keeps a report, with the text of its scenario if there is one, and says in which folder. The oldest beyond the bound go.
+    /// Stores a report and the scenario's text, if given. Returns the new folder. Removes the oldest entries
+    /// beyond the limit.
     pub fn keep(&self, report: &Report, scenario: Option<&str>) -> Result<PathBuf, ArchiveError> {
         self.make_root()?;
         self.forget_unfinished();
@@ -138,7 +140,7 @@ impl Archive {
         });
         let kept = written.and_then(|()| self.name(&new, report));
         if kept.is_err() {
-            // What is left of it goes with the next one.
+            // If this fails, the next call removes the leftovers.
             fs::remove_dir_all(&new).ok();
         }
         let kept = kept.map_err(|error| failed(&new, error))?;
@@ -146,7 +148,7 @@ impl Archive {
         Ok(kept)
     }
 
-    /// Gives a whole entry its name.
+    /// Renames a finished entry to its final name.
     fn name(&self, new: &Path, report: &Report) -> io::Result<PathBuf> {
         let id = id(report);
         for number in 1..=SAME_SECOND_MAX {
@@ -163,7 +165,7 @@ impl Archive {
         Err(io::Error::other("too many drills in one second"))
     }
 
-    /// Every report, the oldest first. One that cannot be read is among them, with the reason.
+    /// Returns all entries, oldest first. An unreadable report is included with its error.
     pub fn entries(&self) -> Result<Vec<Entry>, ArchiveError> {
         let entry = |id: String| {
             let folder = self.root.join(&id);
@@ -173,11 +175,11 @@ impl Archive {
         Ok(self.ids()?.into_iter().map(entry).collect())
     }
 
-    /// The report of this name, or the newest one.
+    /// Returns the report with this ID, or the newest one.
     pub fn find(&self, id: Option<&str>) -> Result<(String, Report), ArchiveError> {
         let ids = self.ids()?;
         let id = match id {
-            // Only what is listed is opened, whatever was typed.
+            // Open only listed entries, so that user input never becomes a path.
             Some(wanted) => ids
                 .into_iter()
                 .find(|id| id == wanted)
@@ -188,7 +190,7 @@ impl Archive {
         Ok((id, report))
     }
 
-    /// The names of all entries, the oldest first.
+    /// Returns the names of all entries, oldest first.
     fn ids(&self) -> Result<Vec<String>, ArchiveError> {
         let failed = |source| ArchiveError::Io { path: self.root.clone(), source };
         let entries = match fs::read_dir(&self.root) {
@@ -205,7 +207,7 @@ impl Archive {
         Ok(ids)
     }
 
-    /// Removes the oldest beyond the bound, and nothing that is not named as entries are.
+    /// Removes the oldest entries beyond the limit. Leaves folders with other names alone.
     fn prune(&self) -> Result<(), ArchiveError> {
         let ids = self.ids()?;
         for id in ids.iter().take(ids.len().saturating_sub(ENTRIES_MAX)) {
@@ -220,7 +222,7 @@ impl Archive {
         Ok(())
     }
 
-    /// Removes what killed processes had begun to write. That this fails now is no reason to keep nothing.
+    /// Removes unfinished entries of killed processes. Ignores errors, so that the new report is still stored.
     fn forget_unfinished(&self) {
         let Ok(entries) = fs::read_dir(&self.root) else { return };
         for entry in entries.flatten() {
@@ -240,7 +242,7 @@ impl Archive {
     }
 }
 
-/// Reads a report, if it is one that this program understands.
+/// Reads a report. Fails if this program does not support its version.
 pub fn read(path: &Path) -> Result<Report, ArchiveError> {
     #[derive(Deserialize)]
     struct Head {
@@ -264,7 +266,7 @@ pub fn read(path: &Path) -> Result<Report, ArchiveError> {
     serde_json::from_slice(&json).map_err(is_none)
 }
 
-/// `logs/1/node-gra-1.log`: of each run that has some.
+/// Writes the logs of each run that has any, for example to `logs/1/node-gra-1.log`.
 fn write_logs(folder: &Path, report: &Report) -> io::Result<()> {
     for run in report.runs.iter().filter(|run| !run.logs.is_empty()) {
         let folder = folder.join(run.run.to_string());
@@ -282,7 +284,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// `20261128T104421Z-site-loss`.
+/// Returns the entry's name, for example `20261128T104421Z-site-loss`.
 fn id(report: &Report) -> String {
     let moment: String = utc(report.began_ms).chars().filter(|c| !matches!(c, '-' | ':')).collect();
     let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
@@ -290,7 +292,7 @@ fn id(report: &Report) -> String {
     format!("{moment}-{name}")
 }
 
-/// Whether a name is that of an entry.
+/// Whether `name` has the form of an entry's name.
 fn is_id(name: &str) -> bool {
     let Some((moment, scenario)) = name.split_once('-') else { return false };
     let digits = |part: &str, count| part.len() == count && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -302,13 +304,13 @@ fn is_id(name: &str) -> bool {
     is_moment && !scenario.is_empty() && scenario.bytes().all(is_plain)
 }
 
-/// `PID-STARTED`, as it is in names of files.
+/// Parses the `PID-STARTED` part of a file name.
 fn life_of(text: &str) -> Option<Life> {
     let (pid, started) = text.split_once('-')?;
     Some(Life { pid: pid.parse().ok()?, started: started.parse().ok()? })
 }
 
-/// A moment in UTC, to the second: `2026-11-28T10:44:21Z`.
+/// Formats a time in UTC, to the second: `2026-11-28T10:44:21Z`.
 pub fn utc(unix_ms: u64) -> String {
     let since = Duration::from_millis(unix_ms.min(LAST_MS));
     humantime::format_rfc3339_seconds(UNIX_EPOCH + since).to_string()

@@ -1,4 +1,4 @@
-//! A report as one page that needs nothing else: no other file, no network, no script.
+//! Renders a report as a self-contained HTML page, without other files, network access or scripts.
 
 use super::markup::Escaped;
 use super::picture::{draw, windows};
@@ -7,12 +7,12 @@ use super::utc;
 use crate::engine::{CountReport, LimitReport, Origin, Report, RunReport, Verdict};
 use std::fmt::Write as _;
 
-/// Runs that are drawn each on their own; the table has all.
+/// Maximum number of runs with their own chart. The table lists all runs.
 const DRAWN_MAX: usize = 50;
-/// Lines of what happened that the page has room for, of each run.
+/// Maximum number of timeline lines shown per run.
 const LINES_MAX: usize = 5_000;
 
-/// The report as a page of HTML. Everything from the report is text in it.
+/// Renders the report as an HTML page. All text from the report is escaped.
 pub fn page(report: &Report) -> String {
     let mut html = format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -46,7 +46,7 @@ pub fn page(report: &Report) -> String {
     html
 }
 
-/// The run that is shown first: of those that went wrong, or of all, the one with the longest gap.
+/// Returns the run to show first: the one with the longest gap, preferring failed runs.
 fn chosen(report: &Report) -> Option<&RunReport> {
     let gap = |run: &&RunReport| (!run.broken.is_empty(), run.gap_ms.http, std::cmp::Reverse(run.run));
     report.runs.iter().max_by_key(gap)
@@ -78,7 +78,7 @@ fn head(html: &mut String, report: &Report) {
     );
 }
 
-/// The numbers that are looked for first.
+/// Writes the headline figures.
 fn cards(html: &mut String, report: &Report) {
     html.push_str("<div class=\"cards\">\n");
     let gap = |what: &str, gap: fn(&RunReport) -> Option<u64>| {
@@ -143,7 +143,7 @@ fn broken(html: &mut String, report: &Report) {
     html.push_str("</ul>\n</section>\n");
 }
 
-/// The pictures: of the chosen run at once, of the others when they are asked for.
+/// Writes the charts. The chosen run is expanded, and the others are collapsed.
 fn drawn(html: &mut String, report: &Report) {
     let Some(first) = chosen(report) else {
         if report.verdict == Verdict::Aborted {
@@ -297,7 +297,7 @@ fn runs(html: &mut String, report: &Report) {
     html.push_str("</table>\n</section>\n");
 }
 
-/// What clients of each kind had, in numbers.
+/// Writes the request counts for each kind of client.
 fn clients(html: &mut String, run: &RunReport) {
     let _ = writeln!(
         html,

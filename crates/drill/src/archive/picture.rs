@@ -1,53 +1,53 @@
-//! A run drawn to scale: lanes under each other, time from left to right, as SVG for the page.
+//! Draws a run to scale as SVG: stacked lanes, with time from left to right.
 
 use super::markup::Escaped;
 use super::scale::{Scale, duration, moment};
 use crate::engine::{GapSpan, Origin, RunReport, TimelineEntry};
 use std::fmt::Write as _;
 
-/// The whole drawing.
+/// Width of the whole drawing.
 const WIDTH: f64 = 1_120.0;
-/// Where time begins and ends.
+/// Horizontal start and end of the time axis.
 const LEFT: f64 = 225.0;
 const RIGHT: f64 = 1_100.0;
 /// The height of the axis, above and below.
 const AXIS: f64 = 22.0;
 /// The height of one row of a lane.
 const ROW: f64 = 18.0;
-/// The height of a bar in it.
+/// The height of a bar in a row.
 const BAR: f64 = 10.0;
 /// The space between lanes.
 const SPACE: f64 = 12.0;
-/// The width of a letter in labels, about.
+/// Approximate width of a letter in a label.
 const LETTER: f64 = 5.7;
-/// Letters of a label.
+/// Maximum number of characters in a label.
 const LABEL_MAX: usize = 58;
-/// Rows of labels in a lane.
+/// Maximum number of label rows in a lane.
 const LABEL_ROWS: usize = 4;
-/// Marks and bars that are drawn of one lane; the table and the JSON have all.
+/// Maximum number of marks and bars per lane. The table and the JSON have all of them.
 const DRAWN_MAX: usize = 2_000;
 /// The names of the phases, in their order.
 const PHASES: [&str; 7] = ["detect", "drain", "fence", "move", "observe", "announce", "verify"];
-/// What is shown before the first step, in milliseconds, at least.
+/// Minimum time shown before the first step, in milliseconds.
 const BEFORE_MS: i64 = 250;
-/// A close-up is worth its place when it is of so much of the whole, at most.
+/// A close-up is drawn only if it covers less than this share of the run.
 const CLOSE_UP: f64 = 0.6;
 
-/// What of a run is drawn.
+/// The time range that a chart shows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Window {
     pub(super) from_ms: i64,
     pub(super) to_ms: i64,
 }
 
-/// The whole run, and if its moves are a small part of it a window of these alone.
+/// Returns the window of the whole run, and a close-up of the moves if they are a small part of it.
 pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     let spans = &run.spans;
     let last = run.timeline.iter().map(|entry| entry.at_ms).max().unwrap_or_default();
     let to_ms = spans.observed_ms.max(if spans.observed_ms > 0 { 0 } else { last }).max(1);
     let whole = Window { from_ms: -(to_ms / 20).max(BEFORE_MS), to_ms };
     let phases = spans.phases.iter().map(|phase| phase.to_ms);
-    // Without a move there is nothing that the pauses between answers say.
+    // Without a move, the pauses between responses are not worth a close-up.
     let gaps = spans.gaps.iter().map(|gap| gap.to_ms).filter(|_| !spans.phases.is_empty());
     let Some(end) = phases.chain(gaps).max() else { return (whole, None) };
     let margin = (end / 6).max(20);
@@ -57,7 +57,7 @@ pub(super) fn windows(run: &RunReport) -> (Window, Option<Window>) {
     (whole, (length(close) < CLOSE_UP * length(whole)).then_some(close))
 }
 
-/// The gap that the report's number is of: where hosts are asked, that of new connections.
+/// Returns the gap that the report gives as its HTTP gap. In a lab this is the gap of new connections.
 pub(super) fn main_gap(run: &RunReport, origin: Origin) -> Option<&GapSpan> {
     let length = |gap: &&GapSpan| gap.to_ms.saturating_sub(gap.from_ms);
     let http = run.spans.gaps.iter().filter(|gap| gap.clients != "WebSocket");
@@ -99,7 +99,7 @@ struct Drawing {
 }
 
 impl Drawing {
-    /// The axis above and below, the first step, and the gap through all lanes.
+    /// Draws both axes, the line of the first step, and the gap band across all lanes.
     fn background(&self, svg: &mut String, gap: Option<&GapSpan>, bottom: f64) {
         let top = AXIS;
         let height = bottom - top;
@@ -131,7 +131,7 @@ impl Drawing {
         }
     }
 
-    /// A new lane with its name; says where its first row is.
+    /// Starts a named lane. Returns the position of its first row.
     fn lane(&mut self, name: &str) -> f64 {
         let y = self.y;
         let _ = writeln!(
@@ -169,7 +169,7 @@ impl Drawing {
         );
     }
 
-    /// A word beside a bar, on the side where there is room.
+    /// Draws a label next to a bar, on the side that has room.
     fn beside(&mut self, y: f64, (from, to): (f64, f64), text: &str) {
         let needs = text.len() as f64 * LETTER + 10.0;
         let (x, anchor) = if to + needs < RIGHT { (to + 5.0, "start") } else { (from - 5.0, "end") };
@@ -181,7 +181,7 @@ impl Drawing {
         );
     }
 
-    /// What one source says, each a mark with its words as far as there is room.
+    /// Draws the events of one source as marks, with labels where they fit.
     fn events(&mut self, run: &RunReport, source: &str, name: &str, class: &str) {
         let entries: Vec<_> = run
             .timeline
@@ -195,7 +195,7 @@ impl Drawing {
         let top = self.lane(name);
         let places = places(&entries, &self.scale);
         let rows = places.iter().flatten().map(|place| place.row + 1).max().unwrap_or(1);
-        // Those without words have the lower edge for themselves.
+        // Unlabelled marks get their own strip at the lower edge.
         let edge = if places.iter().any(Option::is_none) { ROW / 2.0 } else { 0.0 };
         let bottom = top + ROW * rows as f64 + edge;
         for (entry, place) in entries.iter().zip(&places) {
@@ -269,7 +269,7 @@ impl Drawing {
         self.close(run.spans.gaps.len().min(8));
     }
 
-    /// One row for each host that was asked, or else for each node that clients heard of.
+    /// Draws one row per probed host or, without probes, per node that responded to clients.
     fn answers(&mut self, run: &RunReport) {
         let (name, rows): (_, Vec<_>) = if let Some(answering) = &run.answering {
             let hosts = answering.hosts.iter().map(|host| (host.node.as_str(), &host.answered));
@@ -300,7 +300,7 @@ impl Drawing {
     }
 }
 
-/// Where a label is.
+/// Position and text of a label.
 #[derive(Debug, PartialEq)]
 struct Place {
     row: usize,
@@ -309,10 +309,10 @@ struct Place {
     text: String,
 }
 
-/// A place for each label, or none. Marks hang on lines that come from below, so a label is in the highest row of which
-/// all lower ones are free: no line goes through a word.
+/// Returns a position for each label, or `None` if it does not fit. Each mark has a line to the bottom of the
+/// lane. A label therefore takes the highest row below which all rows are free, so that no line crosses text.
 fn places(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<Place>> {
-    // Up to where each row is taken.
+    // The x position up to which each row is occupied.
     let mut taken = [f64::MIN; LABEL_ROWS];
     let mut place = |entry: &&TimelineEntry| {
         let x = scale.x(entry.at_ms);

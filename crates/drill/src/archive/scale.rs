@@ -1,9 +1,9 @@
-//! From time to place: a linear scale with an axis that people can read.
+//! A linear scale from time to position, with a readable axis.
 
-/// The most marks on an axis.
+/// Maximum number of marks on an axis.
 const MARKS_MAX: i64 = 14;
 
-/// A time in milliseconds that is drawn between two places.
+/// Maps a time range in milliseconds to a range of x positions.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Scale {
     from_ms: i64,
@@ -13,30 +13,30 @@ pub(super) struct Scale {
 }
 
 impl Scale {
-    /// A scale; a time without length gets a millisecond.
+    /// Creates a scale. An empty time range is extended to one millisecond.
     pub(super) fn new((from_ms, to_ms): (i64, i64), (left, right): (f64, f64)) -> Self {
         Self { from_ms, to_ms: to_ms.max(from_ms.saturating_add(1)), left, right }
     }
 
-    /// Where a moment is; one that is not in here is at the nearer end.
+    /// Returns the x position of a time, clamped to the range.
     pub(super) fn x(&self, at_ms: i64) -> f64 {
         let at = at_ms.clamp(self.from_ms, self.to_ms);
         let (since, length) = (at.saturating_sub(self.from_ms), self.to_ms.saturating_sub(self.from_ms));
         self.left + (self.right - self.left) * since as f64 / length as f64
     }
 
-    /// Whether a moment is in here.
+    /// Whether a time is within the range.
     pub(super) fn holds(&self, at_ms: i64) -> bool {
         (self.from_ms..=self.to_ms).contains(&at_ms)
     }
 
-    /// From where to where a span is, if any of it is in here.
+    /// Returns the x range of a span, or `None` if the span is entirely outside.
     pub(super) fn span(&self, from_ms: i64, to_ms: i64) -> Option<(f64, f64)> {
         let touches = from_ms <= self.to_ms && to_ms >= self.from_ms;
         touches.then(|| (self.x(from_ms), self.x(to_ms.max(from_ms))))
     }
 
-    /// The moments that the axis names: round ones, the same distance from each other.
+    /// Returns the times to label on the axis: round and evenly spaced.
     pub(super) fn marks(&self) -> Vec<i64> {
         let length = self.to_ms.saturating_sub(self.from_ms);
         let step = step(length);
@@ -46,7 +46,7 @@ impl Scale {
     }
 }
 
-/// The smallest round step with which an axis of this length is not crowded.
+/// Returns the smallest round step that keeps an axis of this length below the mark limit.
 fn step(length: i64) -> i64 {
     let mut unit: i64 = 1;
     loop {
@@ -61,7 +61,7 @@ fn step(length: i64) -> i64 {
     }
 }
 
-/// A moment for people: `0`, `+250 ms`, `−1.5 s`, `+12 min`.
+/// Formats a relative time: `0`, `+250 ms`, `−1.5 s`, `+12 min`.
 pub(super) fn moment(at_ms: i64) -> String {
     if at_ms == 0 {
         return "0".to_owned();
@@ -70,7 +70,7 @@ pub(super) fn moment(at_ms: i64) -> String {
     format!("{sign}{}", duration(at_ms.unsigned_abs()))
 }
 
-/// A duration for people, to three figures or so.
+/// Formats a duration to about three significant figures.
 pub(super) fn duration(ms: u64) -> String {
     match ms {
         0..1_000 => format!("{ms} ms"),
@@ -79,7 +79,7 @@ pub(super) fn duration(ms: u64) -> String {
     }
 }
 
-/// Up to two places after the point, without zeros at the end.
+/// Formats with up to two decimal places and no trailing zeros.
 fn rounded(ms: u64, unit: u64) -> String {
     let text = format!("{:.2}", ms as f64 / unit as f64);
     text.trim_end_matches('0').trim_end_matches('.').to_owned()

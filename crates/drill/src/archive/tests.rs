@@ -4,7 +4,7 @@ use crate::engine::{Origin, RunReport, Verdict};
 use serde_json::json;
 use twinsite_testbed::process::Log;
 
-/// A report as it is read back, of a failover in a lab or on loopback addresses.
+/// Returns a deserialised sample report of a failover.
 pub(super) fn report(name: &str, began_ms: u64) -> Report {
     let value = json!({
         "version": 1,
@@ -61,7 +61,7 @@ pub(super) fn report(name: &str, began_ms: u64) -> Report {
 
 const BEGAN: u64 = 1_795_862_661_000;
 
-/// Makes something of a report not hold.
+/// Changes a report so that one of its checks fails.
 type Breaks = fn(&mut Report);
 
 #[test]
@@ -80,7 +80,7 @@ fn what_is_kept_is_found_again_and_nothing_else_is_left() {
     let archive = Archive::at(folder.path().join("a/b"));
     assert!(matches!(archive.find(None), Err(ArchiveError::Empty { .. })));
     let first = archive.keep(&report("owner-killed", BEGAN), Some("version = 1\n")).unwrap();
-    // One that was killed in the middle of writing.
+    // An entry whose writer was killed.
     let unfinished = archive.root().join(".new-1-2");
     fs::create_dir(&unfinished).unwrap();
     let second = archive.keep(&report("owner-killed", BEGAN), Some("version = 1\n")).unwrap();
@@ -164,7 +164,7 @@ fn one_drill_at_a_time_which_others_find_and_can_end() {
     assert!(claim.abort_is_wanted());
     drop(claim);
     assert_eq!(archive.running(), None);
-    // What was wished of another one is not wished of this one.
+    // An abort request for another drill does not affect this one.
     archive.ask_to_abort(&Running { life: Life { pid: 1, started: 1 }, scenario: String::new() }).unwrap();
     let claim = archive.claim("site-loss").unwrap();
     assert!(!claim.abort_is_wanted());
@@ -172,7 +172,7 @@ fn one_drill_at_a_time_which_others_find_and_can_end() {
     assert_eq!(files, 1, "only the lock");
 }
 
-/// How often a text is in another one.
+/// Counts the occurrences of `what` in `text`.
 fn count(text: &str, what: &str) -> usize {
     text.matches(what).count()
 }
@@ -223,7 +223,7 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
     assert!(disturbed.contains("name=\"measured undisturbed\""), "{disturbed}");
 }
 
-/// Everything of a report that is text.
+/// Returns a report with markup in every text field.
 fn hostile() -> Report {
     let bad = "</script></text></title><script>alert('x')</script>\"&\u{1}";
     let mut report = report("owner-killed", BEGAN);

@@ -1,8 +1,8 @@
-//! The liveness rule: while a fixed majority of the voters and a node that could serve the address are well, clients are
-//! served within a stated time.
+//! The liveness rule: clients are served within a stated time while a fixed majority of voters and a node
+//! that could serve the address are healthy.
 //!
-//! "Fixed" means that it is the same majority and the same node for the whole time. A majority at each moment is not
-//! enough: its members may change faster than any of them can act.
+//! "Fixed" means the same majority and the same node for the whole time. A majority at each moment is not
+//! enough, because its members may change faster than any of them can act.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -12,13 +12,13 @@ use twinsite_testbed::measure::condition::NodeCondition;
 use twinsite_testbed::measure::hosts::Period;
 use twinsite_testbed::measure::{Answer, Kind};
 
-/// Conditions that were not looked at for longer are unknown in between.
+/// If two samples are further apart than this, the conditions between them are unknown.
 const BLIND: Duration = Duration::from_secs(1);
 
 /// Condition of one direction between two sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LinkCondition {
-    /// Messages arrive, and late or not all of them.
+    /// Messages are delayed, or some are lost.
     Impaired,
     /// No traffic arrives.
     Cut,
@@ -29,15 +29,15 @@ pub enum LinkCondition {
 pub enum Excuse {
     /// The policy sets `observe_only`.
     ObserveOnly,
-    /// Automatic moves are paused by a person. An address that its owner released is placed all the same.
+    /// An operator has paused automatic moves. An address that its owner released is still placed.
     Paused,
-    /// A person moves the address, or has applied a specification.
+    /// An operator moves the address or has applied a specification.
     Person,
-    /// The cluster was recovered by force: its majority is another one from then on.
+    /// The cluster was recovered by force, so it has a different majority from then on.
     Recovered,
-    /// The provider of the address does not do what it is asked.
+    /// The provider of the address does not carry out its calls.
     Provider,
-    /// The conditions were not looked at.
+    /// The conditions were not sampled.
     Unknown,
 }
 
@@ -46,20 +46,21 @@ pub enum Excuse {
 pub struct Conditions {
     /// Every node.
     pub nodes: BTreeMap<NodeName, NodeCondition>,
-    /// Directions between sites that are not whole: from, to.
+    /// Impaired or cut directions between sites, keyed by source and destination.
     pub links: BTreeMap<(SiteName, SiteName), LinkCondition>,
-    /// Meeting instances that answer well.
+    /// Healthy meeting instances.
     pub instances: BTreeSet<UpstreamName>,
     /// The reason that excuses an outage, if any.
     pub excuse: Option<Excuse>,
 }
 
-/// Conditions in the order of time.
+/// Conditions in time order.
 #[derive(Debug, Clone, Default)]
 pub struct History(Vec<(Period, Conditions)>);
 
 impl History {
-    /// Adds what is so now. A change happened at some moment since the last call, so both conditions count for that time.
+    /// Records the current conditions. A change happened at an unknown time since the last call, so both the
+    /// old and the new conditions count for that interval.
     pub fn note(&mut self, now: Instant, conditions: Conditions) {
         let Some((period, last)) = self.0.last_mut() else {
             self.0.push((Period { from: now, to: now }, conditions));
@@ -78,7 +79,7 @@ impl History {
         }
     }
 
-    /// Conditions that were so at some moment between two moments.
+    /// Returns all conditions that held at some time between `from` and `to`.
     fn between(&self, from: Instant, to: Instant) -> impl Iterator<Item = &Conditions> + Clone {
         // A period that was over at `from` does not count.
         let touches = move |period: &Period| period.from <= to && (period.to > from || period.from >= from);
@@ -86,19 +87,19 @@ impl History {
     }
 }
 
-/// Times within which clients are served again.
+/// Time limits for serving clients again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Bounds {
-    /// When the owner is gone: its fence, and the elections of a leader.
+    /// Time to replace a lost owner: its fence plus the leader elections.
     takeover: Duration,
-    /// More, when the owner lives and clients do not reach it.
+    /// Extra time if the owner is running but clients cannot reach it.
     detection: Duration,
-    /// More, for each node that is tried first and cannot serve.
+    /// Extra time for each node that is tried first and cannot serve.
     attempt: Duration,
 }
 
 impl Bounds {
-    /// The bounds of these timings.
+    /// Derives the bounds from these timings.
     pub fn of(timing: &Timing) -> Self {
         Self {
             takeover: timing.takeover_limit(),
@@ -111,26 +112,27 @@ impl Bounds {
 /// A period in which no client was served although a node could have served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unserved {
-    /// Since when: the last answer, or the moment from which on everything needed was well.
+    /// Start of the period: the last response, or the time from which all required parts were healthy.
     pub since: Instant,
-    /// How long.
+    /// Length of the period.
     pub lasted: Duration,
-    /// How long it may be.
+    /// The allowed length.
     pub allowed: Duration,
-    /// The nodes that were well.
+    /// The healthy nodes.
     pub quorum: Vec<NodeName>,
-    /// One of them, which could have served the address.
+    /// A healthy node that could have served the address.
     pub candidate: NodeName,
 }
 
 impl Unserved {
-    /// By how much it was too long.
+    /// Returns the time beyond the allowed length.
     pub fn excess(&self) -> Duration {
         self.lasted.saturating_sub(self.allowed)
     }
 }
 
-/// The worst violation of the rule in a drill. `provider`: how long the provider of the address was at work in a period.
+/// Returns the worst violation of the rule in a drill. `provider` returns how long the address's provider was
+/// busy in a period.
 pub fn unserved(
     answers: &[Answer],
     observed: Period,
@@ -155,7 +157,7 @@ pub fn unserved(
     worst
 }
 
-/// Whether the time from `dark.from` on is too long. The time that is allowed depends on what the nodes could do in it.
+/// Checks whether the outage from `dark.from` on is too long. The allowed time depends on the nodes' conditions during it.
 fn violation(
     dark: Period,
     takeover: Duration,
@@ -177,7 +179,7 @@ fn violation(
     None
 }
 
-/// Time for an owner that lives and is not reached, and for nodes that are tried in vain.
+/// Returns the extra time for a running but unreachable owner, and for nodes that are tried without success.
 fn more_time(
     conditions: &[&Conditions],
     owner: Option<&NodeName>,
@@ -195,7 +197,7 @@ fn more_time(
     detection + bounds.attempt * u32::try_from(tried).unwrap_or(u32::MAX)
 }
 
-/// Finds a majority and a node that were well under all of these conditions, and reached each other.
+/// Finds a majority and a serving node that were healthy and connected under all of these conditions.
 fn could_serve(
     conditions: &[&Conditions],
     owner: Option<&NodeName>,
@@ -223,7 +225,7 @@ fn could_serve(
         one == other || conditions.iter().all(|now| both(now, one, other) == [None, None])
     };
     let voters = layout.nodes.iter().filter(|node| node.kind.votes()).count();
-    // Nodes of a site hear the same, so a majority is all well nodes of some sites.
+    // Nodes of a site share their links, so a majority consists of all healthy nodes of some sites.
     for chosen in 1..1_u32 << layout.sites.len() {
         let is_chosen = |site: &SiteName| {
             layout.sites.iter().position(|known| known == site).is_some_and(|at| chosen >> at & 1 == 1)
@@ -270,7 +272,8 @@ fn could_serve(
     None
 }
 
-/// Periods without an answer to a new connection that are longer than `than`, each with the node that answered last.
+/// Returns the periods longer than `than` in which no new connection got a response, each with the node that
+/// responded last.
 fn dark(answers: &[Answer], observed: Period, than: Duration) -> Vec<(Period, Option<&NodeName>)> {
     let is_seen = |answer: &&Answer| {
         answer.kind == Kind::NewConnection

@@ -1,4 +1,4 @@
-//! The audit that every drill ends with, whatever it was about: what must never have happened.
+//! The audit that ends every drill. It checks the invariants that must hold in any scenario.
 
 pub mod liveness;
 mod store;
@@ -15,48 +15,47 @@ use twinsite_testbed::measure::announced::{self, Settled};
 use twinsite_testbed::measure::hosts::Answering;
 use twinsite_testbed::measure::{Evidence, Recording, dual, holders, kernel, rooms};
 
-/// The check that needs a machine that runs: an announcement follows the address in its time.
+/// Name of the check that announcements follow the address in time. A machine stall can break it.
 pub const ANNOUNCED: &str = "announced-address";
-/// The check that clients are served again in time. It needs a machine that runs, too.
+/// Name of the check that clients are served again in time. A machine stall can break it too.
 pub const SERVED: &str = "served-in-time";
-/// What two things at the same time may differ by because a process is scheduled late, at least.
+/// Minimum tolerance between simultaneous events, to allow for scheduling delay.
 const SLACK_MIN: Duration = Duration::from_millis(50);
 
-/// The results, in the words of the report.
+/// The audit's results, as they appear in the report.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Audit {
-    /// For how long two owners answered at once, or listened at once, or in a lab let the address through at once.
-    /// Must be 0.
+    /// Time in which two owners responded, listened or (in a lab) had the address unblocked simultaneously. Must be 0.
     pub dual_answer_ms: u64,
     /// Writes that the session store accepted under an older token than an earlier one. Must be 0.
     pub stale_epoch_writes: u64,
     /// Whether tokens only grew.
     pub epochs_monotonic: bool,
-    /// Rooms that were on two instances at once. Must be 0.
+    /// Number of rooms that were on two instances simultaneously. Must be 0.
     pub split_rooms: u64,
-    /// For how long an instance announced a wrong address although nothing was moving. Must be 0.
+    /// Time in which an instance announced a wrong address while no move was in progress. Must be 0.
     pub announced_mismatch_ms: u64,
-    /// For how long two hosts of a lab answered probes at once, proven; none where no host can be asked. Must be 0.
+    /// Proven time in which two hosts of a lab answered probes simultaneously. `None` if hosts cannot be probed. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub two_hosts_ms: Option<u64>,
-    /// Times in which a dark host of a lab sent something with the floating address. Must be 0.
+    /// Number of times that a blocked host of a lab sent frames with the floating address. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dark_frames: Option<u64>,
     /// Outage time beyond the allowed bound, while a majority and a node that could serve were healthy. `None` if
     /// unknown, as for an unplanned failover. Must be 0.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unserved_ms: Option<u64>,
-    /// What was seen, a line each, for people.
+    /// Human-readable evidence, one line per observation.
     pub evidence: Vec<String>,
 }
 
 impl Audit {
-    /// The audit of nothing yet.
+    /// Returns an audit without findings.
     pub fn clean() -> Self {
         Self { epochs_monotonic: true, ..Self::default() }
     }
 
-    /// Takes the results of a further run in.
+    /// Merges in the results of another run.
     pub fn merge(&mut self, other: Self) {
         self.dual_answer_ms = self.dual_answer_ms.max(other.dual_answer_ms);
         self.stale_epoch_writes += other.stale_epoch_writes;
@@ -69,9 +68,9 @@ impl Audit {
         self.evidence.extend(other.evidence);
     }
 
-    /// Takes in which hosts of a lab answered; `zero` is when the report's first step began.
+    /// Adds the probe results of a lab's hosts. `zero` is the start of the first step.
     pub fn take_hosts(&mut self, answering: &Answering, zero: Instant) {
-        // As above: what is not proven counts as broken.
+        // An unproven result counts as a failure.
         self.two_hosts_ms = Some(ceil_ms(answering.two_hosts.total).max(u64::from(answering.unproven)));
         self.dark_frames = Some(answering.dark_frames);
         if answering.unproven {
@@ -81,7 +80,7 @@ impl Audit {
         self.evidence.extend(answering.evidence.iter().map(|evidence| dated(evidence, zero)));
     }
 
-    /// Takes in the worst violation of the liveness rule, if there was one.
+    /// Adds the worst violation of the liveness rule, if there was one.
     pub fn take_unserved(&mut self, unserved: Option<&Unserved>, zero: Instant) {
         self.unserved_ms = Some(unserved.map_or(0, |unserved| ceil_ms(unserved.excess())));
         self.evidence.extend(unserved.map(|Unserved { since: at, lasted, allowed, quorum, candidate }| {
@@ -96,7 +95,7 @@ impl Audit {
         }));
     }
 
-    /// Each thing that must hold.
+    /// Returns one check per invariant.
     pub fn checks(&self) -> Vec<Check> {
         let must = |name: &'static str, holds: bool, line: String| Check { name: name.into(), holds, line };
         let none = |name, count: u64, line: String| must(name, count == 0, line);
@@ -142,14 +141,15 @@ impl Audit {
         checks
     }
 
-    /// What is broken, a line each.
+    /// Returns one line per failed check.
     pub fn broken(&self) -> Vec<String> {
         self.checks().into_iter().filter(|check| !check.holds).map(|check| check.line).collect()
     }
 }
 
-/// Audits one run, given what clients saw, the cluster's journal, the tokens of the store's writes in their order,
-/// and when nothing was moving. Evidence is dated from `zero`, as everything in the report is.
+/// Audits one run. The inputs are the clients' recording, the cluster's journal, the tokens of the store's
+/// writes in order, and the periods without moves. Evidence is dated relative to `zero`, like all times in
+/// the report.
 pub fn audit(
     recording: &Recording,
     journal: &[WatchItem],
@@ -174,7 +174,7 @@ pub fn audit(
     if recording.overflow {
         evidence.push("the recording was too long to be kept whole, so nothing is proven".to_owned());
     }
-    // What cannot be proven is not passed over: it counts as broken, visibly.
+    // An unproven result counts as a visible failure.
     let unproven = u64::from(dual.traced == 0 || recording.overflow);
 
     let embedded: Vec<_> = journal.iter().filter_map(|item| pinned_under(&item.event)).collect();
@@ -204,12 +204,12 @@ pub fn audit(
     }
 }
 
-/// With the time at which it was seen, as the timeline has it.
+/// Prefixes the evidence with its time, as on the timeline.
 fn dated(Evidence { at, line }: &Evidence, zero: Instant) -> String {
     format!("{:+} ms: {line}", since(zero, *at))
 }
 
-/// Who met a room where, and when.
+/// Describes a split room: which participants were on which instance, and when.
 fn of_split(split: &rooms::Split, zero: Instant) -> String {
     let met = |place: &rooms::Place| {
         let (from, to) = (since(zero, place.from), since(zero, place.to));
@@ -219,7 +219,7 @@ fn of_split(split: &rooms::Split, zero: Instant) -> String {
     format!("room {}: {first}, {second}", split.room)
 }
 
-/// Writes whose token is older than that of some earlier write.
+/// Counts the writes whose token is older than that of an earlier write.
 fn stale(tokens: &[Token]) -> u64 {
     let mut highest = Token::default();
     let mut stale = 0;
@@ -238,7 +238,7 @@ fn pinned_under(event: &Event) -> Option<Token> {
     if let Event::RoomPinned { token, .. } = event { Some(*token) } else { None }
 }
 
-/// Whole milliseconds, rounded up: what is not nothing must not look like it.
+/// Returns whole milliseconds, rounded up so that a non-zero duration never shows as 0.
 pub fn ceil_ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX)
 }

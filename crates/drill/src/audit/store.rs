@@ -1,4 +1,4 @@
-//! Following the session store's own record of accepted writes.
+//! Follows the session store's own log of accepted writes.
 
 use redis::streams::{StreamReadOptions, StreamReadReply};
 use redis::{AsyncCommands, RedisError};
@@ -8,15 +8,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use twinsite_model::{ClusterName, Token};
 
-/// How often the record is read. What is flushed within this time is not seen.
+/// Interval between reads of the log. Entries that are flushed within this time are missed.
 const READ_EVERY: Duration = Duration::from_millis(50);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 const ENTRIES_PER_READ: usize = 5_000;
-/// Writes that are kept for one run.
+/// Maximum number of writes kept for one run.
 const WRITES_MAX: usize = 1_000_000;
 
-/// Reads every entry of the record from now on, in order, through restarts and flushes of Redis. The store writes
-/// the record itself, in the script that accepts the write, so its order is that of the writes.
+/// Reads every new entry of the log in order, across restarts and flushes of Redis. The script that accepts a
+/// write also appends the entry, so the log has the order of the writes.
 #[derive(Debug)]
 pub struct StoreFollower {
     writes: Arc<Mutex<Vec<Token>>>,
@@ -29,13 +29,13 @@ impl Drop for StoreFollower {
     }
 }
 
-/// The stream that holds the record.
+/// Returns the key of the stream that holds the log.
 fn stream_key(cluster: &ClusterName) -> String {
     format!("twinsite:{{{cluster}}}:audit")
 }
 
 impl StoreFollower {
-    /// Begins at the present end of the record.
+    /// Starts at the current end of the log.
     pub async fn start(url: &str, cluster: &ClusterName) -> Result<Self, RedisError> {
         let client = redis::Client::open(url)?;
         let key = stream_key(cluster);
@@ -53,7 +53,7 @@ impl StoreFollower {
                         let room = WRITES_MAX.saturating_sub(writes.len());
                         writes.extend(tokens.into_iter().take(room));
                     }
-                    // Redis is away, on purpose perhaps: connect anew and go on after the last entry read.
+                    // Redis is unavailable, perhaps on purpose. Reconnect and continue after the last entry read.
                     Ok(Err(_)) | Err(_) => connection = None,
                 }
                 sleep(READ_EVERY).await;
@@ -62,12 +62,12 @@ impl StoreFollower {
         Ok(Self { writes, task })
     }
 
-    /// Reads nothing any more.
+    /// Stops reading.
     pub fn close(&self) {
         self.task.abort();
     }
 
-    /// The tokens of all writes so far, in their order.
+    /// Returns the tokens of all writes so far, in order.
     pub fn writes(&self) -> Vec<Token> {
         self.writes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -88,7 +88,7 @@ async fn read(
     let entries = reply.into_iter().flat_map(|reply| reply.keys).flat_map(|stream| stream.ids);
     let mut tokens = Vec::new();
     for entry in entries {
-        // A write under no readable token is one under the oldest: it must not be passed over.
+        // A write without a readable token counts as having the oldest token, so that it is not missed.
         let token = entry.get::<String>("token").and_then(|token| token.parse().ok());
         tokens.push(token.unwrap_or_default());
         *last = entry.id;
@@ -150,7 +150,7 @@ mod tests {
         write(&mut connection, "1.1").await;
         let follower = StoreFollower::start(&url, &layout.cluster).await.unwrap();
         write(&mut connection, "1.2").await;
-        // As the store writes them, so that they sort as text.
+        // The store pads tokens like this, so that they sort as text.
         write(&mut connection, "00000000000000000001.00000000000000000003").await;
         until_writes(&follower, &["1.2", "1.3"]).await;
         redis::cmd("FLUSHALL").exec_async(&mut connection).await.unwrap();

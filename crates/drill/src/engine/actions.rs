@@ -1,4 +1,4 @@
-//! Doing the steps.
+//! Executes the steps of a scenario.
 
 use super::run::Run;
 use super::{ApiError, ClusterApi};
@@ -18,11 +18,11 @@ use twinsite_testbed::wan::Shape;
 /// How long each node of a rolling restart may take to be healthy again.
 const RESTART_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a person asks again who was told to, and how soon.
+/// How long a retryable request is retried, and the interval between attempts.
 const ASK_PATIENCE: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// A step that was not done as written; the drill goes to its way back.
+/// A step failed. The drill continues with its return phase.
 pub(super) struct Failed(pub(super) String);
 
 impl From<ApiError> for Failed {
@@ -38,8 +38,8 @@ impl From<super::BackendError> for Failed {
 }
 
 impl<'a> Run<'a> {
-    /// Asks for something, and again, as a person does, while the leader is changing or something else comes first.
-    /// Supervisors go on with their work meanwhile: the answer may need what they start.
+    /// Sends a request and retries it, as an operator would, while the leader changes or another operation
+    /// comes first. Supervision continues meanwhile, because the response may depend on a restarted process.
     pub(super) async fn ask<'b, T>(
         &mut self,
         what: impl Fn(&'b dyn ClusterApi) -> BoxFuture<'b, Result<T, ApiError>>,
@@ -58,7 +58,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Does all steps, up to the first that cannot be done.
+    /// Executes the steps until one fails.
     pub(super) async fn perform_steps(&mut self) {
         let scenario = self.scenario;
         let of = scenario.steps().count();
@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
                     return Err(Failed(format!("not so within {within:?}: {}", wait.until.as_str())));
                 }
             }
-            // Reading the scenario has refused it.
+            // The scenario's validation has already rejected this.
             Action::Repeat(_) => return Err(Failed("it repeats within itself".to_owned())),
         }
         Ok(())
@@ -239,7 +239,7 @@ impl<'a> Run<'a> {
         self.backend.provider().ok_or_else(|| Failed("no provider routes the floating address".to_owned()))
     }
 
-    /// Whether a move was begun, or refused, as the scenario has it.
+    /// Checks that a move was started or refused, as the scenario expects.
     fn as_wanted(&mut self, destination: &Destination, begun: Result<(), ApiError>) -> Result<(), Failed> {
         match begun {
             Ok(()) if destination.refused => Err(Failed("it was not refused".to_owned())),
@@ -251,7 +251,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Hands the leadership to one of these; the leader itself, if it is one of them, only if there is another.
+    /// Transfers the leadership to a voter among `to` that is not the leader. Has no effect if there is none.
     async fn lead(&mut self, to: &NodeTarget) -> Result<(), Failed> {
         let leader = self.status().await.and_then(|status| status.leader);
         let others = self.roles.nodes(to);
@@ -273,7 +273,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// As an operator changes it: reads the agreed specification, changes it, and puts it back.
+    /// Changes the specification as an operator would: reads it, edits it and applies it.
     async fn apply(&mut self, change: &SpecChange) -> Result<(), Failed> {
         self.did("a changed specification".to_owned());
         let before = self.ask(|api| api.spec()).await?;
@@ -284,7 +284,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// As an operator takes the last change back.
+    /// Reverts the last change of the specification, as an operator would.
     async fn roll_back(&mut self) -> Result<(), Failed> {
         self.did("the specification from before the last change".to_owned());
         let before = self.spec_of_rollback.take();
@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
     }
 
     async fn resolve(&mut self, processes: &Processes) -> Vec<ProcessName> {
-        // While there is no quorum, those last known count.
+        // Without a quorum, the last known roles apply.
         self.status().await;
         self.roles.processes(processes, &self.recorder.tunnels())
     }
@@ -321,7 +321,8 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// What a person does when the quorum is gone for good: stop what still runs, make one survivor the cluster.
+    /// Recovers from a permanent loss of quorum as an operator would. Stops the remaining nodes and makes one
+    /// survivor the cluster.
     async fn recover(&mut self, recover: &Recover) -> Result<(), Failed> {
         let candidates = self.roles.nodes(&recover.on);
         let may_own = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.may_own());
@@ -339,7 +340,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Followers first, then the leader, the owner last: each change of role happens once.
+    /// Restarts followers first, then the leader, and the owner last, so that each role changes only once.
     async fn restart_rolling(&mut self) -> Result<(), Failed> {
         let status = self.api.status().await?;
         let owner = status.owner.map(|(owner, _)| owner);
@@ -365,7 +366,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Names, with commas between them.
+/// Joins names with commas.
 pub(super) fn list(names: &[impl fmt::Display]) -> String {
     let mut text = String::new();
     for (index, name) in names.iter().enumerate() {

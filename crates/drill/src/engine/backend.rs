@@ -1,4 +1,4 @@
-//! What a drill runs on: processes on loopback addresses, or on the network of a lab.
+//! The backend that a drill runs on: processes on loopback addresses or on a lab's network.
 
 use futures_util::future::BoxFuture;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use twinsite_testbed::process::{Cluster, Log, PidTable, ProcessError, ProcessNam
 use twinsite_testbed::provider::Provider;
 use twinsite_testbed::wan;
 
-/// Why a backend could not do what a step asks for.
+/// A backend failed to carry out a step.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub struct BackendError(Box<dyn std::error::Error + Send + Sync>);
@@ -23,7 +23,7 @@ impl BackendError {
         Self(Box::new(error))
     }
 
-    /// Whether something did not come about in time, which is all that was wrong.
+    /// Whether the error is only a readiness timeout.
     pub(super) fn is_late(&self) -> bool {
         matches!(self.0.downcast_ref(), Some(ProcessError::NotReady { .. }))
     }
@@ -31,16 +31,17 @@ impl BackendError {
 
 /// A running cluster that can be broken and repaired.
 pub trait Backend: Send {
-    /// Who lives where.
+    /// Returns the placement and addresses of the cluster's parts.
     fn layout(&self) -> &Layout;
 
-    /// Every process that belongs to the cluster, in the order of starting.
+    /// Returns all processes of the cluster, in start order.
     fn processes(&self) -> Vec<ProcessName>;
 
-    /// The numbers of the running processes.
+    /// Returns the PIDs of the running processes.
     fn pids(&self) -> PidTable;
 
-    /// The kernels that may hold the floating address, in a lab; elsewhere there is only this machine's.
+    /// Returns the host kernels that may hold the floating address. Empty outside a lab, where there is only
+    /// this machine's.
     fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, BackendError> {
         Ok(Vec::new())
     }
@@ -59,68 +60,68 @@ pub trait Backend: Send {
         if runs { NodeCondition::Well } else { NodeCondition::Gone }
     }
 
-    /// Whether a meeting instance answers well.
+    /// Whether a meeting instance is healthy.
     fn instance_is_well(&mut self, _: &UpstreamName) -> bool {
         true
     }
 
-    /// Begins to ask every host whether it answers, where there are hosts.
+    /// Starts probing every host. Returns `None` if the backend has no separate hosts.
     fn prober(&self) -> Result<Option<Prober>, BackendError> {
         Ok(None)
     }
 
-    /// kill -9 of all of them in this order, before the first wait.
+    /// Sends SIGKILL to all of these processes in order, and only then waits for them.
     fn kill<'a>(&'a mut self, processes: &'a [ProcessName]) -> BoxFuture<'a, Result<(), BackendError>>;
 
-    /// Asks a process to end and waits for it.
+    /// Sends SIGTERM to a process and waits for it to exit.
     fn terminate<'a>(&'a mut self, process: &'a ProcessName) -> BoxFuture<'a, Result<(), BackendError>>;
 
     /// Starts a process if it does not run.
     fn start(&mut self, process: &ProcessName) -> Result<(), BackendError>;
 
-    /// Stops a process in its tracks.
+    /// Freezes a process with SIGSTOP.
     fn freeze(&mut self, process: &ProcessName) -> Result<(), BackendError>;
 
-    /// Lets a frozen process go on; nothing if it does not live.
+    /// Resumes a frozen process. Has no effect if the process has exited.
     fn thaw(&mut self, process: &ProcessName) -> Result<(), BackendError>;
 
-    /// What a direction between two sites does to bytes.
+    /// Returns the traffic shaping of one direction between two sites.
     fn link(&self, from: &SiteName, to: &SiteName) -> wan::Shape;
 
-    /// Changes what a direction between two sites does to bytes.
+    /// Sets the traffic shaping of one direction between two sites.
     fn set_link(&mut self, from: &SiteName, to: &SiteName, shape: wan::Shape) -> Result<(), BackendError>;
 
-    /// Lets nothing pass to and from a node's host, of which nobody there is told.
+    /// Silently drops all traffic to and from a node's host.
     fn cut_host(&mut self, node: &NodeName) -> Result<(), BackendError>;
 
-    /// Makes all links whole, those of hosts too.
+    /// Restores all links, including those of hosts.
     fn heal_links(&mut self) -> Result<(), BackendError>;
 
     /// Removes every rule of the packet filter on a node's host.
     fn flush_firewall(&mut self, node: &NodeName) -> Result<(), BackendError>;
 
-    /// Has the packet filter of a node's host drop what comes to the port that clients use, or lets it through again.
+    /// Blocks or unblocks the client port in the packet filter of a node's host.
     fn set_port_closed(&mut self, node: &NodeName, closed: bool) -> Result<(), BackendError>;
 
-    /// Replaces the certificate for clients on a node's host by one that has ended.
+    /// Replaces the client-facing certificate on a node's host with an expired one.
     fn end_certificate(&mut self, node: &NodeName) -> Result<(), BackendError>;
 
-    /// Leaves no room for a node's data, or makes room again.
+    /// Fills a node's data disk, or frees the space again.
     fn set_disk_full(&mut self, node: &NodeName, full: bool) -> Result<(), BackendError>;
 
-    /// How a meeting instance answers from now on.
+    /// Sets how a meeting instance responds from now on.
     fn set_answers(&mut self, instance: &UpstreamName, answers: Answers) -> Result<(), BackendError>;
 
-    /// Mends all that is no process: links, disks, and how instances answer.
+    /// Repairs everything except processes: links, disks and the instances' responses.
     fn mend(&mut self) -> Result<(), BackendError>;
 
     /// Empties Redis.
     fn flush_redis(&mut self) -> BoxFuture<'_, Result<(), BackendError>>;
 
-    /// Makes Redis the replica of nobody, or lets it write again.
+    /// Makes Redis a replica without a reachable primary, or makes it writable again.
     fn set_redis_replica(&mut self, replica: bool) -> BoxFuture<'_, Result<(), BackendError>>;
 
-    /// The offline recovery on a stopped survivor.
+    /// Runs the offline recovery on a stopped survivor.
     fn recover<'a>(
         &'a mut self,
         survivor: &'a NodeName,
@@ -128,16 +129,17 @@ pub trait Backend: Send {
         attest: bool,
     ) -> BoxFuture<'a, Result<(), BackendError>>;
 
-    /// A new cluster in place of the old one.
+    /// Replaces the cluster with a new one.
     fn rebuild(&mut self) -> BoxFuture<'_, Result<(), BackendError>>;
 
-    /// Starts what has ended by itself, as a supervisor does; what was ended on purpose stays so. Says what was started.
+    /// Restarts processes that exited on their own, as a supervisor does, and returns them. Processes stopped
+    /// on purpose stay down.
     fn tend(&mut self) -> Result<Vec<Restarted>, BackendError>;
 
-    /// The ends of what the nodes and guardians have written.
+    /// Returns the last log output of the nodes and guardians.
     fn logs(&self) -> Vec<Log>;
 
-    /// Waits until everything that is visible from outside is healthy, and tends the cluster meanwhile.
+    /// Waits until everything visible from outside is healthy. Supervises the processes meanwhile.
     fn wait_healthy(&mut self, within: Duration) -> BoxFuture<'_, Result<(), BackendError>>;
 }
 

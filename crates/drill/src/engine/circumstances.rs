@@ -21,8 +21,8 @@ impl Circumstances {
         excuses.into_iter().find_map(|(is_so, excuse)| is_so.then_some(excuse))
     }
 
-    /// Takes a step into account. Returns whether it is one after which the cluster has its time once more, because a
-    /// person moves the address or changes the specification.
+    /// Records a step's effect. Returns whether the step restarts the allowed time, because an operator moves
+    /// the address or changes the specification.
     fn take(&mut self, action: &Action) -> bool {
         match action {
             Action::Pause(duration) => self.paused_until = Some(Instant::now() + duration.0),
@@ -50,7 +50,7 @@ impl Circumstances {
 }
 
 impl Run<'_> {
-    /// Notes the conditions as they are.
+    /// Records the current conditions.
     pub(super) fn look(&mut self) {
         let now = Instant::now();
         let excuse = self.circumstances.excuse(now);
@@ -62,7 +62,7 @@ impl Run<'_> {
         self.circumstances.history.note(now, conditions);
     }
 
-    /// Notes what a step has done.
+    /// Records the conditions after a step.
     pub(super) fn look_after(&mut self, action: &Action) {
         if self.circumstances.take(action) {
             self.look_at_person();
@@ -70,13 +70,13 @@ impl Run<'_> {
         self.look();
     }
 
-    /// Notes that a person has moved the address, or has changed the specification.
+    /// Records that an operator has moved the address or changed the specification.
     pub(super) fn look_at_person(&mut self) {
         let conditions = Conditions { excuse: Some(Excuse::Person), ..Conditions::default() };
         self.circumstances.history.note(Instant::now(), conditions);
     }
 
-    /// Notes that the way back has undone what excuses.
+    /// Records that the return phase has removed the excuses.
     pub(super) fn forget_excuses(&mut self) {
         let history = std::mem::take(&mut self.circumstances.history);
         let recovered = self.circumstances.recovered;
@@ -95,7 +95,7 @@ impl Run<'_> {
     }
 }
 
-/// The conditions now. `round_trip_max`: more than this, and nodes do not hear each other in time.
+/// Returns the current conditions. Above `round_trip_max`, messages between nodes arrive too late.
 fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions {
     let layout = backend.layout().clone();
     let mut found = Conditions::default();
@@ -115,7 +115,8 @@ fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions
     found
 }
 
-/// Condition of one direction; `None` if it is whole. A delay in one direction delays the answers to the other.
+/// Returns the condition of one direction, or `None` if it is healthy. A delay in one direction also delays
+/// the responses to the other.
 fn link_condition(there: Shape, back: Shape, round_trip_max: Duration) -> Option<LinkCondition> {
     let delay = |shape: Shape| shape.delay + shape.jitter;
     let is_narrow = |shape: Shape| shape.loss != Percent::ZERO || shape.rate.is_some();

@@ -1,4 +1,4 @@
-//! What a drill asks of the cluster, and what it is told. The program implements it with its API client.
+//! The interface between a drill and the cluster. The program implements it with its API client.
 
 use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,15 +15,15 @@ pub struct ClusterStatus {
     pub revision: Revision,
     /// How many forced recoveries there have been, plus one.
     pub generation: Generation,
-    /// Who leads.
+    /// The leader.
     pub leader: Option<NodeName>,
-    /// Who owns the floating address, under which token.
+    /// The owner of the floating address, and its token.
     pub owner: Option<(NodeName, Token)>,
     /// Whether a move is under way.
     pub moving: bool,
     /// The verdict on every upstream.
     pub verdicts: BTreeMap<UpstreamName, Verdict>,
-    /// The nodes that the leader hears, itself included.
+    /// The nodes that the leader is in contact with, including itself.
     pub heard: BTreeSet<NodeName>,
     /// The primary Redis that meeting servers use, if the cluster manages one and it may be used now.
     pub redis: Option<RedisStatus>,
@@ -32,7 +32,7 @@ pub struct ClusterStatus {
 /// The primary Redis.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedisStatus {
-    /// The node beside which it runs.
+    /// The node on whose host it runs.
     pub node: NodeName,
     /// Whether a replica follows it.
     pub paired: bool,
@@ -41,40 +41,40 @@ pub struct RedisStatus {
 /// One change of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchItem {
-    /// The revision that brought it.
+    /// The revision of the change.
     pub revision: Revision,
     /// The leader's wall clock.
     pub at: WallTime,
-    /// What changed.
+    /// The change.
     pub event: Event,
 }
 
-/// Why the cluster did not do or say what was asked.
+/// A request to the cluster failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
-    /// What it said.
+    /// The cluster's error message.
     pub message: String,
-    /// Whether the same may work a little later.
+    /// Whether a retry may succeed.
     pub retryable: bool,
-    /// Whether a safety rule forbids it.
+    /// Whether a safety rule forbids the request.
     pub forbidden: bool,
 }
 
-/// The cluster, as a drill uses it. Calls follow the leader and survive the loss of single nodes; each of them is
-/// bounded in time by its implementation.
+/// The cluster, as a drill uses it. Calls follow the leader and survive the loss of single nodes. The
+/// implementation gives each call a timeout.
 pub trait ClusterApi: Send + Sync {
-    /// A linearizable look at the cluster; an error while there is no quorum.
+    /// Reads the cluster's status linearizably. Fails while there is no quorum.
     fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ApiError>>;
 
-    /// All changes from now on, none missed and none repeated while nodes die. The stream ends only when nobody
-    /// can be asked any more.
+    /// Streams all changes from now on, without gaps or duplicates when nodes die. The stream ends only when
+    /// no node is reachable.
     fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<WatchItem>, ApiError>>;
 
     /// Begins a planned move to the best node of a site.
     fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>>;
 
-    /// Begins a move although the owner may not be well.
+    /// Begins a move even if the owner is unhealthy.
     fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>>;
 
     /// Stops automatic moves.
@@ -83,7 +83,7 @@ pub trait ClusterApi: Send + Sync {
     /// Allows automatic moves.
     fn resume(&self) -> BoxFuture<'_, Result<(), ApiError>>;
 
-    /// Closes the breaker: what moved by itself so far does not count any more.
+    /// Closes the breaker, so that earlier automatic moves no longer count.
     fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ApiError>>;
 
     /// The agreed specification.
@@ -92,6 +92,6 @@ pub trait ClusterApi: Send + Sync {
     /// Replaces the specification.
     fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ApiError>>;
 
-    /// Hands the leadership to a node.
+    /// Transfers the leadership to a node.
     fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ApiError>>;
 }

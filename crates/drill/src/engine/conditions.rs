@@ -1,4 +1,4 @@
-//! Waiting until something is so.
+//! Waits for conditions.
 
 use super::actions::list;
 use super::run::Run;
@@ -12,18 +12,18 @@ use twinsite_testbed::measure::Identity;
 use twinsite_testbed::process::ProcessName;
 
 const POLL: Duration = Duration::from_millis(20);
-/// An answer within so long means that somebody answers, none that nobody does.
+/// The address counts as responding if the last response is more recent than this.
 const RECENT: Duration = Duration::from_millis(300);
 
 impl Run<'_> {
-    /// The cluster's state, if it can be asked; keeps the roles up to date.
+    /// Returns the cluster's status if it is available, and updates the roles.
     pub(super) async fn status(&mut self) -> Option<ClusterStatus> {
         let status = self.api.status().await.ok()?;
         self.roles.update(&status);
         Some(status)
     }
 
-    /// Waits for a condition; false if it is not so within the time, or if somebody wants the drill to end.
+    /// Waits for a condition. Returns false on timeout or abort.
     pub(super) async fn wait(&mut self, condition: Condition, within: Duration) -> bool {
         let deadline = Instant::now() + within;
         loop {
@@ -38,7 +38,7 @@ impl Run<'_> {
         }
     }
 
-    /// Starts what has ended by itself. What cannot be started is not healthy, which is noticed elsewhere.
+    /// Restarts processes that exited on their own. A failed restart is ignored here, because the health checks detect it.
     pub(super) fn tend(&mut self) {
         let started = self.backend.tend().unwrap_or_default();
         if !started.is_empty() {
@@ -97,13 +97,13 @@ impl Run<'_> {
     }
 }
 
-/// Whether the provider of the floating address, if it has one, has done what was decided.
+/// Whether the provider, if there is one, routes the floating address to its owner.
 fn is_routed_to_its_owner(backend: &dyn Backend, status: &ClusterStatus) -> bool {
     let Some(provider) = backend.provider() else { return true };
     status.owner.as_ref().is_some_and(|(owner, _)| provider.is_settled_at(owner))
 }
 
-/// What keeps a cluster from being wholly healthy, in a few words; none if it is.
+/// Returns a short reason why the cluster is not fully healthy, or `None` if it is.
 fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<String> {
     if status.leader.is_none() {
         return Some("there is no leader".to_owned());
@@ -123,7 +123,7 @@ fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<String> {
     Some(format!("{} is {}", bad.name, verdict(&bad.name).as_str()))
 }
 
-/// Waits until the cluster says of itself that all is well, and tends it meanwhile.
+/// Waits until the cluster reports itself healthy. Supervises the processes meanwhile.
 pub(super) async fn wait_healthy(
     backend: &mut dyn Backend,
     api: &dyn ClusterApi,

@@ -4,42 +4,42 @@ use super::backend::BackendError;
 use super::cluster_api::ApiError;
 use std::time::Duration;
 
-/// Why a drill could not be run. A drill that runs and breaks a limit is no error but a report.
+/// A drill could not be run. A drill that runs and exceeds a limit yields a report, not an error.
 #[derive(Debug, thiserror::Error)]
 pub enum EngineError {
-    /// The cluster is not as the scenario needs it, and cannot be made so.
+    /// The cluster does not meet the scenario's guards and cannot be made to.
     #[error("the drill was not begun: {0}")]
     Guard(String),
     /// The cluster did not become healthy before or after a run.
     #[error("the cluster did not become healthy within {}: {why}", humantime::format_duration(*within))]
     NotHealthy {
-        /// How long was waited.
+        /// The timeout.
         within: Duration,
-        /// What was missing.
+        /// The reason why the cluster was not healthy.
         why: String,
     },
     /// The backend failed.
     #[error(transparent)]
     Backend(#[from] BackendError),
-    /// The cluster could not be asked.
-    #[error("the cluster could not be asked: {0}")]
+    /// A request to the cluster failed.
+    #[error("the request to the cluster failed: {0}")]
     Api(#[from] ApiError),
-    /// The session store's record could not be read.
+    /// The session store's write log could not be read.
     #[error("the session store's record of writes could not be read: {0}")]
     Store(#[from] redis::RedisError),
-    /// The machine refused something.
+    /// A system call failed.
     #[error("{0}")]
     Io(#[from] std::io::Error),
-    /// It did not come about, but the machine that measures stood still meanwhile.
+    /// An operation timed out, but the measuring machine stalled meanwhile.
     #[error(
         "{problem}; but this machine itself stood still for {} meanwhile, so that says nothing: run it again when nothing \
          else is done here",
         humantime::format_duration(*stalled)
     )]
     Disturbed {
-        /// For how long, without a pause.
+        /// Length of the stall.
         stalled: Duration,
-        /// What did not come about.
+        /// The error that the stall may explain.
         problem: Box<EngineError>,
     },
 }

@@ -1,4 +1,4 @@
-//! Faults that are no signals: of hosts, disks, what instances answer, and Redis.
+//! Faults other than signals: those of hosts, disks, instance responses and Redis.
 
 use super::actions::{Failed, list};
 use super::run::Run;
@@ -7,7 +7,7 @@ use twinsite_model::NodeName;
 use twinsite_testbed::process::ProcessName;
 
 impl Run<'_> {
-    /// The nodes of hosts that are hit now.
+    /// Resolves the hosts to their nodes and records these as victims.
     async fn hosts(&mut self, hosts: &Hosts) -> Vec<NodeName> {
         let nodes = self.hit(&Processes { nodes: Some(hosts.nodes.clone()), ..Processes::default() }).await;
         let name = |process| if let ProcessName::Node(name) = process { Some(name) } else { None };
@@ -23,7 +23,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// The guardians first: a guardian that goes on would end its node.
+    /// Freezes the guardians first, because a running guardian would kill its frozen node.
     pub(super) async fn freeze_hosts(&mut self, hosts: &Hosts) -> Result<(), Failed> {
         let nodes = self.hosts(hosts).await;
         self.did(format!("SIGSTOP of everything on the hosts of {}", list(&nodes)));
@@ -106,7 +106,7 @@ impl Run<'_> {
             RedisAction::Kill => {
                 self.did("kill -9: redis".to_owned());
                 self.backend.kill(&[redis]).await?;
-                self.redis_refuses = false; // whoever starts anew is a primary
+                self.redis_refuses = false; // a restarted Redis is a primary
             }
             RedisAction::Start => {
                 self.did("start: redis".to_owned());

@@ -1,4 +1,4 @@
-//! What a prober saw of a lab's hosts, in the words of the report.
+//! Converts the probe results of a lab's hosts for the report.
 
 use super::report::{AnsweringReport, HostReport};
 use crate::audit::ceil_ms;
@@ -6,10 +6,10 @@ use crate::time::whole_ms;
 use std::time::Instant;
 use twinsite_testbed::measure::hosts::{Answering, Period};
 
-/// Changes of one host that the timeline has room for.
+/// Maximum number of timeline lines per host.
 const LINES_MAX: usize = 20;
 
-/// The numbers, with times since the fault.
+/// Returns the figures, with times relative to the fault.
 pub(super) fn report(found: &Answering, since: impl Fn(Instant) -> i64) -> AnsweringReport {
     let hosts = found.hosts.iter().map(|host| HostReport {
         node: host.host.to_string(),
@@ -29,7 +29,7 @@ pub(super) fn report(found: &Answering, since: impl Fn(Instant) -> i64) -> Answe
     }
 }
 
-/// When each host answered first and last, within a time.
+/// Returns timeline lines for each host's first and last responses within a period.
 pub(super) fn lines(found: &Answering, within: Period) -> Vec<(Instant, String)> {
     let mut lines = Vec::new();
     for host in &found.hosts {

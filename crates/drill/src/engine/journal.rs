@@ -24,7 +24,7 @@ impl Journal {
         Ok(Self { items, task })
     }
 
-    /// Takes nothing in any more.
+    /// Stops collecting events.
     pub(super) fn close(&self) {
         self.task.abort();
     }

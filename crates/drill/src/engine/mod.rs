@@ -1,7 +1,8 @@
 //! The engine: runs a scenario on a backend and reports.
 //!
-//! Each run: all healthy, guards, clients on, steps, until all has settled, a look at the outcome, the way back, and
-//! the audit over everything that was seen. Runs share one cluster, which must heal in between.
+//! A run waits for a healthy cluster, checks the guards, starts the clients and executes the steps. When the
+//! cluster has settled, it checks the outcome, restores the cluster (the return phase) and audits all
+//! observations. Runs share one cluster, which must heal between them.
 
 mod actions;
 mod backend;
@@ -44,9 +45,9 @@ use twinsite_testbed::measure::Recorder;
 /// How a scenario is run.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How often.
+    /// Number of runs.
     pub runs: u32,
-    /// Cancel it to end the drill: what is under way goes its way back, and the report says `aborted`.
+    /// Cancel this to abort the drill. The current run restores the cluster, and the verdict is `aborted`.
     pub abort: CancellationToken,
 }
 
@@ -56,20 +57,20 @@ impl Default for Options {
     }
 }
 
-/// What the engine is doing, for those who watch.
+/// A progress update from the engine.
 #[derive(Debug, Clone)]
 pub struct DrillProgress {
-    /// Which run, from 1.
+    /// Number of the current run, from 1.
     pub run: u32,
-    /// Of how many.
+    /// Total number of runs.
     pub runs: u32,
-    /// What happens now, in a few words.
+    /// A short description of the current activity.
     pub now: String,
-    /// What this run's clients see, if there are any yet; it can be looked at while the run goes on.
+    /// The recorder of this run's clients, once they have started. It can be read during the run.
     pub clients: Option<Arc<Recorder>>,
 }
 
-/// Whether a cluster with this store, on this ground, is one that a scenario can be run on.
+/// Checks that the scenario can run on a cluster with this store and network mode.
 pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), EngineError> {
     if scenario.guards.store == StoreNeeded::OwnRedis && *store != Store::OwnRedis {
         let problem = "it breaks Redis, so it needs one of its own; run it without --redis and --embedded";
@@ -82,7 +83,8 @@ pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), E
     Ok(())
 }
 
-/// Waits until a cluster is whole, seen from outside and by itself, and has its leader where it is wanted.
+/// Waits until the cluster is healthy, both from outside and by its own status. Then moves the leader to the
+/// requested place.
 pub async fn made_ready(
     backend: &mut dyn Backend,
     api: &dyn ClusterApi,
@@ -94,8 +96,8 @@ pub async fn made_ready(
     run::arrange_leader(leader, api, backend.layout(), healthy).await
 }
 
-/// Runs a scenario. The cluster is running; afterwards it is whole again, unless this is an error. A drill that is aborted
-/// leaves a whole cluster too: steps that wait are left, then comes the way back.
+/// Runs a scenario on a running cluster. Unless this returns an error, the cluster is healthy afterwards. An
+/// abort also leaves it healthy: waiting steps end early, and the return phase follows.
 pub async fn run(
     scenario: &Scenario,
     backend: &mut dyn Backend,
@@ -114,7 +116,7 @@ pub async fn run(
         let mut tell = |now: &str, clients: Option<&Arc<Recorder>>| {
             progress(DrillProgress { run: number, runs, now: now.to_owned(), clients: clients.cloned() });
         };
-        // Until its first step a run has changed nothing, and can be left at any moment.
+        // A run changes the cluster only from its first step on, so it can be cancelled at any point before.
         let began = Instant::now();
         let new = run::Run::new(scenario, backend, api, options.abort.clone(), &mut tell);
         let Some(run) = options.abort.run_until_cancelled(new).await else {
@@ -144,7 +146,7 @@ pub async fn run(
     Ok(report)
 }
 
-/// What a machine that stood still for this long explains, which is what did not come about in time.
+/// Turns a timeout error into `Disturbed` if the machine stalled long enough to explain it.
 fn excused(problem: EngineError, stalled: Duration, disturbs: Duration) -> EngineError {
     let is_late = match &problem {
         EngineError::Guard(_) | EngineError::NotHealthy { .. } | EngineError::Api(_) => true,

@@ -1,4 +1,4 @@
-//! The course of a run: steps, the way back, and the report.
+//! The sequence of a run: steps, return phase and report.
 
 use super::report::{RunReport, TimelineEntry};
 use super::run::{QUIET_BEFORE, Run, TEND_EVERY};
@@ -21,7 +21,7 @@ use twinsite_testbed::process::ProcessName;
 
 /// How long after the end of a move the last instance may take to announce the right address.
 const ANNOUNCE_GRACE: Duration = Duration::from_millis(500);
-/// How long clients go on after the way back, so that the audit covers the healed cluster too.
+/// How long clients continue after the return phase, so that the audit also covers the healed cluster.
 const HEALED_HOLD: Duration = Duration::from_millis(1_500);
 
 fn gaps(ground: Ground, seen: &Recording, from: Instant, to: Instant) -> super::GapMs {
@@ -30,8 +30,8 @@ fn gaps(ground: Ground, seen: &Recording, from: Instant, to: Instant) -> super::
     let keep_alive = lasts(gap::http(&seen.answers, Kind::KeepAlive, from, to));
     let http = match ground {
         Ground::Loopback => connections.max(keep_alive),
-        // What a client waits on a connection whose other end fell silent is its own kernel's doing: it asks again after
-        // doubled pauses, and learns only then that somebody else is there.
+        // On a connection to a silent host, the wait depends on the client's kernel. It retransmits with
+        // exponential backoff and only then learns that another host has the address.
         Ground::Lab => connections,
     };
     super::GapMs {
@@ -72,10 +72,10 @@ fn timeline(
 }
 
 impl Run<'_> {
-    /// The steps, the outcome, the way back and the audit.
+    /// Executes the steps, checks the outcome, restores the cluster and audits the run.
     pub(super) async fn perform(mut self, number: u32) -> Result<(RunReport, Audit), EngineError> {
         let began = Instant::now();
-        // Long enough before the first step to see what the instances announce in peace.
+        // Wait long enough before the first step to see the instances' undisturbed announcements.
         self.pause(QUIET_BEFORE).await;
         let fault = Instant::now();
         let fault_wall = wall_now();
@@ -95,7 +95,7 @@ impl Run<'_> {
         if aborted {
             self.did("aborted".to_owned());
         }
-        // Nothing was promised of a drill that was cut short, but the audit.
+        // Only the audit applies to an aborted drill.
         let expectations = if aborted { Vec::new() } else { self.look_at_outcome(after.as_ref()) };
         let (settled_site, silent_sites) = (self.owner_site(after.as_ref()), self.sites_without_nodes());
         let seen = self.recorder.recording();
@@ -118,13 +118,13 @@ impl Run<'_> {
         let clients_ended = self.end_clients().await;
         let unserved = self.unserved(Period { from: began, to: clients_ended });
         let Self { recorder, sampler, prober, journal, store, layout, actions, broken, before, .. } = self;
-        // Ended here, so that its last period is in the recording.
+        // Stop the sampler here, so that its last period is in the recording.
         drop(sampler);
 
         let mut whole = recorder.recording();
         if layout.provider.is_some() {
-            // An older call that is carried out late may bring the former owner back, until that is repaired. It can never be
-            // asked at the same time as the new one; what must not be is that it stays.
+            // A late provider call may route the address back to the former owner until that is repaired. The
+            // two owners are never reachable simultaneously, so only a lasting wrong route is a failure.
             let is_settled =
                 |at: &Instant| windows.iter().any(|window| (window.from..window.to).contains(at));
             whole.answers.retain(|answer| is_settled(&answer.received));
@@ -162,12 +162,12 @@ impl Run<'_> {
                 .map(|(n, t)| format!("{n} ({t})")),
             expectations,
             broken,
-            // Known to whoever watched the machine.
+            // Set by the caller, which monitors the machine.
             machine_stalled_ms: None,
             aborted,
             spans,
             timeline,
-            // Known to whoever has the processes.
+            // Set by the caller, from the backend.
             logs: Vec::new(),
         };
         Ok((report, audit))
@@ -185,7 +185,8 @@ impl Run<'_> {
         self.wait_announced(deadline.saturating_duration_since(Instant::now())).await;
     }
 
-    /// Where a provider routes the address, nodes learn of it when they look, and instances after them.
+    /// Waits for correct announcements if a provider routes the address. Nodes learn the route by polling,
+    /// and instances learn it from the nodes.
     async fn wait_announced(&mut self, within: Duration) {
         if self.backend.provider().is_none() {
             return;
@@ -201,13 +202,13 @@ impl Run<'_> {
                 return;
             }
             if now >= deadline || self.is_aborted() {
-                return; // the audit has it
+                return; // the audit reports it
             }
             self.pause(TEND_EVERY).await;
         }
     }
 
-    /// The longest time in which no new connection got an answer, without that in which the provider was at work.
+    /// Returns the longest time in which no new connection got a response, minus the time in which the provider was busy.
     fn own_gap(&self, seen: &Recording, from: Instant, to: Instant) -> Option<u64> {
         let provider = self.backend.provider()?;
         let gap = gap::http(&seen.answers, Kind::NewConnection, from, to)?;
@@ -219,7 +220,7 @@ impl Run<'_> {
         Some(self.layout.node(owner)?.site.clone())
     }
 
-    /// Sites at which nobody lives who could tell the instances what to announce.
+    /// Returns the sites without a running node. Their instances get no announcement updates.
     fn sites_without_nodes(&mut self) -> Vec<SiteName> {
         let mut silent = Vec::new();
         for site in &self.layout.sites {
@@ -245,7 +246,7 @@ impl Run<'_> {
         Settled { from, to: to.max(from), expected }
     }
 
-    /// Makes the cluster whole again; says since when it is, or nothing for a new cluster.
+    /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
     pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
         self.tell_now("the way back");
         let within = self.scenario.way_back.within.in_timing(&self.timing);
@@ -263,7 +264,7 @@ impl Run<'_> {
             Err(error) => Err(error.into()),
         };
         if let Err(error) = healed {
-            // Reported as what it is, a broken promise, and the next run gets a new cluster.
+            // Report this as a failure of the run, and give the next run a new cluster.
             self.broken.push(format!("the cluster did not heal: {error}"));
             self.rebuild().await?;
             return Ok(None);
@@ -275,7 +276,7 @@ impl Run<'_> {
         Ok(Some(Instant::now()))
     }
 
-    /// What was changed in what lives on is changed back, and then all is well.
+    /// Reverts changes to Redis and the specification, and waits until the cluster is healthy.
     async fn wait_restored(&mut self, within: Duration) -> Result<(), EngineError> {
         if self.redis_refuses {
             self.backend.set_redis_replica(false).await?;
@@ -288,7 +289,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Ends the clients, if they go on. Returns when they ended.
+    /// Stops the clients if they are running. Returns the time when they stopped.
     async fn end_clients(&mut self) -> Instant {
         self.look();
         let ended = *self.clients_ended.get_or_insert_with(Instant::now);
@@ -296,7 +297,7 @@ impl Run<'_> {
         ended
     }
 
-    /// A new cluster. Its tokens begin anew, which whoever still looks would take for a step back.
+    /// Builds a new cluster. Stops all observers first, because the new tokens start low and would look like a regression.
     async fn rebuild(&mut self) -> Result<(), EngineError> {
         self.end_clients().await;
         if let Some(prober) = &self.prober {

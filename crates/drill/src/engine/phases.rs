@@ -1,4 +1,4 @@
-//! Reading the cluster's journal and the clients' answers: how long each phase took, and what happened in words.
+//! Derives phase durations and timeline lines from the cluster's journal and the clients' responses.
 
 use super::WatchItem;
 use super::report::PhasesMs;
@@ -8,8 +8,8 @@ use std::time::Instant;
 use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, event};
 use twinsite_testbed::measure::{Answer, Identity};
 
-/// The phases of every move after the fault, each from its start to its end. The first begins with what nobody had
-/// decided yet: `detect`, from the fault to the decision.
+/// Returns the phases of every move after the fault. The first move also has the phase `detect`, from the
+/// fault to the decision.
 pub(crate) fn spans(journal: &[WatchItem], fault: WallTime) -> Vec<PhaseSpan> {
     let since = |at: WallTime| at.0.cast_signed().saturating_sub(fault.0.cast_signed());
     let mut spans = Vec::new();
@@ -28,7 +28,7 @@ pub(crate) fn spans(journal: &[WatchItem], fault: WallTime) -> Vec<PhaseSpan> {
                 begun.entry((*operation, *step)).or_insert(item.at);
             }
             Event::StepFinished { operation, step, .. } => {
-                // What is done by one commit has no beginning of its own.
+                // A step that takes a single commit has no start event.
                 let from = begun.remove(&(*operation, *step)).unwrap_or(item.at);
                 spans.extend(span(&moves, *operation, *step, since(from), since(item.at)));
             }
@@ -46,13 +46,13 @@ pub(crate) fn spans(journal: &[WatchItem], fault: WallTime) -> Vec<PhaseSpan> {
     spans
 }
 
-/// A step of one of these moves.
+/// Returns the span of a step, if the step belongs to one of `moves`.
 fn span(moves: &[OperationId], of: OperationId, step: Step, from_ms: i64, to_ms: i64) -> Option<PhaseSpan> {
     let of_move = moves.iter().position(|known| *known == of)? + 1;
     Some(PhaseSpan { of_move, phase: step.as_str().into(), from_ms, to_ms: to_ms.max(from_ms) })
 }
 
-/// How long each phase of the first move took; all empty if there was none.
+/// Returns the duration of each phase of the first move; all `None` if there was no move.
 pub(crate) fn of(spans: &[PhaseSpan]) -> PhasesMs {
     let of_phase = |name: &str| {
         let span = spans.iter().find(|span| span.of_move == 1 && span.phase == name)?;
@@ -69,7 +69,7 @@ pub(crate) fn of(spans: &[PhaseSpan]) -> PhasesMs {
     }
 }
 
-/// An event in a line; none for what a person does not look for in a drill.
+/// Describes an event in one line. Returns `None` for events that are irrelevant to a drill.
 pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::OperationBegan { kind, reason, target, .. } => {
@@ -113,7 +113,7 @@ pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option
     })
 }
 
-/// When each owner answered last and first, around the fault.
+/// Returns timeline lines for each owner's last and first response after the fault.
 pub(crate) fn who_answered(answers: &[Answer], fault: Instant) -> Vec<(Instant, String)> {
     let mut spans: BTreeMap<&Identity, (Instant, Instant)> = BTreeMap::new();
     let traced = answers.iter().filter(|answer| answer.floating);
@@ -190,7 +190,7 @@ mod tests {
         ));
         journal.push(began(3_000, 9));
         journal.extend(step(9, Step::Drain, 3_000, 3_200));
-        // What never ends has no length.
+        // A step that never ends has no span.
         journal.push(step(9, Step::Fence, 3_200, 0)[0].clone());
         let spans = spans(&journal, WallTime(1_000));
         let span = |of_move, phase: &'static str, from_ms, to_ms| PhaseSpan {

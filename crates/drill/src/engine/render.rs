@@ -1,4 +1,4 @@
-//! The report for people. Colours are written as terminal codes; `anstream` takes them out where there is no terminal.
+//! The report as text. Colours are terminal codes, which `anstream` strips if the output is not a terminal.
 
 use super::report::{Report, RunReport, Verdict};
 use anstyle::{AnsiColor, Style};
@@ -11,7 +11,7 @@ const DIM: Style = Style::new().dimmed();
 const STRONG: Style = Style::new().bold();
 
 impl Report {
-    /// Writes the report for people. Give it an `anstream` stream, which drops the colours where nobody sees them.
+    /// Writes the report as text. Pass an `anstream` stream, so that colours are stripped if the output is not a terminal.
     pub fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let runs = self.runs.len();
         let times = if runs == 1 { "1 run".to_owned() } else { format!("{runs} runs") };

@@ -1,4 +1,4 @@
-//! The report of a drill, in the words of its JSON.
+//! The report of a drill, as serialised to JSON.
 
 use super::spans::Spans;
 use crate::audit::Audit;
@@ -12,7 +12,7 @@ use twinsite_model::{Profile, Timing};
 use twinsite_testbed::measure::{Counts, gap};
 use twinsite_testbed::process::Log;
 
-/// The version of the report's JSON. It grows when something in it changes its meaning or goes away.
+/// Version of the report's JSON. It increases when a field changes its meaning or is removed.
 pub const REPORT_VERSION: u32 = 1;
 
 /// How a drill ended.
@@ -21,16 +21,16 @@ pub const REPORT_VERSION: u32 = 1;
 pub enum Verdict {
     /// Every invariant, limit and expectation held.
     Pass,
-    /// Something did not hold; [`Report::broken`] says what.
+    /// A check failed. [`Report::broken`] lists the failures.
     Fail,
-    /// It was ended before its end and went its way back; what was audited held.
+    /// The drill was aborted and the cluster restored. The audit passed.
     Aborted,
-    /// Something came too late, but the machine that measured stood still meanwhile. What must hold at any speed held.
+    /// A time limit was exceeded, but the measuring machine stalled meanwhile. All timing-independent invariants held.
     Disturbed,
 }
 
 impl Verdict {
-    /// The word for people.
+    /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Pass => "pass",
@@ -40,7 +40,7 @@ impl Verdict {
         }
     }
 
-    /// Why limits are held against nobody, where they are not.
+    /// Returns the reason why limits are not enforced, or `None` if they are.
     pub const fn unjudged(self) -> Option<&'static str> {
         match self {
             Self::Pass | Self::Fail => None,
@@ -50,7 +50,7 @@ impl Verdict {
     }
 }
 
-/// On what it was measured.
+/// The environment in which a report was measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
@@ -58,14 +58,14 @@ pub enum Origin {
     Loopback,
     /// A drill in a lab: a network namespace for every host.
     Lab,
-    /// A drill on a cluster that serves people.
+    /// A drill on a production cluster.
     Live,
-    /// No drill: it happened.
+    /// A real incident, not a drill.
     Real,
 }
 
 impl Origin {
-    /// The word for people.
+    /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Loopback => "loopback",
@@ -81,25 +81,25 @@ impl Origin {
 pub struct Report {
     /// The version of this format, [`REPORT_VERSION`].
     pub version: u32,
-    /// On what it was measured.
+    /// The environment of the measurement.
     pub origin: Origin,
-    /// When it began: milliseconds since the Unix epoch, by the clock of whoever measured.
+    /// Start time in milliseconds since the Unix epoch, by the measuring machine's clock.
     pub began_ms: u64,
     /// The scenario's name.
     pub scenario: String,
-    /// Its one sentence.
+    /// The scenario's one-sentence description.
     pub description: String,
-    /// How it ended.
+    /// The drill's outcome.
     pub verdict: Verdict,
     /// The timings: `lan` or `wan`.
     pub profile: String,
     /// The session store: `redis` or `embedded`.
     pub store: Cow<'static, str>,
-    /// What did not hold, a line each.
+    /// The failures, one line each.
     pub broken: Vec<String>,
-    /// The medians over all runs of what has a limit, with the limit, in milliseconds.
+    /// Each time limit with the median over all runs, in milliseconds.
     pub limits: Vec<LimitReport>,
-    /// The highest of all runs of each count that has a limit, with the limit.
+    /// Each count limit with the highest value of all runs.
     #[serde(default)]
     pub counts: Vec<CountReport>,
     /// Each run.
@@ -108,28 +108,28 @@ pub struct Report {
     pub audit: Audit,
 }
 
-/// A limit and what was measured.
+/// A time limit and its measured value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitReport {
-    /// Its name in the scenario.
+    /// The limit's name in the scenario.
     pub name: Cow<'static, str>,
-    /// The median over all runs, in milliseconds; none if nothing was measured.
+    /// The median over all runs, in milliseconds; `None` without a measurement.
     pub median_ms: Option<u64>,
     /// The limit, in milliseconds.
     pub limit_ms: u64,
 }
 
 impl LimitReport {
-    /// Whether something was measured, and not too much.
+    /// Whether a value was measured and is within the limit.
     pub fn holds(&self) -> bool {
         self.median_ms.is_some_and(|median| median <= self.limit_ms)
     }
 }
 
-/// A limit of a count and what was counted.
+/// A count limit and its measured value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CountReport {
-    /// Its name in the scenario.
+    /// The limit's name in the scenario.
     pub name: Cow<'static, str>,
     /// The highest of all runs.
     pub highest: u64,
@@ -138,7 +138,7 @@ pub struct CountReport {
 }
 
 impl CountReport {
-    /// Whether it was not too much.
+    /// Whether the count is within the limit.
     pub fn holds(&self) -> bool {
         self.highest <= self.limit
     }
@@ -147,7 +147,7 @@ impl CountReport {
 /// One run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct RunReport {
-    /// Its number, from 1.
+    /// The run's number, from 1.
     pub run: u32,
     /// The longest time without an answer that clients saw, from the fault to the end of the observation.
     pub gap_ms: GapMs,
@@ -157,41 +157,41 @@ pub struct RunReport {
     pub requests: Requests,
     /// New connections with one request each, which are not tried again.
     pub connects: Requests,
-    /// What clients without patience see: failed attempts of all of these, also those that another attempt hid.
+    /// Failed attempts of all HTTP clients, including those hidden by a retry. A client without retries would see these.
     pub attempts: Attempts,
-    /// `WebSockets`.
+    /// WebSocket losses and reconnections.
     pub tunnels: TunnelReport,
     /// Participants that had to log in again, up to the end of the observation.
     #[serde(default)]
     pub logins_lost: u64,
-    /// Participants that the meeting server rejected for good.
+    /// Participants that the meeting server rejected permanently.
     #[serde(default)]
     pub participants_lost: u64,
-    /// Which hosts answered; only in a lab, where each can be asked.
+    /// Probe results per host. Only in a lab, where each host can be probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answering: Option<AnsweringReport>,
-    /// Who owned the address before.
+    /// The owner before the first step.
     pub owner_before: Option<String>,
-    /// Who owned it when all had settled.
+    /// The owner after the cluster settled.
     pub owner_after: Option<String>,
-    /// What the scenario expects, each with what came of it.
+    /// The scenario's expectations with their results.
     #[serde(default)]
     pub expectations: Vec<Check>,
-    /// What did not go as the scenario says.
+    /// Deviations from the scenario, one line each.
     pub broken: Vec<String>,
-    /// For how long one processor of the machine that measured stood still within the worst half second, in milliseconds;
-    /// what is less than 20 counts as nothing. None where it was not watched.
+    /// Stall time of one processor of the measuring machine in the worst half second, in milliseconds. Less
+    /// than 20 counts as 0. `None` if stalls were not monitored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub machine_stalled_ms: Option<u64>,
-    /// Whether it was ended before its end.
+    /// Whether the run was aborted.
     #[serde(default, skip_serializing_if = "is_false")]
     pub aborted: bool,
-    /// When things were so, for a drawing to scale.
+    /// Time spans for the chart.
     #[serde(default)]
     pub spans: Spans,
-    /// What happened, in order.
+    /// The events in time order.
     pub timeline: Vec<TimelineEntry>,
-    /// What the nodes and guardians wrote last, where it went wrong; an archive keeps each as a file of its own.
+    /// The last log output of nodes and guardians, if the drill failed. An archive stores each log as a separate file.
     #[serde(skip)]
     pub logs: Vec<Log>,
 }
@@ -210,18 +210,18 @@ pub struct GapMs {
     pub keep_alive: Option<u64>,
     /// WebSocket: no participant got any answer.
     pub websocket: Option<u64>,
-    /// HTTP, without the time in which the provider of the address was at work: the cluster's own share. None if no provider
-    /// routes it.
+    /// HTTP, minus the time in which the address's provider was busy: the cluster's own share. `None` if no
+    /// provider routes the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<u64>,
 }
 
-/// Phases of a move; all empty when nothing moved.
+/// Phase durations of a move; all `None` if there was no move.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PhasesMs {
     /// From the fault to the decision.
     pub detect: Option<u64>,
-    /// Planned moves: emptying the old owner.
+    /// Planned moves only: draining the old owner.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub drain: Option<u64>,
     /// Until the old owner cannot act.
@@ -240,11 +240,11 @@ pub struct PhasesMs {
 /// How requests ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Requests {
-    /// With an answer.
+    /// Requests that got a response.
     pub ok: u64,
-    /// Without.
+    /// Requests that got no response.
     pub failed: u64,
-    /// Among those with an answer: after a second attempt or a wait.
+    /// Successful requests that needed a retry or a wait.
     pub retried: u64,
     /// Failures by reason.
     pub failures: BTreeMap<String, u64>,
@@ -265,17 +265,17 @@ impl From<&Counts> for Requests {
 /// Failed attempts of HTTP clients, whether or not the client tried again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempts {
-    /// Nobody listened, or nobody was there.
+    /// Attempts that found no listener or no host.
     pub refused: u64,
-    /// Somebody listened, and no good answer came: reset, broken off, too late, or a server error.
+    /// Attempts that connected but got no good response: reset, truncated, timed out, or a server error.
     pub broken: u64,
-    /// The broken ones by client and reason.
+    /// Broken attempts by client and reason.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub broken_by: BTreeMap<String, u64>,
 }
 
 impl Attempts {
-    /// Those of the keep-alive clients and of the new connections together.
+    /// Sums the attempts of keep-alive clients and new connections.
     pub fn of(requests: &Counts, connects: &Counts) -> Self {
         let mut attempts = Self { refused: requests.refused() + connects.refused(), ..Self::default() };
         for (client, counts) in [("browser", requests), ("new connection", connects)] {
@@ -288,14 +288,14 @@ impl Attempts {
     }
 }
 
-/// `WebSockets` lost and won back.
+/// Lost and re-established WebSocket connections.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TunnelReport {
-    /// Lost.
+    /// Number of lost connections.
     pub lost: usize,
-    /// Of these participants, how many had a new one.
+    /// Number of affected participants that reconnected.
     pub back: usize,
-    /// The longest time that one participant was without.
+    /// The longest time that a participant was disconnected.
     pub longest_ms: u64,
 }
 
@@ -305,67 +305,67 @@ impl From<gap::Tunnels> for TunnelReport {
     }
 }
 
-/// Which hosts of a lab answered for the floating address, each asked all the time; see `measure::hosts`.
+/// Which hosts of a lab answered continuous probes of the floating address; see `measure::hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AnsweringReport {
-    /// For how long two hosts answered at once, all together, way back included: proven. Must be 0.
+    /// Total proven time in which two hosts answered simultaneously, including the return phase. Must be 0.
     pub two_hosts_ms: u64,
-    /// The same, without a pause.
+    /// The longest continuous period in which two hosts answered.
     pub two_hosts_longest_ms: u64,
-    /// For how long no host answered, from the fault to the end of the observation, without a pause.
+    /// The longest continuous period in which no host answered, from the fault to the end of the observation.
     pub nobody_ms: u64,
-    /// The same, all together.
+    /// Total time in which no host answered.
     pub nobody_total_ms: u64,
-    /// Times in which a dark host sent something with the address. Must be 0.
+    /// Number of times that a blocked host sent frames with the address. Must be 0.
     pub dark_frames: u64,
-    /// How often each host was asked: microseconds from one probe to the next, on average.
+    /// Mean interval between probes of a host, in microseconds.
     pub probed_every_us: u64,
-    /// The longest time from one probe to the next: nothing shorter can be promised to have been seen.
+    /// The longest interval between probes. Shorter events may have been missed.
     pub probes_apart_max_ms: u64,
     /// Each host.
     pub hosts: Vec<HostReport>,
 }
 
-/// What one host answered.
+/// Probe results of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostReport {
-    /// The node that lives there.
+    /// The node on this host.
     pub node: String,
-    /// Probes to it.
+    /// Number of probes sent to the host.
     pub probes: u64,
-    /// Answers from it.
+    /// Number of replies from the host.
     pub answers: u64,
-    /// From its first answer in a row to its last, in milliseconds since the first step.
+    /// Periods of consecutive replies, in milliseconds since the first step.
     pub answered: Vec<(i64, i64)>,
 }
 
-/// One line of what happened.
+/// One event on the timeline.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimelineEntry {
     /// Milliseconds since the first step.
     pub at_ms: i64,
-    /// Who says so: `drill`, `cluster`, `clients` or `probes`.
+    /// The event's source: `drill`, `cluster`, `clients` or `probes`.
     pub source: Cow<'static, str>,
-    /// What happened.
+    /// Description of the event.
     pub what: String,
 }
 
-/// For how long a machine must stand still within half a second to disturb what is measured with these timings: nodes
-/// begin to stand for election `election_min` after a heartbeat, of which one interval passes in any case.
+/// Returns the stall time within half a second that disturbs a measurement with these timings. Nodes start an
+/// election `election_min` after a heartbeat, and one heartbeat interval of that passes in any case.
 pub(crate) fn disturbs(profile: Profile) -> Duration {
     let timing = Timing::of(profile);
     DISTURBS.min(timing.election_min.saturating_sub(timing.heartbeat))
 }
 
 impl RunReport {
-    /// Whether the machine that measured stood still for so long that its milliseconds mean nothing.
+    /// Whether the measuring machine stalled long enough to invalidate the run's times.
     pub fn is_disturbed(&self, profile: Profile) -> bool {
         self.machine_stalled_ms.is_some_and(|ms| Duration::from_millis(ms) >= disturbs(profile))
     }
 }
 
 impl Report {
-    /// Whether clients were on it and an audit was made: of what nobody planned there is only what nodes saw.
+    /// Whether clients ran and an audit was made. A real incident has only the nodes' observations.
     pub fn is_audited(&self) -> bool {
         self.origin != Origin::Real
     }
@@ -375,7 +375,7 @@ impl Report {
         self.verdict == Verdict::Pass
     }
 
-    /// The report as JSON, for machines.
+    /// Serialises the report as JSON.
     pub fn to_json(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string_pretty(self)
     }

@@ -1,4 +1,4 @@
-//! Who plays which role, and who has been hit.
+//! Tracks the roles of nodes and sites, and the victims of faults.
 
 use super::ClusterStatus;
 use crate::scenario::{InstanceTarget, NodeTarget, Processes, SiteTarget};
@@ -24,7 +24,7 @@ pub(super) struct Roles {
 }
 
 impl Roles {
-    /// The roles in a healthy cluster; none while nobody owns the address.
+    /// Returns the roles in a healthy cluster, or `None` while the address has no owner.
     pub(super) fn new(layout: &Layout, status: &ClusterStatus) -> Option<Self> {
         let (owner, token) = status.owner.clone()?;
         let owner_site = layout.node(&owner)?.site.clone();
@@ -41,7 +41,7 @@ impl Roles {
         })
     }
 
-    /// Takes in who owns and leads now.
+    /// Updates the current owner and leader.
     pub(super) fn update(&mut self, status: &ClusterStatus) {
         if let Some((owner, _)) = &status.owner {
             self.owner = owner.clone();
@@ -101,7 +101,7 @@ impl Roles {
         }
     }
 
-    /// The processes that a step means: guardians first, because a guardian that lives would report the death.
+    /// Resolves a step's processes. Guardians come first, because a running guardian would report its node's death.
     pub(super) fn processes(&self, processes: &Processes, seen: &[Tunnel]) -> Vec<ProcessName> {
         let guardians = processes.guardians.iter().flat_map(|target| self.nodes(target));
         let nodes = processes.nodes.iter().flat_map(|target| self.nodes(target));
@@ -117,7 +117,7 @@ impl Roles {
             .collect()
     }
 
-    /// Notes that these were hit, so that later steps can name them.
+    /// Records these processes as victims, so that later steps can refer to them.
     pub(super) fn hit(&mut self, processes: &[ProcessName]) {
         for process in processes {
             match process {

@@ -19,14 +19,14 @@ use twinsite_testbed::load::Load;
 use twinsite_testbed::measure::Recorder;
 use twinsite_testbed::measure::kernel::Sampler;
 
-/// How long the handing over of the leadership may take.
+/// Timeout for a leadership transfer.
 const LEADER_MAX: Duration = Duration::from_secs(15);
-/// How long is looked at a cluster in peace before the first step.
+/// How long the undisturbed cluster is observed before the first step.
 pub(super) const QUIET_BEFORE: Duration = Duration::from_millis(300);
-/// How often is looked, in pauses, whether something has ended that a supervisor would start.
+/// Interval between checks for exited processes during pauses.
 pub(super) const TEND_EVERY: Duration = Duration::from_millis(100);
 
-/// Told what happens now, and what clients have seen until then if there are any.
+/// Progress callback. Receives the current activity, and the clients' recorder once they have started.
 pub(super) type Tell<'a> = dyn FnMut(&str, Option<&Arc<Recorder>>) + Send + 'a;
 
 pub(super) struct Run<'a> {
@@ -34,21 +34,21 @@ pub(super) struct Run<'a> {
     pub(super) backend: &'a mut dyn Backend,
     pub(super) api: &'a dyn ClusterApi,
     pub(super) tell: &'a mut Tell<'a>,
-    /// Cancelled when somebody wants the drill to end. What is asked for on the way back is not asked of it.
+    /// Cancelled when an abort is requested. The return phase ignores the abort.
     pub(super) abort: CancellationToken,
     pub(super) layout: Layout,
     pub(super) timing: Timing,
     pub(super) roles: Roles,
     pub(super) recorder: Arc<Recorder>,
-    /// Which step is being done, of how many.
+    /// Number of the current step, and the total number of steps.
     pub(super) step: Option<(usize, usize)>,
-    /// What was done, and when.
+    /// The actions taken, with their times.
     pub(super) actions: Vec<(Instant, String)>,
-    /// What did not go as the scenario says.
+    /// Deviations from the scenario.
     pub(super) broken: Vec<String>,
-    /// The specification before the first change of it.
+    /// The specification before the first change.
     pub(super) spec_before: Option<ClusterSpec>,
-    /// The specification before the last change of it.
+    /// The specification before the last change.
     pub(super) spec_of_rollback: Option<ClusterSpec>,
     /// Input for the liveness rule.
     pub(super) circumstances: Circumstances,
@@ -65,7 +65,7 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    /// Everything up to the first step.
+    /// Prepares a run, up to its first step.
     pub(super) async fn new(
         scenario: &'a Scenario,
         backend: &'a mut dyn Backend,
@@ -81,7 +81,7 @@ impl<'a> Run<'a> {
         let healthy = super::conditions::wait_healthy(backend, api, within).await?;
         tell("looking at the guards", None);
         let before = arrange_leader(scenario.guards.leader, api, &layout, healthy).await?;
-        // Failovers of an earlier run are those of another day.
+        // Failovers of an earlier run must not count against the breaker.
         api.reset_breaker().await?;
         let roles = Roles::new(&layout, &before)
             .ok_or_else(|| EngineError::Guard("nobody owns the floating address".to_owned()))?;
@@ -140,12 +140,12 @@ impl<'a> Run<'a> {
         (self.tell)(&format!("{step}{now}"), Some(&self.recorder));
     }
 
-    /// Whether somebody wants the drill to end.
+    /// Whether an abort was requested.
     pub(super) fn is_aborted(&self) -> bool {
         self.abort.is_cancelled()
     }
 
-    /// Sleeps and tends the cluster, unless somebody wants the drill to end.
+    /// Sleeps while supervising the processes. Returns early on abort.
     pub(super) async fn pause(&mut self, duration: Duration) {
         let end = Instant::now() + duration;
         loop {
@@ -158,7 +158,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Waits for an answer and tends the cluster.
+    /// Waits for a response while supervising the processes.
     pub(super) async fn tended<T>(&mut self, mut answer: BoxFuture<'_, T>) -> T {
         loop {
             match timeout(TEND_EVERY, &mut answer).await {
@@ -217,9 +217,9 @@ pub(super) struct Circumstances {
     pub(super) paused_until: Option<Instant>,
     pub(super) recovered: bool,
     pub(super) provider_fails: bool,
-    /// Whether no node can serve the address by the specification in force.
+    /// Whether the current specification lets no node serve the address.
     pub(super) nobody_can: bool,
 }
 
-/// How long a healthy cluster may take to have all participants seated and every answer traced.
+/// Time limit for a healthy cluster to connect all participants and return responses that identify their node.
 pub(super) const WARM_UP_MAX: Duration = Duration::from_secs(20);

@@ -1,4 +1,4 @@
-//! When things were so, in milliseconds since the first step: what a drawing to scale needs beside the timeline.
+//! Time spans in milliseconds since the first step. The chart needs them in addition to the timeline.
 
 use serde::{Deserialize, Serialize};
 use std::borrow::Cow;
@@ -17,20 +17,20 @@ pub struct Spans {
     pub phases: Vec<PhaseSpan>,
     /// The longest time without an answer, for each kind of client.
     pub gaps: Vec<GapSpan>,
-    /// Which nodes clients had answers from through the floating address.
+    /// The nodes that responded to clients through the floating address.
     pub nodes: Vec<NodeSpans>,
 }
 
 /// A phase of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PhaseSpan {
-    /// Which move of the run, from 1.
+    /// Number of the move within the run, from 1.
     pub of_move: usize,
-    /// Its name, as in `phases_ms`.
+    /// The phase's name, as in `phases_ms`.
     pub phase: Cow<'static, str>,
-    /// Its beginning.
+    /// Start of the phase.
     pub from_ms: i64,
-    /// Its end.
+    /// End of the phase.
     pub to_ms: i64,
 }
 
@@ -39,22 +39,22 @@ pub struct PhaseSpan {
 pub struct GapSpan {
     /// The kind of clients.
     pub clients: Cow<'static, str>,
-    /// The last answer before.
+    /// The last response before the gap.
     pub from_ms: i64,
-    /// The first answer after.
+    /// The first response after the gap.
     pub to_ms: i64,
 }
 
-/// When clients had answers from a node.
+/// The periods in which a node responded to clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeSpans {
     /// The node.
     pub node: String,
-    /// From the first answer of a row to its last.
+    /// First and last time of each series of responses.
     pub answered: Vec<(i64, i64)>,
 }
 
-/// What clients saw between the two moments, in times that `since` tells.
+/// Returns the clients' spans in the observed period. `since` converts instants to report times.
 pub(crate) fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Instant) -> i64) -> Spans {
     let Period { from, to } = observed;
     let gaps = [

@@ -1,4 +1,4 @@
-//! Judging: expectations, limits, audit.
+//! Derives the verdict from expectations, limits and the audit.
 
 use super::report::{CountReport, LimitReport, Origin, REPORT_VERSION, Report, RunReport, Verdict};
 use super::{ClusterStatus, WatchItem};
@@ -9,13 +9,13 @@ use crate::time::whole_ms;
 use twinsite_model::{Event, NodeName, Profile, SiteName, WallTime};
 use twinsite_testbed::layout::{Ground, Layout, Store};
 
-/// How often the owner changed.
+/// Counts the changes of owner.
 pub(crate) fn moves(journal: &[WatchItem]) -> u32 {
     let changed = journal.iter().filter(|item| matches!(item.event, Event::OwnerChanged { .. }));
     u32::try_from(changed.count()).unwrap_or(u32::MAX)
 }
 
-/// What the scenario expects, each with what came of it.
+/// Checks each of the scenario's expectations.
 pub(crate) fn expectations<'a>(
     expect: &Expect,
     site_of: impl Fn(&NodeName) -> Option<&'a SiteName>,
@@ -52,7 +52,7 @@ pub(crate) fn expectations<'a>(
     checks
 }
 
-/// The report with its verdict.
+/// Builds the report and its verdict.
 pub(super) fn judge(
     scenario: &Scenario,
     layout: &Layout,
@@ -74,17 +74,17 @@ pub(super) fn judge(
     judge_on(scenario, &measured_on, began, runs, audit)
 }
 
-/// On what a report's numbers were measured, and what they may be there.
+/// The environment of a measurement, and the limits that apply there.
 pub(crate) struct MeasuredOn {
     pub(crate) origin: Origin,
     pub(crate) profile: Profile,
     pub(crate) embedded: bool,
     pub(crate) limits: Limits,
-    /// Whether a person has ended it before its end: then nothing is judged but what was audited.
+    /// Whether an operator aborted the drill. Only the audit counts then.
     pub(crate) aborted: bool,
 }
 
-/// The report with its verdict, wherever it was measured.
+/// Builds the report and its verdict for any environment.
 pub(crate) fn judge_on(
     scenario: &Scenario,
     on: &MeasuredOn,
@@ -106,7 +106,7 @@ pub(crate) fn judge_on(
             broken.note(is_disturbed(run), line);
         }
     }
-    // A median says nothing when it may be that of a disturbed run.
+    // The median is meaningless if it may come from a disturbed run.
     let median_means_nothing = runs.iter().filter(|run| is_disturbed(run)).count() * 2 >= runs.len().max(1);
     let limits: Vec<_> = limits
         .durations(on.profile)
@@ -116,7 +116,7 @@ pub(crate) fn judge_on(
             LimitReport { name: name.into(), median_ms: median(measured), limit_ms: whole_ms(limit) }
         })
         .collect();
-    // Of a drill that was cut short the medians are shown, and held against nobody.
+    // The medians of an aborted drill are shown but not enforced.
     for limit in limits.iter().filter(|_| !on.aborted) {
         match limit.median_ms {
             Some(median) if median > limit.limit_ms => {
@@ -149,10 +149,10 @@ pub(crate) fn judge_on(
     }
 }
 
-/// What did not hold.
+/// The failures found so far.
 struct Broken {
     lines: Vec<String>,
-    /// Whether a machine that stood still explains all of it.
+    /// Whether a machine stall explains all failures.
     all_excused: bool,
 }
 
@@ -222,7 +222,7 @@ fn measured(run: &RunReport, limit: &str) -> Option<u64> {
     }
 }
 
-/// The middle value, the higher of two; none unless every run has one.
+/// Returns the median (the higher of two middle values), or `None` unless every run has a value.
 fn median(values: Vec<Option<u64>>) -> Option<u64> {
     let mut values = values.into_iter().collect::<Option<Vec<_>>>()?;
     values.sort_unstable();
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(median(vec![]), None);
     }
 
-    /// The verdict on runs with these gaps and stalls of the machine, in milliseconds; 500 are allowed.
+    /// Returns the verdict for runs with these gaps and machine stalls, in milliseconds. The gap limit is 500.
     fn judged(runs: &[(u64, u64)], broken: &[&str], audit: Audit) -> Verdict {
         let text = "version = 1\nname = \"x\"\ndescription = \"X.\"\n[[step]]\ndo.kill = { nodes = \"owner\" }\n\
                     [limits]\nhttp_gap = \"500ms\"\n";

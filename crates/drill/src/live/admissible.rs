@@ -1,4 +1,4 @@
-//! What of a scenario cannot be done to people.
+//! Finds the parts of a scenario that are not allowed on a live cluster.
 
 use crate::scenario::{
     Action, Condition, Destination, LeaderPlace, Limits, NetworkNeeded, Scenario, ScenarioError, Step,
@@ -6,8 +6,8 @@ use crate::scenario::{
 };
 use std::ops::Range;
 
-/// Everything in a scenario that a live cluster does not allow, a line each with file, place and key. Empty: it can be
-/// run. `text` is what it was read from.
+/// Returns an error with file, position and key for each part of a scenario that a live cluster does not
+/// allow. An empty result means that the scenario can run. `text` is the scenario's source.
 pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioError> {
     let mut findings = Findings { file, text, errors: Vec::new() };
     let guards = &scenario.guards;
@@ -65,7 +65,7 @@ impl Findings<'_> {
     }
 }
 
-/// Whether something may be done; or its key, and why not.
+/// Checks whether an action is allowed. The error holds its key and the reason.
 fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     const PROCESS: &str =
         "a live cluster's processes are not touched; run it in a lab, or with `twinsite demo`";
@@ -134,8 +134,8 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     }
 }
 
-/// The limits of a scenario that nothing measures on a live cluster: the drill has no participants and keeps no
-/// connections there.
+/// Returns the scenario's limits that are not measured on a live cluster, where the drill has no participants
+/// or keep-alive connections.
 pub fn not_measured(limits: &Limits) -> Vec<&'static str> {
     [
         ("keep_alive_gap", limits.keep_alive_gap.is_some()),
@@ -150,7 +150,7 @@ pub fn not_measured(limits: &Limits) -> Vec<&'static str> {
     .collect()
 }
 
-/// The limits without those.
+/// Returns the limits without those that are not measured.
 pub(super) fn measured(limits: &Limits) -> Limits {
     Limits {
         keep_alive_gap: None,

@@ -1,4 +1,4 @@
-//! What a drill on the live cluster asks of it, beside what every drill asks, and what it sees from outside.
+//! The additional cluster calls of a live drill, and its probes from outside.
 
 use crate::engine::{ApiError, ClusterApi, ClusterStatus};
 use futures_util::future::BoxFuture;
@@ -6,86 +6,86 @@ use std::time::{Duration, Instant};
 use twinsite_model::{DrillId, NodeName, SiteName};
 use twinsite_testbed::measure::{Identity, Recording};
 
-/// The cluster at one moment, with what concerns drills.
+/// The cluster's status, plus the state that concerns drills.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LiveStatus {
     /// The cluster.
     pub cluster: ClusterStatus,
-    /// Who paused automatic moves.
+    /// The operator who paused automatic moves.
     pub paused_by: Option<String>,
-    /// The drill that runs.
+    /// The running drill.
     pub drill: Option<DrillId>,
-    /// Who wants it to end, and why.
+    /// The operator who requested the drill's end, and the reason.
     pub stop: Option<(String, String)>,
 }
 
-/// What a planned move would do.
+/// The predicted effect of a planned move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedMove {
-    /// Who would own the address; nobody when no node can.
+    /// The new owner; `None` if no node can own the address.
     pub target: Option<NodeName>,
-    /// Why it would be refused.
+    /// The reason why the move would be refused.
     pub refusal: Option<String>,
-    /// How long new connections would find nobody.
+    /// Predicted time in which new connections would fail.
     pub outage: Duration,
     /// Rooms whose participants would reconnect, if the owner has reported.
     pub rooms: Option<u32>,
     /// Tunnels that would reconnect.
     pub tunnels: Option<u32>,
-    /// The safety rules, as asked now.
+    /// The safety rules, as evaluated now.
     pub rules: Vec<RuleSeen>,
 }
 
-/// A safety rule that was asked.
+/// The result of evaluating a safety rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleSeen {
-    /// Its name.
+    /// The rule's name.
     pub name: String,
-    /// Whether it is satisfied.
+    /// Whether the rule is satisfied.
     pub holds: bool,
-    /// One line: what was found.
+    /// The finding, in one line.
     pub detail: String,
 }
 
-/// The live cluster. As with [`ClusterApi`], calls follow the leader, and their implementation bounds them in time.
+/// The live cluster. As with [`ClusterApi`], calls follow the leader, and the implementation gives them a timeout.
 pub trait LiveCluster: ClusterApi {
-    /// A linearizable look at all that a drill must know; an error while there is no quorum.
+    /// Reads the status that a drill needs, linearizably. Fails while there is no quorum.
     fn look(&self) -> BoxFuture<'_, Result<LiveStatus, ApiError>>;
 
-    /// What a planned move to a site would do. Changes nothing.
+    /// Predicts the effect of a planned move to a site. Read-only.
     fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ApiError>>;
 
-    /// Calls the move under way off; an error once it can only go forward.
+    /// Cancels the move in progress. Fails once the move can only go forward.
     fn call_off<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
 }
 
-/// What the clients of a drill have seen so far.
+/// The observations of a drill's clients so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Seen {
-    /// The longest time without an answer since the first step, the present one included.
+    /// The longest time without a response since the first step, including an ongoing gap.
     pub gap: Duration,
-    /// New connections that were answered.
+    /// New connections that got a response.
     pub ok: u64,
-    /// New connections that were not.
+    /// New connections that got no response.
     pub failed: u64,
-    /// Attempts that found nobody.
+    /// Attempts that found no listener or no host.
     pub refused: u64,
-    /// Attempts that found somebody and got no good answer.
+    /// Attempts that connected but got no good response.
     pub broken: u64,
-    /// Requests that found nobody for as long as a patient client waits.
+    /// Requests that found no listener for as long as a patient client waits.
     pub given_up: u64,
-    /// The last answer that says who gave it, and when it came.
+    /// Time and identity of the last response that names its node.
     pub newest: Option<(Instant, Identity)>,
 }
 
 /// The clients of a drill, at the node that runs it.
 pub trait Probes: Send + Sync {
-    /// From here on gaps count: the first step is about to be taken.
+    /// Starts counting gaps. Called just before the first step.
     fn begin(&self);
 
-    /// What was seen so far.
+    /// Returns the observations so far.
     fn seen(&self) -> Seen;
 
-    /// Everything that was written down.
+    /// Returns the full recording.
     fn recording(&self) -> Recording;
 }

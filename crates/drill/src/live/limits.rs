@@ -6,21 +6,20 @@ use std::time::Duration;
 use twinsite_model::Timing;
 use twinsite_model::spec::HumanDuration;
 
-/// How long the way back may take beyond what the scenario gives it, and everything may be late, in all.
+/// Total allowance for delays, and for a return phase that takes longer than the scenario states.
 const MARGIN: Duration = Duration::from_secs(30);
-/// What each step is counted with at least, so that a bounded time is a bounded number of them.
+/// Minimum time counted for each step, so that a time limit also limits the number of steps.
 const STEP_MIN: Duration = Duration::from_millis(100);
-/// How long handing over the leadership may take.
+/// Timeout for a leadership transfer.
 pub(super) const LEAD_MAX: Duration = Duration::from_secs(15);
-/// How long the cluster may take to begin what it is asked for.
+/// Timeout for the cluster to start a requested operation.
 pub(super) const ASK_MAX: Duration = Duration::from_secs(10);
-/// How long is looked at the cluster in peace before the first step.
+/// How long the undisturbed cluster is observed before the first step.
 pub(super) const BEFORE: Duration = Duration::from_secs(1);
 /// How long the floating address may take to answer before the first step.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The first limit that is exceeded, in words. What a scenario says of the median of runs counts here for the one run
-/// that there is.
+/// Describes the first exceeded limit, if any. A limit on the median of runs applies here to the single run.
 pub(super) fn exceeded(limits: &Limits, timing: &Timing, seen: &Seen) -> Option<String> {
     if let Some(limit) = limits.http_gap.as_ref().map(|limit| limit.in_timing(timing))
         && seen.gap > limit
@@ -63,11 +62,11 @@ fn step_at_most(step: &Step, timing: &Timing) -> Duration {
     step.after.in_timing(timing).saturating_add(action.max(STEP_MIN))
 }
 
-/// How long a drill may last, way back included. The cluster allows no more than two hours.
+/// Returns the maximum duration of a drill, including the return phase. The cluster allows at most two hours.
 pub fn lasts_at_most(scenario: &Scenario, timing: &Timing) -> HumanDuration {
     let back = scenario.way_back.within.in_timing(timing).saturating_add(MARGIN);
     let all = steps_at_most(scenario, timing).saturating_add(back);
-    // Whole seconds: it is read by people.
+    // Round up to whole seconds for readability.
     HumanDuration(Duration::from_secs(all.as_secs().saturating_add(1)))
 }
 

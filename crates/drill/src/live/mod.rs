@@ -1,10 +1,11 @@
-//! Drills on a cluster that serves people: planned moves, watched from outside, with limits that end the drill and a way
-//! back that is always gone.
+//! Drills on a production cluster: planned moves, probed from outside. Limits abort the drill, and the return
+//! phase always runs.
 //!
-//! Nothing is broken on purpose here. [`admissible`] says what of a scenario cannot be done; [`prepare`] asks the guards
-//! and says what would happen; [`run`] does it. The node that runs a drill asks the cluster as a person does, so every
-//! safety rule guards it, and a real failure in the middle is handled as always: then the drill only lifts what it set,
-//! and leaves the address where the cluster has put it.
+//! A live drill injects no faults. [`admissible`] lists the forbidden parts of a scenario, [`prepare`] checks
+//! the guards and builds a preview, and [`run`] executes the drill. The node that runs a drill calls the
+//! cluster as an operator does, so every safety rule applies. The cluster handles a real failure during the
+//! drill as usual. The drill then only lifts its own pause and leaves the address where the cluster has put
+//! it.
 
 mod admissible;
 mod cluster;

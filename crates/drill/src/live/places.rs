@@ -1,11 +1,11 @@
-//! The sites and nodes of a live cluster, in the words of a scenario.
+//! Resolves a scenario's targets to the sites and nodes of a live cluster.
 
 use crate::engine::ClusterStatus;
 use crate::scenario::{NodeTarget, SiteTarget};
 use twinsite_model::spec::{FloatingIpSpec, NodeKind};
 use twinsite_model::{ClusterSpec, NodeName, SiteName};
 
-/// Who is where. Owner's site and other site are those of before the first step.
+/// The cluster's sites and nodes. The owner's site and the other site are fixed before the first step.
 #[derive(Debug, Clone)]
 pub(super) struct Places {
     spec: ClusterSpec,
@@ -15,7 +15,7 @@ pub(super) struct Places {
 }
 
 impl Places {
-    /// The places as they are now; or why there is nothing to rehearse.
+    /// Resolves the current roles. The error explains why no drill is possible.
     pub(super) fn new(
         spec: &ClusterSpec,
         ip: &FloatingIpSpec,
@@ -31,7 +31,7 @@ impl Places {
         Ok(Self { spec: spec.clone(), owner, owner_site, other_site })
     }
 
-    /// The site that is meant; none if there is no such site.
+    /// Resolves a site target. Returns `None` if there is no such site.
     pub(super) fn site(&self, target: &SiteTarget) -> Option<SiteName> {
         match target {
             SiteTarget::OwnerSite => Some(self.owner_site.clone()),
@@ -43,7 +43,7 @@ impl Places {
         }
     }
 
-    /// The voters that are meant, in the order of the specification.
+    /// Resolves a node target to voters, in the order of the specification.
     pub(super) fn voters(&self, target: &NodeTarget, owner: Option<&NodeName>) -> Vec<NodeName> {
         let voters = self.spec.nodes.iter().filter(|node| node.kind.votes());
         let chosen = voters.filter(|node| match target {

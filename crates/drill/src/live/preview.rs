@@ -1,4 +1,4 @@
-//! Before a drill: the guards, and what would happen.
+//! Checks a drill's guards and previews its steps.
 
 use super::admissible::not_measured;
 use super::cluster::{LiveCluster, LiveStatus, PlannedMove};
@@ -11,50 +11,50 @@ use twinsite_model::drill::DRILL_LENGTH_MAX;
 use twinsite_model::spec::{FloatingIpSpec, HumanDuration};
 use twinsite_model::{ClusterSpec, NodeName, SiteName, Verdict};
 
-/// Steps that are written out; the rest is counted.
+/// Maximum number of steps listed in a preview.
 const STEPS_MAX: usize = 200;
 
-/// Why a drill cannot even be looked at.
+/// The reason why a drill cannot be previewed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotReady {
-    /// The cluster could not be asked.
-    #[error("the cluster could not be asked: {0}")]
+    /// A request to the cluster failed.
+    #[error("the request to the cluster failed: {0}")]
     Api(#[from] ApiError),
-    /// There is nothing to rehearse.
+    /// The cluster's state allows no drill.
     #[error("{0}")]
     Cluster(String),
-    /// It would last too long.
+    /// The drill could last too long.
     #[error(
         "it could last {0}, and at most {limit} are allowed: repeat less often, or wait for a shorter time",
         limit = HumanDuration(DRILL_LENGTH_MAX)
     )]
     TooLong(HumanDuration),
-    /// The scenario names what is not there.
+    /// A step names a site or node that does not exist.
     #[error("step {step}: {problem}")]
     Step {
-        /// Its number, from 1.
+        /// The step's number, from 1.
         step: usize,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
 }
 
-/// What a drill would do.
+/// The predicted course of a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Preview {
     /// The scenario's name.
     pub name: String,
-    /// Who owns the address.
+    /// The current owner of the address.
     pub owner: NodeName,
-    /// At which site.
+    /// The owner's site.
     pub owner_site: SiteName,
-    /// What is done, in order, the way back included.
+    /// The steps in order, including the return phase.
     pub steps: Vec<PlannedStep>,
-    /// What was asked before it begins.
+    /// The preconditions that were checked.
     pub guards: Vec<Guard>,
-    /// How long it may last.
+    /// The drill's maximum duration.
     pub lasts_at_most: HumanDuration,
-    /// How long new connections would find nobody, all moves together.
+    /// Predicted time in which new connections would fail, summed over all moves.
     pub predicted_outage: Duration,
     /// Rooms whose participants would reconnect at each move.
     pub rooms: Option<u32>,
@@ -64,23 +64,23 @@ pub struct Preview {
     pub not_measured: Vec<&'static str>,
 }
 
-/// One thing that is done.
+/// One step of a preview.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlannedStep {
-    /// In words.
+    /// Description of the step.
     pub what: String,
-    /// Where it moves the address, if it does.
+    /// The site to which the step moves the address, if any.
     pub moves_to: Option<SiteName>,
 }
 
-/// A condition of a drill, and what was found.
+/// A precondition of a drill, and its result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Guard {
-    /// Its name.
+    /// The guard's name.
     pub name: String,
-    /// Whether the drill may begin as far as it is concerned.
+    /// Whether this guard allows the drill.
     pub holds: bool,
-    /// One line.
+    /// The finding, in one line.
     pub detail: String,
 }
 
@@ -91,14 +91,14 @@ impl Preview {
     }
 }
 
-/// Asks the cluster, and says what the drill would do. Changes nothing. The scenario is admissible.
+/// Queries the cluster and returns a preview of the drill. Read-only. The scenario must be admissible.
 pub async fn prepare(
     scenario: &Scenario,
     spec: &ClusterSpec,
     ip: &FloatingIpSpec,
     live: &dyn LiveCluster,
 ) -> Result<Preview, NotReady> {
-    // Before anything is written out: what fits into the time is a bounded number of steps.
+    // Check the duration before expanding the steps, because it also bounds their number.
     let lasts_at_most = lasts_at_most(scenario, &spec.timing());
     if lasts_at_most.0 > DRILL_LENGTH_MAX {
         return Err(NotReady::TooLong(lasts_at_most));
@@ -121,7 +121,7 @@ pub async fn prepare(
     };
     let moves = steps.iter().filter_map(|step| step.moves_to.as_ref());
     let count = u32::try_from(moves.clone().count()).unwrap_or(u32::MAX);
-    // Every site that the address goes to; where it is now nobody can be asked before it has left.
+    // Plan a move to each target site. A move back to the current site cannot be planned before the address has left it.
     let mut asked: Vec<&SiteName> = Vec::new();
     for site in moves.filter(|site| **site != places.owner_site) {
         if asked.contains(&site) {
@@ -143,7 +143,7 @@ pub async fn prepare(
     Ok(preview)
 }
 
-/// What is done, with repetitions written out, and the way back.
+/// Returns the steps with repetitions expanded, plus the return phase.
 fn planned(scenario: &Scenario, places: &Places) -> Result<Vec<PlannedStep>, NotReady> {
     let mut steps = Vec::new();
     for (number, step) in scenario.steps().enumerate() {
@@ -185,7 +185,7 @@ fn add(steps: &mut Vec<PlannedStep>, step: &Step, places: &Places) -> Result<(),
             }
             return Ok(());
         }
-        // Refused before: `admissible`.
+        // `admissible` has already rejected this.
         _ => return Err("it is not done on a live cluster".to_owned()),
     };
     steps.push(PlannedStep { what, moves_to });
@@ -249,7 +249,7 @@ fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
     Guard { name: format!("switchover-to-{site}"), holds, detail }
 }
 
-/// The owner's site must be fit to be returned to, before anything leaves it.
+/// Checks that the owner's site can take the address back, before the address leaves it.
 fn way_back(places: &Places, status: &LiveStatus) -> Guard {
     let site = &places.owner_site;
     let upstreams = places.upstreams().filter(|(at, _)| *at == site);

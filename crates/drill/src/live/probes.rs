@@ -1,8 +1,8 @@
-//! The clients of a drill on the live cluster: new connections to the floating address, from the node that runs it.
+//! The clients of a live drill: new connections to the floating address, from the node that runs the drill.
 //!
-//! They ask the page on which every node says who it is, so that no meeting server sees them and no session is left
-//! behind. Each is a patient client's request too: what was not answered is asked again for as long as such a client
-//! waits.
+//! They request the nodes' identity page, so they never reach a meeting server or leave a session behind.
+//! Each connection also counts as a patient client's request: a failed attempt is retried for as long as such
+//! a client waits.
 
 use super::cluster::{Probes, Seen};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -17,11 +17,11 @@ use twinsite_testbed::measure::{Answer, Identity, Kind, Recorder, Recording};
 
 /// The pause between new connections.
 const EVERY: Duration = Duration::from_millis(20);
-/// How long one attempt may take.
+/// Timeout of one attempt.
 const ATTEMPT_MAX: Duration = Duration::from_millis(500);
-/// How soon a patient client asks again.
+/// Delay before a patient client retries.
 const AGAIN: Duration = Duration::from_millis(20);
-/// Requests under way at once; more are left out, which shows as a gap if nobody answers.
+/// Maximum number of concurrent requests. Further requests are skipped, which shows as a gap if no response arrives.
 const AT_ONCE: usize = 128;
 
 /// Clients that run until dropped.
@@ -40,7 +40,7 @@ struct Shared {
 }
 
 impl HttpProbes {
-    /// Asks an address from now on. Call it on a tokio runtime.
+    /// Starts probing an address. Call it on a tokio runtime.
     pub fn start(to: SocketAddr) -> Self {
         let from = if to.is_ipv4() {
             IpAddr::from(Ipv4Addr::UNSPECIFIED)
@@ -75,7 +75,7 @@ impl Shared {
         self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// One attempt.
+    /// Makes one attempt and records a response.
     async fn attempt(&self) -> Result<(), Failure> {
         let sent = Instant::now();
         let answer = ask_once(self.from, self.to, IDENTITY_PATH, ATTEMPT_MAX).await?;
@@ -131,7 +131,7 @@ async fn ask_for_ever(shared: Arc<Shared>) {
     }
 }
 
-/// Counts while it goes on, so that nobody has to read all that was written down.
+/// Keeps running counts, so that callers need not scan the whole recording.
 #[derive(Debug)]
 struct Tracker {
     last: Instant,
@@ -144,7 +144,7 @@ impl Tracker {
         Self { last: now, longest: Duration::ZERO, seen: Seen::default() }
     }
 
-    /// What was seen before counts no more, but for who answered last.
+    /// Resets the counts. Keeps the identity of the last responder.
     fn begin(&mut self, now: Instant) {
         let newest = self.seen.newest.take();
         *self = Self { seen: Seen { newest, ..Seen::default() }, ..Self::new(now) };
@@ -200,7 +200,7 @@ mod tests {
         }
         assert_eq!(tracker.seen(start + 340 * MS).gap, 300 * MS);
         assert_eq!(tracker.seen(start + 800 * MS).gap, 470 * MS);
-        // An answer that comes late and was overtaken ends nothing twice.
+        // A late, out-of-order response does not change the gap.
         tracker.answered(start + 325 * MS, None);
         assert_eq!(tracker.seen(start + 340 * MS).gap, 300 * MS);
         tracker.begin(start + 1_000 * MS);
@@ -221,7 +221,7 @@ mod tests {
 
     #[tokio::test]
     async fn nobody_there_is_a_gap_that_grows() {
-        // Bound and not listening: refused, and nobody else can take it.
+        // Bound but not listening: connections are refused, and no other process can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let probes = HttpProbes::start(socket.local_addr().unwrap());

@@ -1,4 +1,4 @@
-//! The report of a drill on the live cluster, and what of it is agreed on.
+//! Builds the report of a live drill, and the summary that the cluster replicates.
 
 use crate::audit::{Audit, audit};
 use crate::engine::verdict::{MeasuredOn, judge_on};
@@ -15,7 +15,7 @@ use twinsite_model::{ClusterSpec, Event, FloatingIpName, WallTime};
 use twinsite_testbed::measure::hosts::Period;
 use twinsite_testbed::measure::{Kind, Recording, gap};
 
-/// Everything that a report is made of.
+/// The inputs of a report.
 pub(super) struct Measured<'a> {
     pub(super) scenario: &'a Scenario,
     pub(super) spec: &'a ClusterSpec,
@@ -29,12 +29,12 @@ pub(super) struct Measured<'a> {
     pub(super) expectations: Vec<Check>,
     pub(super) broken: Vec<String>,
     pub(super) aborted: bool,
-    /// Before the first step, and when all had settled.
+    /// The owner before the first step and after the cluster settled.
     pub(super) owners: (Option<String>, Option<String>),
 }
 
 impl Measured<'_> {
-    /// The report. The gap covers the way back too: people live through that as well.
+    /// Builds the report. The gap also covers the return phase, because that affects users too.
     pub(super) fn report(self) -> Report {
         let (fault, fault_wall) = self.fault;
         let journal: Vec<_> =
@@ -42,7 +42,7 @@ impl Measured<'_> {
         let observed = Period { from: fault, to: Instant::now() };
         let gap = gap::http(&self.recording.answers, Kind::NewConnection, observed.from, observed.to);
         let mut spans = spans::of_clients(&self.recording, observed, |at| since(fault, at));
-        // There are no clients of these kinds here.
+        // A live drill has no keep-alive or WebSocket clients.
         spans.gaps.retain(|gap| gap.clients == "new connections");
         spans.phases = phases::spans(&journal, fault_wall);
         let run = RunReport {
@@ -59,7 +59,7 @@ impl Measured<'_> {
             owner_before: self.owners.0.clone(),
             owner_after: self.owners.1.clone(),
             timeline: self.timeline(),
-            // They are on other machines.
+            // The logs are on other machines.
             logs: Vec::new(),
             machine_stalled_ms: None,
             expectations: self.expectations,
@@ -71,7 +71,7 @@ impl Measured<'_> {
         let is_clean = audit.broken().is_empty();
         let on = measured_on(self.spec, self.limits);
         let mut report = judge_on(self.scenario, &on, self.began, vec![run], audit);
-        // As in a drill of one's own: what was cut short is judged by its audit alone.
+        // As in a local drill, only the audit decides the verdict of an aborted drill.
         if self.aborted && is_clean {
             report.verdict = Verdict::Aborted;
         }
@@ -108,7 +108,7 @@ fn measured_on(spec: &ClusterSpec, limits: Limits) -> MeasuredOn {
     }
 }
 
-/// Whether an event is about this address, or about none.
+/// Whether an event concerns this address, or no particular address.
 fn is_about(event: &Event, ip: &FloatingIpName) -> bool {
     match event {
         Event::OperationBegan { ip: of, .. }
@@ -125,7 +125,7 @@ fn is_about(event: &Event, ip: &FloatingIpName) -> bool {
     }
 }
 
-/// The end of a drill that never came to its first look.
+/// Returns the result of a drill that failed to get its first cluster status.
 pub(super) fn not_begun(
     scenario: &Scenario,
     spec: &ClusterSpec,
@@ -139,13 +139,13 @@ pub(super) fn not_begun(
     super::Finished { outcome: twinsite_model::DrillOutcome::Aborted, report }
 }
 
-/// The report as the cluster keeps it: JSON without spaces, within the bound. What does not fit is left out of the middle
-/// of the timeline, which says so.
+/// Returns the report as the cluster stores it: compact JSON within the size limit. To make it fit, lines in
+/// the middle of the timeline are replaced by a note.
 pub fn summary(report: &Report) -> String {
     let mut report = report.clone();
     let mut left_out = 0_u64;
     loop {
-        // A report has nothing that JSON cannot say.
+        // Serialising a report cannot fail.
         let json = serde_json::to_string(&report).unwrap_or_default();
         if json.len() <= SUMMARY_BYTES_MAX {
             return json;
@@ -158,9 +158,9 @@ pub fn summary(report: &Report) -> String {
         let middle = timeline.len() / 2;
         let half = (timeline.len() / 4).max(1);
         let removed: Vec<_> = timeline.drain(middle - half..middle).collect();
-        // The line that stands for others is none of them.
+        // Do not count an earlier omission note as a line.
         let lines = removed.iter().filter(|entry| entry.source != LEFT_OUT).count() as u64;
-        // Only that note was left in the middle: it is not the timeline that is too long.
+        // Only the note was left in the middle, so the timeline is not the cause of the size.
         if lines == 0 {
             return short_of(report);
         }
@@ -175,10 +175,10 @@ pub fn summary(report: &Report) -> String {
     }
 }
 
-/// Who says in a timeline that lines are left out.
+/// Source of the timeline note about omitted lines.
 const LEFT_OUT: &str = "report";
 
-/// Long lines of findings, cut off one after the other.
+/// Shortens the findings and drops the timeline. Returns an empty string if the report is still too long.
 fn short_of(mut report: Report) -> String {
     let lines = 8;
     report.broken.truncate(lines);

@@ -1,4 +1,4 @@
-//! One drill on the live cluster: before, the steps, until all has settled, the way back, the report.
+//! One drill on the live cluster: observation, steps, settling, return phase and report.
 
 use super::cluster::{LiveCluster, LiveStatus, Probes, Seen};
 use super::limits::{self, ANSWER_MAX, BEFORE, exceeded, steps_at_most};
@@ -15,23 +15,24 @@ use tokio::time::{sleep, timeout};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, DrillId, DrillOutcome, Event, NodeName, SiteName, Timing, WallTime};
 
-/// How often everything is looked at.
+/// Interval between checks of the abort conditions.
 const POLL: Duration = Duration::from_millis(50);
-/// How often the cluster is asked how it is, unless something was just asked of it: a large state is a large answer.
+/// Interval between status requests, except directly after an action. It is longer because the response grows
+/// with the state.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
-/// How long one look at the cluster may take.
+/// Timeout of one status request.
 const LOOK_MAX: Duration = Duration::from_secs(2);
-/// Changes of the cluster that are kept for the report.
+/// Maximum number of cluster events kept for the report.
 const JOURNAL_MAX: usize = 20_000;
-/// How often those who watch are told.
+/// Interval between progress updates.
 const TELL_EVERY: Duration = Duration::from_millis(250);
 
-/// What a drill was begun with.
+/// The context in which a drill was started.
 #[derive(Debug, Clone)]
 pub struct Mandate {
-    /// Its id.
+    /// The drill's ID.
     pub drill: DrillId,
-    /// As whom the runner asks the cluster: what was paused by this is its own.
+    /// The runner's identity towards the cluster. A pause under this name is the drill's own.
     pub me: String,
     /// The agreed specification.
     pub spec: ClusterSpec,
@@ -39,42 +40,43 @@ pub struct Mandate {
     pub ip: FloatingIpSpec,
 }
 
-/// A part of a drill.
+/// A phase of a live drill.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// Looked at in peace, before the first step.
+    /// Observing the undisturbed cluster before the first step.
     Before,
     /// The steps of the scenario.
     Steps,
-    /// Until all has settled.
+    /// Waiting for the cluster to settle.
     Settling,
-    /// The way back.
+    /// Lifting the pause and moving the address back.
     WayBack,
 }
 
-/// Where a drill is, for those who watch.
+/// A progress update of a live drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// The part.
+    /// The current phase.
     pub phase: Phase,
-    /// What happens, in a few words.
+    /// A short description of the current activity.
     pub what: String,
-    /// What the clients saw so far.
+    /// The clients' observations so far.
     pub seen: Seen,
-    /// Why it is broken off.
+    /// The reason for the abort, if the drill is being aborted.
     pub aborting: Option<String>,
 }
 
-/// A drill that is over.
+/// The result of a finished drill.
 #[derive(Debug, Clone)]
 pub struct Finished {
-    /// How it ended.
+    /// The outcome.
     pub outcome: DrillOutcome,
-    /// What was measured.
+    /// The measurements.
     pub report: Report,
 }
 
-/// Runs an admissible scenario whose guards hold. Whatever happens, the way back is gone; nothing of it is an error.
+/// Runs an admissible scenario whose guards hold. The return phase always runs. Failures appear in the
+/// report, not as errors.
 pub fn run<'a>(
     scenario: &'a Scenario,
     mandate: &'a Mandate,
@@ -113,22 +115,22 @@ pub(super) struct Run<'a> {
     told: Option<Instant>,
     looked: Option<Instant>,
     deadline: Instant,
-    /// When the first step was about to be taken.
+    /// The time just before the first step.
     fault: (Instant, WallTime),
-    /// What was done, and when.
+    /// The actions taken, with their times.
     actions: Vec<(Instant, String)>,
-    /// What the scenario expects, each with what came of it.
+    /// The scenario's expectations with their results.
     expectations: Vec<Check>,
-    /// What did not go as the scenario says.
+    /// Deviations from the scenario.
     broken: Vec<String>,
-    /// Why it was broken off.
+    /// The reason for the abort, if any.
     aborted: Option<String>,
-    /// Whether the drill has paused automatic moves, and nobody has ended that.
+    /// Whether the drill has paused automatic moves and has not resumed them.
     pub(super) paused: bool,
 }
 
 impl<'a> Run<'a> {
-    /// The first look. Without one there is nothing to report but why.
+    /// Fetches the first cluster status. If that fails, the report holds only the error.
     async fn open(
         scenario: &'a Scenario,
         mandate: &'a Mandate,
@@ -171,7 +173,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Everything up to the way back.
+    /// Runs all phases before the return phase.
     async fn perform(&mut self) -> Result<(), Abort> {
         self.pass(BEFORE).await?;
         if !self.wait(ANSWER_MAX, Self::answering).await? {
@@ -204,7 +206,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// The way back, and the report.
+    /// Runs the return phase and builds the report.
     async fn finish(mut self, aborted: Option<Abort>, began: WallTime) -> Finished {
         let after = self.owner();
         let may_move = aborted.as_ref().is_none_or(|abort| abort.may_move);
@@ -245,14 +247,14 @@ impl<'a> Run<'a> {
         Finished { outcome, report }
     }
 
-    /// Says what happens now.
+    /// Reports the current activity.
     pub(super) fn now(&mut self, what: &str) {
         what.clone_into(&mut self.what);
         self.told = None;
         self.tell();
     }
 
-    /// Something is done, which the report will say.
+    /// Reports an action and records it for the report.
     pub(super) fn did(&mut self, what: String) {
         self.now(&what);
         self.actions.push((Instant::now(), what));
@@ -271,19 +273,19 @@ impl<'a> Run<'a> {
         });
     }
 
-    /// Time passes, with everything looked at.
+    /// Waits for a duration while checking the abort conditions.
     pub(super) async fn pass(&mut self, how_long: Duration) -> Result<(), Abort> {
         self.wait(how_long, |_| false).await.map(drop)
     }
 
-    /// Waits for something; false if it is not so within the time. An error: the drill is to be broken off.
+    /// Waits until `holds` is true. Returns false on timeout, and an error if the drill must abort.
     pub(super) async fn wait(
         &mut self,
         within: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<bool, Abort> {
         let until = Instant::now() + within;
-        // What was asked of the cluster a moment ago must be seen.
+        // Force a new status request, so that the effect of the last action is visible.
         self.looked = None;
         loop {
             self.check().await?;
@@ -298,7 +300,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Looks at everything that may end the drill.
+    /// Checks all abort conditions.
     async fn check(&mut self) -> Result<(), Abort> {
         self.tell();
         let due = self.looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY);
@@ -308,7 +310,7 @@ impl<'a> Run<'a> {
         if let Some(look) = look {
             self.looked = Some(now);
             self.watchman.look(now, &look)?;
-            // Without an answer the last one is not news: the next look comes at once.
+            // After a failure the last status is stale, so the next check fetches it again immediately.
             match look {
                 Ok(status) => self.newest = status,
                 Err(_) => self.looked = None,
@@ -325,7 +327,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Takes in what has changed. All of it is kept, also when something of it ends the drill.
+    /// Processes the queued events. Records all of them, even if one aborts the drill.
     fn take_changes(&mut self) -> Result<(), Abort> {
         let mut found = Ok(());
         while let Ok(item) = self.changes.try_recv() {
@@ -339,21 +341,22 @@ impl<'a> Run<'a> {
         found
     }
 
-    /// A look on the way back: nothing ends that any more.
+    /// Refreshes the status during the return phase, which cannot be aborted.
     pub(super) async fn look_on_way_back(&mut self) -> Result<(), String> {
         self.tell();
-        // What is heard here was asked for here, or was real and is left alone by whoever asks the cluster's rules.
+        // An event here is either the drill's own or a real one. The cluster's safety rules protect a real
+        // move from the drill.
         self.take_changes().ok();
         self.newest = look_at(self.live).await.map_err(|error| error.to_string())?;
         Ok(())
     }
 
-    /// Whether somebody answered a moment ago.
+    /// Whether a node responded recently.
     pub(super) fn answering(&self) -> bool {
         self.answered_by().is_some()
     }
 
-    /// Who answered a moment ago.
+    /// Returns the node that responded recently, if any.
     pub(super) fn answered_by(&self) -> Option<twinsite_testbed::measure::Identity> {
         let (at, identity) = self.probes.seen().newest?;
         (at.elapsed() < RECENT).then_some(identity)
@@ -377,14 +380,14 @@ impl<'a> Run<'a> {
     }
 }
 
-/// An answer within so long means that somebody answers.
+/// The address counts as responding if the last response is more recent than this.
 const RECENT: Duration = Duration::from_millis(500);
 
 fn owner_in_words(status: &LiveStatus) -> Option<String> {
     status.cluster.owner.as_ref().map(|(node, token)| format!("{node} ({token})"))
 }
 
-/// One look at the cluster, which takes its time or fails.
+/// Fetches the cluster's status, with a timeout.
 async fn look_at(live: &dyn LiveCluster) -> Result<LiveStatus, ApiError> {
     let late =
         || ApiError { message: format!("no answer within {LOOK_MAX:?}"), retryable: true, forbidden: false };

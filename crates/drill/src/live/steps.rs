@@ -1,4 +1,4 @@
-//! Doing the steps, and going the way back.
+//! Executes the steps and the return phase of a live drill.
 
 use super::limits::{ASK_MAX, LEAD_MAX};
 use super::run::Run;
@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 use twinsite_model::{SiteName, Verdict};
 
-/// How soon the cluster is asked again for what it cannot do at once.
+/// Delay before a request to the cluster is retried.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
-/// How often the cluster is looked at on the way back.
+/// Interval between status requests in the return phase.
 const BACK_POLL: Duration = Duration::from_millis(50);
 
-/// A step was done, or in words why not; then the drill goes to its way back.
+/// The result of a step. After an error the drill continues with its return phase.
 type Done = Result<(), String>;
 
 impl Run<'_> {
-    /// Does all steps, up to the first that cannot be done.
+    /// Executes the steps until one fails.
     pub(super) async fn perform_steps(&mut self) -> Result<Done, Abort> {
         let scenario = self.scenario;
         for (number, step) in scenario.steps().enumerate() {
@@ -61,7 +61,7 @@ impl Run<'_> {
             Action::Pause(duration) => {
                 self.did(format!("pause for {duration}"));
                 let live = self.live;
-                // Before the call: whether or not an answer comes, the way back ends it.
+                // Set this before the call, so that the return phase lifts the pause even if the response is lost.
                 self.paused = true;
                 self.ask(|| live.pause(duration.0)).await
             }
@@ -73,12 +73,12 @@ impl Run<'_> {
                 Ok(done)
             }
             Action::Wait(wait) => self.wait_for(wait).await,
-            // Refused before: `admissible`.
+            // `admissible` has already rejected this.
             _ => Ok(Err("it is not done on a live cluster".to_owned())),
         }
     }
 
-    /// The rules are asked first, by a plan; whatever they forbid is not begun.
+    /// Requests a plan first, and starts the switchover only if the safety rules allow it.
     async fn switch(&mut self, site: &SiteName) -> Result<Done, Abort> {
         let live = self.live;
         self.now(&format!("asking the rules about {site}"));
@@ -108,7 +108,7 @@ impl Run<'_> {
         Ok(done)
     }
 
-    /// Hands the leadership to one of these that does not lead already.
+    /// Transfers the leadership to a voter among `to` that is not the leader.
     async fn lead(&mut self, to: &NodeTarget) -> Result<Done, Abort> {
         let owner = self.newest.cluster.owner.as_ref().map(|(owner, _)| owner.clone());
         let leader = self.newest.cluster.leader.clone();
@@ -164,14 +164,15 @@ impl Run<'_> {
                     && self.places.nodes().all(|node| cluster.heard.contains(node))
                     && self.places.upstreams().all(|(_, name)| verdict(name) == Verdict::Healthy)
             }
-            // There are none.
+            // A live drill has no participants.
             Condition::ParticipantsBack => true,
-            // Refused before: `admissible`.
+            // `admissible` has already rejected these.
             Condition::Silent | Condition::VictimsUnhealthy | Condition::VictimsEnded => false,
         }
     }
 
-    /// Asks again, as a person does, while the leader is changing; everything is looked at meanwhile.
+    /// Sends a request and retries it while the leader changes, as an operator would. Checks the abort
+    /// conditions meanwhile.
     async fn ask<'b>(
         &mut self,
         ask: impl Fn() -> BoxFuture<'b, Result<(), ApiError>>,
@@ -188,8 +189,8 @@ impl Run<'_> {
         }
     }
 
-    /// What the drill set is lifted, and the address goes back to where it was: first automatic moves, without which
-    /// nothing that fails now is repaired. `why` it was broken off, if it was.
+    /// Lifts the drill's pause and moves the address back. The pause comes first, because it would block the
+    /// repair of a real failure. `why` is the reason for the abort, if any.
     pub(super) async fn way_back(
         &mut self,
         why: Option<&str>,
@@ -231,7 +232,7 @@ impl Run<'_> {
         loop {
             match self.look_on_way_back().await {
                 Err(error) => last = error,
-                // Another drill has begun: what becomes of the address is its business.
+                // Another drill has started and is now responsible for the address.
                 Ok(()) if self.newest.drill.is_some_and(|drill| drill != self.drill()) => {
                     return Err("another drill runs: the address was not moved back".to_owned());
                 }
@@ -270,5 +271,5 @@ impl Run<'_> {
     }
 }
 
-/// How often the cluster is asked to move the address back: a move may be aborted, and then is asked for anew.
+/// Maximum number of requests to move the address back. An aborted move is requested again.
 const RETURNS_MAX: u32 = 5;

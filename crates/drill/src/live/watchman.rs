@@ -1,4 +1,4 @@
-//! What ends a drill that runs: a limit, a person, its time, and a cluster that is not well.
+//! The conditions that abort a running drill: a limit, an operator, its deadline and an unhealthy cluster.
 
 use super::cluster::LiveStatus;
 use crate::engine::{ApiError, WatchItem};
@@ -7,12 +7,12 @@ use twinsite_model::{
     DrillId, Event, FloatingIpName, NodeName, OperationKind, Timing, UpstreamName, Verdict,
 };
 
-/// Why a drill is broken off.
+/// The reason for aborting a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Abort {
-    /// One line for people.
+    /// One human-readable line.
     pub(super) why: String,
-    /// Whether the way back may move the address: not after a real failover, nor when another drill runs.
+    /// Whether the return phase may move the address. False after a real failover or when another drill runs.
     pub(super) may_move: bool,
 }
 
@@ -22,26 +22,26 @@ impl Abort {
     }
 }
 
-/// Looks at what the cluster says of itself, time after time.
+/// Monitors the cluster's status and events for reasons to abort.
 #[derive(Debug)]
 pub(super) struct Watchman {
     drill: DrillId,
-    /// As whom the runner asks the cluster.
+    /// The runner's identity towards the cluster.
     me: String,
     ip: FloatingIpName,
-    /// How long something may look bad: through an election, and until a new leader has heard everybody.
+    /// How long a problem is tolerated: long enough for an election, and for the new leader to get reports from all nodes.
     patience: Duration,
     heard: Vec<NodeName>,
     healthy: Vec<UpstreamName>,
-    /// Since when what looks bad.
+    /// Start time and description of the current problem.
     bad: Option<(Instant, String)>,
-    /// Planned moves that the drill has asked for, and those that were seen to begin.
+    /// Number of planned moves that the drill requested, and of those that were seen to start.
     asked: u32,
     began: u32,
 }
 
 impl Watchman {
-    /// What is well at the beginning must stay so.
+    /// Creates a monitor. Nodes and upstreams that are healthy in `before` must stay healthy.
     pub(super) fn new(
         drill: DrillId,
         me: String,
@@ -66,17 +66,17 @@ impl Watchman {
         }
     }
 
-    /// The drill asks for a planned move.
+    /// Records that the drill requests a planned move.
     pub(super) fn asks_for_move(&mut self) {
         self.asked += 1;
     }
 
-    /// It was refused.
+    /// Records that the requested move was refused.
     pub(super) fn was_refused(&mut self) {
         self.asked = self.asked.saturating_sub(1);
     }
 
-    /// Takes a change of the cluster in: a move that is not the drill's own is a real one.
+    /// Processes a cluster event. A move that the drill did not request is a real one.
     pub(super) fn hear(&mut self, item: &WatchItem) -> Result<(), Abort> {
         let real = |why: String| Err(Abort { why, may_move: false });
         match &item.event {
@@ -97,7 +97,7 @@ impl Watchman {
         }
     }
 
-    /// Takes a look at the cluster in.
+    /// Processes the result of a status request.
     pub(super) fn look(&mut self, now: Instant, look: &Result<LiveStatus, ApiError>) -> Result<(), Abort> {
         let problem = match look {
             Err(error) => Some(format!("the cluster could not be asked ({error})")),
@@ -117,7 +117,7 @@ impl Watchman {
         Err(Abort::because(format!("the cluster is not well: {problem}")))
     }
 
-    /// What needs no patience.
+    /// Checks the conditions that abort the drill without a grace period.
     fn at_once(&self, status: &LiveStatus) -> Result<(), Abort> {
         match status.drill {
             Some(drill) if drill == self.drill => {}

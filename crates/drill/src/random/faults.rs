@@ -1,23 +1,23 @@
-//! What can be drawn: a line that breaks something, and the lines that mend it.
+//! The faults of random drills. Each has a step that injects it and steps that repair it.
 
 use fastrand::Rng;
 use twinsite_testbed::layout::{Ground, Layout};
 
-/// What must not be broken in two places at once.
+/// A fault domain. At most one fault per domain is active at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Domain {
     /// Nodes, their hosts, and the links between sites.
     Cluster,
     /// Meeting instances.
     Instances,
-    /// Both of a site.
+    /// Both the nodes and the instances of a site.
     Site,
     /// Redis.
     Store,
 }
 
 impl Domain {
-    /// Whether both may be broken at the same time.
+    /// Whether faults in both domains may be active at the same time.
     fn goes_with(self, other: Self) -> bool {
         match (self, other) {
             (Self::Site, other) | (other, Self::Site) => other == Self::Store,
@@ -26,7 +26,7 @@ impl Domain {
     }
 }
 
-/// A fault, in the words of the format.
+/// A fault, as lines of the scenario format.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Fault {
     pub(super) domain: Domain,
@@ -34,13 +34,13 @@ pub(super) struct Fault {
     pub(super) mends: Vec<String>,
 }
 
-/// Everything that can be drawn for a cluster.
+/// All faults that can be drawn for a cluster.
 pub(super) struct Menu {
     faults: Vec<Fault>,
 }
 
-/// What stands still goes on; what has ended is started after every fault. `victims` are all that were ever hit; those that
-/// are well stay as they are.
+/// Thaws frozen processes. Dead ones are restarted after every fault anyway. `victims` means all nodes hit so
+/// far; healthy ones are unaffected.
 const NODES_GO_ON: [&str; 1] = ["do.thaw = { guardians = \"victims\", nodes = \"victims\" }"];
 const INSTANCES_GO_ON: [&str; 3] = [
     "do.thaw = { instances = \"victims\" }",
@@ -65,12 +65,12 @@ impl Menu {
         menu
     }
 
-    /// Any fault.
+    /// Draws a random fault.
     pub(super) fn draw(&self, rng: &mut Rng) -> Fault {
         self.faults[rng.usize(..self.faults.len())].clone()
     }
 
-    /// One that may happen while this one is not mended.
+    /// Draws a fault that may be active together with `fault`.
     pub(super) fn draw_beside(&self, fault: &Fault, rng: &mut Rng) -> Option<Fault> {
         let fits = |other: &&Fault| fault.domain.goes_with(other.domain);
         let fitting: Vec<_> = self.faults.iter().filter(fits).collect();
@@ -123,7 +123,7 @@ impl Menu {
         let pairs = layout.sites.iter().flat_map(|from| layout.sites.iter().map(move |to| (from, to)));
         for (from, to) in pairs.filter(|(from, to)| from != to) {
             self.add(Domain::Cluster, format!("do.cut = {{ from = \"{from}\", to = \"{to}\" }}"), heal);
-            // So much as both profiles bear.
+            // A delay that both profiles tolerate.
             let slow = format!(
                 "do.shape = {{ from = \"{from}\", to = \"{to}\", delay = \"3ms\", jitter = \"3ms\" }}"
             );
@@ -164,7 +164,7 @@ impl Menu {
     }
 
     fn add_redis(&mut self) {
-        // Each twice, or they would seldom be drawn.
+        // Add each twice, because they would rarely be drawn otherwise.
         for (breaks, mend) in [("kill", "start"), ("freeze", "thaw"), ("replica", "promote")].repeat(2) {
             let mends: &[&str] = &[&format!("do.redis = \"{mend}\"")];
             self.add(Domain::Store, format!("do.redis = \"{breaks}\""), mends);

@@ -1,9 +1,9 @@
-//! Random drills: one fault after the other, drawn from a seed, each mended before the next.
+//! Random drills: a sequence of faults drawn from a seed, each repaired before the next.
 //!
-//! What is drawn is a scenario like any other: its text can be kept, read and run again, and the same seed draws the same
-//! text. Nothing is asked of it that the cluster does not promise: at any moment at most one site, host, node or link is
-//! broken, and beside it perhaps the meeting instances of one place, or Redis. What must come of it is what must come of
-//! every drill: the audit finds nothing, and after each fault all is healthy again.
+//! The result is an ordinary scenario, whose text can be saved, read and run again. The same seed yields the
+//! same text. The faults stay within the cluster's guarantees: at most one site, host, node or link is broken
+//! at a time. In addition, the meeting instances of one place or Redis may be broken. As in every drill, the
+//! audit must pass, and the cluster must be healthy again after each fault.
 
 mod faults;
 #[cfg(test)]
@@ -17,48 +17,48 @@ use std::ops::RangeInclusive;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
 
-/// How long a drawn drill may be, in minutes: faults for longer are more text than a scenario may have.
+/// Allowed length of a random drill, in minutes. A longer one would exceed the size limit of a scenario.
 pub const MINUTES: RangeInclusive<u32> = 1..=45;
-/// What a fault takes with its mending and the pause before it, on the average, in seconds.
+/// Mean time per fault in seconds, including its repair and the pause before it.
 const SECONDS_EACH: u32 = 5;
-/// How long a fault stays, in milliseconds: shorter than any lease up to longer than most waits.
+/// Duration of a fault in milliseconds, from shorter than any lease to longer than most waits.
 const HOLD_MS: RangeInclusive<u64> = 50..=5_000;
 /// The pause between two faults, in milliseconds.
 const PAUSE_MS: RangeInclusive<u64> = 100..=2_000;
-/// Of so many faults one comes with another one beside it.
+/// One in this many faults is paired with a second fault.
 const PAIRED_ONE_IN: u32 = 4;
 
-/// What kind of drill is wanted.
+/// Options for a random drill.
 #[derive(Debug, Clone)]
 pub struct Wish {
-    /// From which everything is drawn.
+    /// The seed of all random choices.
     pub seed: u64,
-    /// About how long it shall be, within [`MINUTES`].
+    /// Approximate length, within [`MINUTES`].
     pub minutes: u32,
     /// The cluster.
     pub shape: Shape,
-    /// Where it runs: a lab has faults of its own.
+    /// The network mode. A lab allows additional faults.
     pub ground: Ground,
     /// Whether Redis may be broken.
     pub own_redis: bool,
 }
 
-/// A drawn drill.
+/// A generated random drill.
 #[derive(Debug, Clone)]
 pub struct Drawn {
-    /// As it is written.
+    /// The scenario's text.
     pub text: String,
-    /// As it is run.
+    /// The parsed scenario.
     pub scenario: Scenario,
-    /// How many faults there are in it.
+    /// Number of faults in the scenario.
     pub faults: u32,
 }
 
-/// Draws a drill. The same wish draws the same one. An error is a defect of this program.
+/// Generates a drill. The same options yield the same drill. An error means a bug in this program.
 pub fn scenario(wish: &Wish) -> Result<Drawn, Vec<ScenarioError>> {
     let mut drawing = Drawing { rng: Rng::with_seed(wish.seed), text: head(wish), faults: 0 };
     let minutes = wish.minutes.clamp(*MINUTES.start(), *MINUTES.end());
-    // Who has which name depends on the shape only.
+    // The names of nodes and instances depend only on the shape.
     let layout = Layout::on(wish.ground, 0, Profile::Lan, &wish.shape, Store::Embedded);
     let menu = Menu::new(&layout, wish.own_redis);
     for _ in 0..minutes * 60 / SECONDS_EACH {
@@ -69,7 +69,7 @@ pub fn scenario(wish: &Wish) -> Result<Drawn, Vec<ScenarioError>> {
     Ok(Drawn { text, scenario, faults })
 }
 
-/// Everything but the steps.
+/// Returns the scenario's text without the steps.
 fn head(wish: &Wish) -> String {
     let Wish { seed, minutes, shape, .. } = wish;
     let mut guards = String::new();
@@ -115,7 +115,7 @@ struct Drawing {
 }
 
 impl Drawing {
-    /// A fault, perhaps another one beside it, and the mending of both.
+    /// Appends a fault, perhaps a second one, and the repair of both.
     fn episode(&mut self, menu: &Menu) {
         let fault = menu.draw(&mut self.rng);
         let beside =
@@ -126,14 +126,15 @@ impl Drawing {
         if let Some(beside) = beside {
             let after = self.rng.u64(HOLD_MS);
             self.breaks(after, &beside);
-            // Which one is mended first is open too.
+            // The order of the repairs is random too.
             faults.insert(self.rng.usize(..=1), beside);
         }
         let hold = self.rng.u64(HOLD_MS);
         for (index, mend) in faults.iter().flat_map(|fault| &fault.mends).enumerate() {
             self.step(if index == 0 { hold } else { 0 }, mend);
         }
-        // As a service manager does, also with who was ended by its guardian, on a machine that is too busy for a lease.
+        // Restart everything, as a service manager would. On an overloaded machine a guardian may have killed
+        // a node that missed its lease.
         self.step(0, "do.start = { guardians = \"all\", nodes = \"all\" }");
         self.step(0, "do.wait = { until = \"healthy\", within = \"30s\" }");
         self.step(0, "do.wait = { until = \"participants-back\", within = \"30s\" }");

@@ -6,7 +6,7 @@ fn wish(seed: u64, minutes: u32) -> Wish {
     Wish { seed, minutes, shape: Shape::default(), ground: Ground::Loopback, own_redis: true }
 }
 
-/// What a step breaks; nothing for what mends and waits.
+/// Number of faults per domain. Steps that repair or wait count as zero.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 struct Broken {
     cluster: u32,
@@ -43,7 +43,7 @@ fn breaks_redis(action: RedisAction) -> bool {
     !matches!(action, RedisAction::Start | RedisAction::Thaw | RedisAction::Promote)
 }
 
-/// What is broken at most between two moments in which all is healthy.
+/// Returns the highest number of faults per domain between two healthy states.
 fn worst(scenario: &Scenario) -> Broken {
     let (mut now, mut worst) = (Broken::default(), Broken::default());
     for step in scenario.steps() {
@@ -70,7 +70,7 @@ fn worst(scenario: &Scenario) -> Broken {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever is wished for, there is a scenario that may be run, and never is a thing broken in two places at once.
+    /// Any options yield a runnable scenario that never has two active faults in one domain.
     #[test]
     fn every_drawn_drill_is_a_scenario_within_what_is_promised(
         seed in any::<u64>(),

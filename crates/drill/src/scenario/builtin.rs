@@ -1,13 +1,13 @@
-//! The exercises that come with the program, so that `demo --exercise NAME` works anywhere.
+//! The built-in scenarios, so that `demo --exercise NAME` works anywhere.
 
 use super::Scenario;
 
-/// An exercise in the program.
+/// A built-in scenario.
 #[derive(Debug, Clone, Copy)]
 pub struct Builtin {
-    /// Its name.
+    /// The scenario's name.
     pub name: &'static str,
-    /// Its file, as text.
+    /// The text of the scenario's file.
     pub text: &'static str,
 }
 
@@ -105,19 +105,19 @@ exercises![
     "rooms-embedded",
 ];
 
-/// All exercises, in the order in which they are best read.
+/// Returns all built-in scenarios, in the suggested reading order.
 pub fn builtins() -> &'static [Builtin] {
     BUILTINS
 }
 
-/// The exercise with this name; or else the names of all.
+/// Returns the built-in scenario with this name. The error lists all names.
 pub fn builtin(name: &str) -> Result<&'static Builtin, Vec<&'static str>> {
     let found = BUILTINS.iter().find(|builtin| builtin.name == name);
     found.ok_or_else(|| BUILTINS.iter().map(|builtin| builtin.name).collect())
 }
 
 impl Builtin {
-    /// The scenario.
+    /// Parses the scenario.
     pub fn scenario(&self) -> Result<Scenario, Vec<super::ScenarioError>> {
         Scenario::parse(&format!("scenarios/{}.toml", self.name), self.text)
     }

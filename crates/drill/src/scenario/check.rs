@@ -1,4 +1,4 @@
-//! Reading a scenario, and saying what is wrong with it: file, line, key, remedy.
+//! Parses and validates a scenario. Errors give the file, line, key and remedy.
 
 use super::limit::Limit;
 use super::steps::{Action, Hosts, Processes, Repeat, SpecChange, Step};
@@ -16,19 +16,19 @@ const PAUSE_MAX: Duration = Duration::from_hours(1);
 
 /// How often a step may be repeated.
 const TIMES_MAX: u32 = 1_000;
-/// The smallest and the largest file system of a node's own: its database begins with some MiB, and it is in memory.
+/// Allowed size of a node's own file system. The database starts at a few MiB, and the file system is in memory.
 const DISK_MIB: std::ops::RangeInclusive<u32> = 8..=256;
 
-/// One thing that is wrong with a scenario.
+/// One error in a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub struct ScenarioError {
     /// The file.
     pub file: String,
-    /// Line and column, from 1, if one place can be named.
+    /// Line and column, from 1, if known.
     pub place: Option<(usize, usize)>,
-    /// The key, if one can be named.
+    /// The key, if known.
     pub key: Option<String>,
-    /// What is wrong, and what to do.
+    /// The problem and its remedy.
     pub problem: String,
 }
 
@@ -72,8 +72,7 @@ pub(crate) fn place(text: &str, span: &Range<usize>) -> (usize, usize) {
     (line, column)
 }
 
-/// The key on the line of a place, after the table that the line is in: for what is no scenario at all, where nothing
-/// else says it.
+/// Returns the key on the line at offset `at`, prefixed with its table. Used for parse errors, which do not name the key.
 fn key(text: &str, at: usize) -> Option<String> {
     let line_begin = text.get(..at)?.rfind('\n').map_or(0, |end| end + 1);
     let line = text.get(line_begin..)?.lines().next()?;
@@ -90,7 +89,7 @@ fn key(text: &str, at: usize) -> Option<String> {
     Some(table.filter(|table| is_key(table)).map_or_else(|| own.to_owned(), |table| format!("{table}.{own}")))
 }
 
-/// What the steps so far have hit.
+/// The kinds of target that earlier steps have hit.
 #[derive(Default)]
 struct Hit {
     nodes: bool,
@@ -113,7 +112,7 @@ impl Findings<'_> {
         });
     }
 
-    /// The place of a key, found by its name: for values that do not carry their place themselves.
+    /// Finds a key's position by its name, for values that carry no span.
     fn find(&self, key: &str) -> Option<Range<usize>> {
         let at = self.text.lines().scan(0, |offset, line| {
             let start = *offset;
@@ -358,7 +357,7 @@ impl Findings<'_> {
         }
     }
 
-    /// Whether somebody is named, and `victims` means somebody.
+    /// Checks that a step names a target, and that `victims` is not empty.
     fn look_at_targets(&mut self, span: &Range<usize>, key: &str, action: &Action, hit: &mut Hit) {
         let (nodes, instances) = targets(action);
         let key = format!("{key}.do");
@@ -384,7 +383,7 @@ impl Findings<'_> {
     }
 }
 
-/// Which nodes and which instances a step is for.
+/// Returns the node and instance targets of an action.
 fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
     match action {
         Action::Kill(processes)
@@ -408,7 +407,7 @@ fn targets(action: &Action) -> (Vec<&NodeTarget>, Option<&InstanceTarget>) {
     }
 }
 
-/// Whether these can be asked to lead.
+/// Whether the leadership can be transferred to this target.
 fn names_leaders(target: &NodeTarget) -> bool {
     matches!(
         target,
@@ -421,7 +420,7 @@ fn names_leaders(target: &NodeTarget) -> bool {
     )
 }
 
-/// The pause under the slower timings.
+/// Returns the pause under the slower profile.
 fn longest(pause: &Limit) -> Duration {
     pause.in_timing(&Timing::of(Profile::Wan))
 }

@@ -1,4 +1,4 @@
-//! Whatever the text: a scenario, or errors that name the file.
+//! Any text yields either a scenario or errors that name the file.
 
 use super::Scenario;
 use proptest::prelude::*;

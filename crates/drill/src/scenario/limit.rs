@@ -6,7 +6,7 @@ use std::str::FromStr;
 use std::time::Duration;
 use twinsite_model::Timing;
 
-/// A sum of durations and timings, each of them perhaps several times: `"election_max + 2*lease + 400ms"`.
+/// A sum of durations and named timings, each with an optional factor: `"election_max + 2*lease + 400ms"`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Limit {
     terms: Vec<Term>,
@@ -45,10 +45,10 @@ const NAMES: [(&str, Name); 7] = [
     ("wait", Name::Wait),
 ];
 
-/// Terms of one limit at most.
+/// Maximum number of terms in a limit.
 const TERMS_MAX: usize = 8;
 
-/// Why a text is no limit.
+/// A text is not a valid limit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "`{0}` is no limit: write durations and timings with `+` between them, as in \"lease + 200ms\" or \"2*renew\" \
@@ -57,7 +57,7 @@ const TERMS_MAX: usize = 8;
 pub struct LimitError(String);
 
 impl Limit {
-    /// Always the same.
+    /// Returns a limit that does not depend on the timings.
     pub fn fixed(duration: Duration) -> Self {
         Self { terms: vec![Term { times: 1, what: What::Fixed(duration) }] }
     }

@@ -1,8 +1,8 @@
-//! The file that describes a drill: version 1 of the format.
+//! The scenario file, which describes a drill: version 1 of the format.
 //!
-//! A scenario says which cluster it needs, how much load is on it, what must hold before anything is broken
-//! (guards), what is done when (steps), what must come of it (expectations and limits), and how the way back goes.
-//! The common audit is not in the file: it applies to every drill. `OVERVIEW.md` has the format with an example.
+//! A scenario states the cluster, the load, the preconditions (guards), the steps, the required outcome
+//! (expectations and limits) and the return phase. The audit is not in the file, because it applies to every
+//! drill. `OVERVIEW.md` describes the format with an example.
 
 mod builtin;
 mod check;
@@ -38,13 +38,13 @@ pub const FORMAT_VERSION: u32 = 1;
 /// The longest scenario file, in bytes.
 pub const FILE_BYTES_MAX: u64 = 256 * 1024;
 
-/// A drill, as written.
+/// The description of a drill, as written in its file.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
     /// The version of the format; 1.
     pub version: Spanned<u32>,
-    /// Its name.
+    /// The scenario's name.
     pub name: Spanned<String>,
     /// One sentence for lists.
     pub description: String,
@@ -54,25 +54,25 @@ pub struct Scenario {
     /// The clients.
     #[serde(default)]
     pub load: Load,
-    /// What must hold before the first step.
+    /// Preconditions for the first step.
     #[serde(default)]
     pub guards: Guards,
-    /// What is done, in order.
+    /// The steps, in order.
     #[serde(rename = "step", default)]
     pub steps: Vec<Spanned<Step>>,
-    /// How long is watched after the last step.
+    /// The observation after the last step.
     #[serde(default)]
     pub observe: Observe,
-    /// What must come of it.
+    /// The expected outcome.
     #[serde(default)]
     pub expect: Expect,
     /// Numbers that must not be exceeded.
     #[serde(default)]
     pub limits: Limits,
-    /// Those of them that are others in a lab, where silence is not told from slowness.
+    /// Limits that differ in a lab, where clients cannot distinguish a silent host from a slow one.
     #[serde(default)]
     pub limits_in_lab: Limits,
-    /// The way back to a whole cluster.
+    /// The return phase, which restores the cluster.
     #[serde(default, rename = "return")]
     pub way_back: WayBack,
 }
@@ -81,9 +81,9 @@ pub struct Scenario {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Topology {
-    /// Its kind.
+    /// The kind of cluster.
     pub kind: TopologyKind,
-    /// The timings that the drill is about; any, if not given.
+    /// The timing profile that the drill requires. Any profile if omitted.
     pub profile: Option<Profile>,
     /// Proxies at each site, 1 to 8.
     pub nodes_per_site: u8,
@@ -91,15 +91,15 @@ pub struct Topology {
     pub instances_per_site: u8,
     /// Which address the meeting instances announce.
     pub announce: AnnounceMode,
-    /// The data of each node is on a file system of its own, in memory, of so many MiB: for what fills it. In a lab.
+    /// Puts each node's data on its own in-memory file system of this many MiB, for disk-full faults. Lab only.
     pub disk_mib: Option<u32>,
-    /// The family of all addresses. IPv6 in a lab.
+    /// The family of all addresses. IPv6 requires a lab.
     pub family: layout::Family,
-    /// Who routes the floating address: a simulated provider. In a lab.
+    /// A simulated provider that routes the floating address. Lab only.
     pub provider: Option<ProviderPlan>,
-    /// Whether the cluster keeps a Redis at each site for meeting servers.
+    /// Whether the cluster manages a Redis at each site for meeting servers.
     pub managed_redis: bool,
-    /// Whether the nodes speak TLS, too, with a certificate that every host has.
+    /// Whether the nodes also serve TLS, with a certificate that every host has.
     pub https: bool,
 }
 
@@ -153,27 +153,27 @@ impl Topology {
 pub struct Load {
     /// Keep-alive clients.
     pub http_clients: usize,
-    /// The pause of each of them between requests.
+    /// Each keep-alive client's pause between requests.
     pub http_pause: HumanDuration,
-    /// The path they ask for.
+    /// The requested path.
     pub path: String,
     /// The pause between new connections.
     pub connect_every: HumanDuration,
     /// Participants of meetings, over WebSocket.
     pub participants: usize,
-    /// Their rooms.
+    /// Number of rooms.
     pub rooms: usize,
-    /// The pause of each of them between words.
+    /// Each participant's pause between messages.
     pub say_every: HumanDuration,
-    /// How long each of them waits for an echo before it reconnects.
+    /// How long a participant waits for an echo before it reconnects.
     pub silence_max: HumanDuration,
     /// The first pause before a reconnection; doubled each time, ±50 %.
     pub reconnect: HumanDuration,
     /// The longest pause before a reconnection.
     pub reconnect_max: HumanDuration,
-    /// Through which addresses the participants come.
+    /// The addresses through which participants connect.
     pub entry: Entry,
-    /// Participants log in first, and are to stay so. Needs `topology.managed_redis`.
+    /// Participants log in first and are expected to stay logged in. Needs `topology.managed_redis`.
     pub logins: bool,
     /// How long the load runs before the first step.
     pub warm_up: HumanDuration,
@@ -201,7 +201,7 @@ impl Default for Load {
 }
 
 impl Load {
-    /// What the load generator is told.
+    /// Returns the settings for the load generator.
     pub fn plan(&self) -> LoadPlan {
         LoadPlan {
             http_clients: self.http_clients,
@@ -220,7 +220,7 @@ impl Load {
     }
 }
 
-/// What must hold before anything is broken. What can be arranged is arranged; the rest refuses the drill.
+/// Preconditions of a drill. The engine establishes those that it can, and refuses the drill if another one fails.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Guards {
@@ -228,11 +228,11 @@ pub struct Guards {
     pub leader: LeaderPlace,
     /// Which store the cluster must have.
     pub store: StoreNeeded,
-    /// On which network it must be.
+    /// Which network the cluster must run on.
     pub network: NetworkNeeded,
 }
 
-/// Where the leader must be; arranged by handing the leadership over.
+/// The required location of the leader. The engine transfers the leadership there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum LeaderPlace {
@@ -271,13 +271,13 @@ pub enum NetworkNeeded {
     Lab,
 }
 
-/// How long is watched.
+/// The observation after the last step.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Observe {
-    /// All moves must have ended and all participants be back within so long after the last step.
+    /// Time after the last step within which all moves must end and all participants must reconnect.
     pub settle: Limit,
-    /// How long is watched after that.
+    /// How long the observation continues after that.
     pub hold: HumanDuration,
 }
 
@@ -287,23 +287,23 @@ impl Default for Observe {
     }
 }
 
-/// What must come of it, looked at when all has settled and before the way back.
+/// The expected outcome. It is checked after the cluster has settled and before the return phase.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Expect {
-    /// Who owns the floating address, compared with before.
+    /// The owner of the floating address, compared with the owner before.
     pub owner: OwnerExpected,
-    /// How many changes of owner there were at most.
+    /// Maximum number of owner changes.
     pub moves_max: Option<u32>,
-    /// The generation grew by exactly so much.
+    /// The exact increase of the generation.
     pub forced_recoveries: u64,
 }
 
-/// Who must own the floating address in the end.
+/// The expected final owner of the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum OwnerExpected {
-    /// Anybody, and somebody.
+    /// Any node, but the address must have an owner.
     #[default]
     Any,
     /// The same node under the same token.
@@ -312,60 +312,60 @@ pub enum OwnerExpected {
     Changed,
     /// A node of the other site.
     AtOtherSite,
-    /// A newer token, on whatever node.
+    /// A newer token, on any node.
     NewToken,
 }
 
-/// Numbers that must not be exceeded. Gaps and phases: by the median of all runs. Counts: by each run.
+/// Limits that must not be exceeded. Gaps and phases are checked against the median of all runs, counts against each run.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
     /// The longest time without an answer to HTTP. In a lab: to new connections.
     pub http_gap: Option<Limit>,
-    /// The longest time without an answer on any connection that is kept.
+    /// The longest time without an answer on any keep-alive connection.
     pub keep_alive_gap: Option<Limit>,
     /// The longest time without an answer on any WebSocket.
     pub websocket_gap: Option<Limit>,
     /// The longest time that any one participant was without a WebSocket.
     pub tunnels_back: Option<Limit>,
-    /// The longest time without an answer to HTTP, without that in which the provider was at work.
+    /// The longest time without an answer to HTTP, minus the time in which the provider was busy.
     pub own_gap: Option<Limit>,
     /// From the fault to the decision.
     pub detect: Option<Limit>,
     /// From the decision until the old owner cannot act.
     pub fence: Option<Limit>,
-    /// Requests of patient clients that failed for good.
+    /// Requests of patient clients that failed despite retries.
     pub failed_requests: Option<u64>,
-    /// Attempts of any HTTP client that found nobody, also when the client tried again.
+    /// Attempts of any HTTP client that found no listener or no host, even if the client retried.
     pub refused_attempts: Option<u64>,
-    /// Attempts of any HTTP client that found somebody and got no good answer, also when the client asked again.
+    /// Attempts of any HTTP client that connected but got no good response, even if the client retried.
     pub broken_attempts: Option<u64>,
-    /// `WebSockets` that were lost.
+    /// Lost WebSocket connections.
     pub tunnels_lost: Option<u64>,
     /// Participants that had to log in again. Needs `load.logins`.
     pub logins_lost: Option<u64>,
-    /// Participants that the meeting server rejected for good. Needs `load.logins`.
+    /// Participants that the meeting server rejected permanently. Needs `load.logins`.
     pub participants_lost: Option<u64>,
 }
 
-/// The way back.
+/// The return phase, which restores the cluster after a run.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WayBack {
-    /// How the cluster becomes whole again.
+    /// How the cluster is restored.
     pub by: WayBackKind,
-    /// Everything must be healthy again within so long.
+    /// Time within which the cluster must be healthy again.
     pub within: Limit,
 }
 
-/// How the cluster becomes whole again.
+/// How the cluster is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WayBackKind {
-    /// Every link healed, everything frozen thawed, everything missing started; then it must heal by itself.
+    /// Restore all links, thaw frozen processes and start missing ones. The cluster must then heal automatically.
     #[default]
     Repair,
-    /// A new cluster: after a forced recovery the lost nodes cannot come back under their old ids.
+    /// Build a new cluster. After a forced recovery the lost nodes cannot rejoin under their old IDs.
     Rebuild,
 }
 
@@ -381,7 +381,7 @@ impl Scenario {
         check::parse(file, text)
     }
 
-    /// The shape of its cluster. Only a probe that reads the body notices wrong and truncated responses.
+    /// Returns the shape of the scenario's cluster. Only a probe that reads the body notices wrong and truncated responses.
     pub fn shape(&self) -> layout::Shape {
         let breaks_bodies = self.steps.iter().any(|step| {
             matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, Answers::Wrong | Answers::Truncated))
@@ -418,7 +418,7 @@ impl Scenario {
         self.steps.iter().map(Spanned::get_ref)
     }
 
-    /// The limits on this ground.
+    /// Returns the limits for this network mode.
     pub fn limits_on(&self, ground: Ground) -> Limits {
         match ground {
             Ground::Loopback => self.limits.clone(),
@@ -428,7 +428,7 @@ impl Scenario {
 }
 
 impl Limits {
-    /// Every duration in milliseconds, by name, for reports.
+    /// Returns each time limit with its name, for reports.
     pub fn durations(&self, profile: Profile) -> Vec<(&'static str, Duration)> {
         let timing = Timing::of(profile);
         [
@@ -445,7 +445,7 @@ impl Limits {
         .collect()
     }
 
-    /// These, and the others' where there is none.
+    /// Fills unset limits from `others`.
     #[must_use]
     fn or(self, others: &Self) -> Self {
         let limit = |own: Option<Limit>, other: &Option<Limit>| own.or_else(|| other.clone());

@@ -1,8 +1,9 @@
 //! The JSON Schema of the format, for editors and other programs.
 //!
-//! It is written by hand beside the types, with a description of everything. That it says what the types say is tested:
-//! reading a scenario names the words that it takes wherever it meets one that it does not know, and these must be the
-//! schema's. What depends on other values ("no earlier step has hit a node") only [`super::Scenario::parse`] finds.
+//! The schema is written by hand and describes every key. A test checks that it matches the types: the parser
+//! lists the accepted keywords when it meets an unknown one, and these must equal the schema's. Only
+//! [`super::Scenario::parse`] finds errors that depend on other values, such as "no earlier step has hit a
+//! node".
 
 /// The schema, draft 2020-12.
 pub const fn json_schema() -> &'static str {

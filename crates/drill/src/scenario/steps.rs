@@ -1,4 +1,4 @@
-//! What a drill does.
+//! The steps of a scenario.
 
 use super::limit::Limit;
 use super::target::{InstanceTarget, NodeTarget, SiteTarget};
@@ -9,14 +9,14 @@ use twinsite_testbed::meeting::Answers;
 use twinsite_testbed::provider_plan::Trouble;
 use twinsite_testbed::wan::Percent;
 
-/// One thing that is done.
+/// One step of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
-    /// The pause before it.
+    /// The pause before the step.
     #[serde(default = "at_once")]
     pub after: Limit,
-    /// What is done.
+    /// The step's action.
     #[serde(rename = "do")]
     pub action: Action,
 }
@@ -29,7 +29,7 @@ fn no_pause() -> HumanDuration {
     HumanDuration(std::time::Duration::ZERO)
 }
 
-/// What can be done.
+/// The possible actions of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
@@ -37,69 +37,69 @@ pub enum Action {
     Kill(Processes),
     /// SIGSTOP.
     Freeze(Processes),
-    /// SIGCONT, for those that still live.
+    /// SIGCONT, for the processes that still exist.
     Thaw(Processes),
-    /// SIGTERM, and wait for the end.
+    /// SIGTERM, and wait for the exit.
     Stop(Processes),
-    /// Start what does not run.
+    /// Start the processes that are not running.
     Start(Processes),
-    /// Do something to Redis.
+    /// Break or repair Redis.
     Redis(RedisAction),
-    /// How meeting instances answer from now on.
+    /// Set how meeting instances respond from now on.
     Upstream(Upstream),
-    /// Something goes wrong at the provider of the floating address, in the words of `twinsite simulate-provider trouble`. Needs
-    /// `topology.provider`.
+    /// Inject a fault at the provider of the floating address, in the syntax of `twinsite simulate-provider
+    /// trouble`. Needs `topology.provider`.
     Provider(Trouble),
-    /// What the drill has made go wrong at the provider has an end.
+    /// Clear the provider faults that the drill has injected.
     HealProvider,
-    /// Nothing passes to and from these nodes' hosts, and nobody is told: no link goes down. In a lab.
+    /// Silently drop all traffic to and from these nodes' hosts. No link goes down. Lab only.
     CutHost(Hosts),
-    /// Everything on these nodes' hosts stands still, the guardians too; their kernels go on. In a lab: on loopback
-    /// addresses there is no kernel that would end the hold.
+    /// Freeze these nodes and their guardians, while the hosts' kernels keep running. Lab only, because on
+    /// loopback addresses no kernel would end the hold.
     FreezeHost(Hosts),
-    /// Somebody removes every rule of the packet filter on these nodes' hosts. In a lab.
+    /// Remove all packet filter rules on these nodes' hosts. Lab only.
     FlushFirewall(Hosts),
-    /// The packet filter of these nodes' hosts drops what clients send to the floating address's port. In a lab.
+    /// Drop client traffic to the floating address's port in the packet filter of these nodes' hosts. Lab only.
     ClosePort(Hosts),
-    /// It lets that through again.
+    /// Allow client traffic to that port again.
     OpenPort(Hosts),
-    /// On these nodes' hosts the certificate for clients has ended. In a lab, with `topology.https`.
+    /// Replace the client-facing certificate on these nodes' hosts with an expired one. Lab only. Needs `topology.https`.
     EndCertificate(Hosts),
-    /// There is no room any more for these nodes' data. Needs `topology.disk_mib`.
+    /// Fill these nodes' data disks. Needs `topology.disk_mib`.
     FillDisk(Hosts),
-    /// There is room again; who has ended is not started by it.
+    /// Free the disk space again. Does not restart nodes that have exited.
     FreeDisk(Hosts),
-    /// Let nothing pass from one site to another; the way back stays open.
+    /// Drop all traffic from one site to another. The opposite direction stays open.
     Cut(Cut),
-    /// Let nothing pass between this site and all others.
+    /// Drop all traffic between this site and all others.
     Isolate(SiteTarget),
-    /// Make a direction slow or narrow.
+    /// Add delay, a rate limit or packet loss to one direction.
     Shape(Shaping),
-    /// Make all links whole, those of hosts too.
+    /// Restore all links, including those of hosts.
     HealLinks,
-    /// Ask for a planned move.
+    /// Request a planned move.
     Switchover(Destination),
-    /// Ask for a move although the owner may not be well.
+    /// Request a move even if the owner is unhealthy.
     Failover(Destination),
     /// Stop automatic moves.
     Pause(HumanDuration),
     /// Allow automatic moves.
     Resume,
-    /// Close the breaker: what moved by itself so far does not count any more.
+    /// Close the breaker, so that earlier automatic moves no longer count.
     ResetBreaker,
-    /// Hand the leadership over.
+    /// Transfer the leadership.
     Lead(Leadership),
-    /// Change the agreed specification, as an operator does. The way back restores it.
+    /// Change the agreed specification, as an operator does. The return phase restores it.
     Apply(SpecChange),
     /// Apply the specification that was in force before the last `apply`, as `twinsite spec rollback` does.
     Rollback,
     /// The offline recovery on one survivor, after everything else was stopped.
     Recover(Recover),
-    /// Stop and start every node, one after the other, each when all is healthy again; the owner last.
+    /// Restart the nodes one by one, the owner last. Waits for a healthy cluster after each.
     RestartRolling,
-    /// Wait until something is so; it is a failure if it never is.
+    /// Wait for a condition. The step fails on timeout.
     Wait(Wait),
-    /// Some steps again and again.
+    /// Repeat some steps.
     Repeat(Repeat),
 }
 
@@ -113,37 +113,37 @@ pub struct Processes {
     pub nodes: Option<NodeTarget>,
     /// These meeting instances.
     pub instances: Option<InstanceTarget>,
-    /// Each Redis that the cluster manages beside these nodes. Needs `topology.managed_redis`.
+    /// The managed Redis servers on these nodes' hosts. Needs `topology.managed_redis`.
     pub redis: Option<NodeTarget>,
 }
 
-/// What can be done to Redis.
+/// The possible actions on Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RedisAction {
     /// kill -9.
     Kill,
-    /// Start it, with the data that it had.
+    /// Start Redis with its previous data.
     Start,
-    /// SIGSTOP: it accepts connections and answers nothing.
+    /// SIGSTOP: Redis accepts connections but does not respond.
     Freeze,
     /// SIGCONT.
     Thaw,
-    /// Remove everything in it.
+    /// Delete all data.
     Flush,
-    /// Make it the replica of nobody: it answers what it knows, and refuses to write.
+    /// Make Redis a replica without a reachable primary. It serves reads and rejects writes.
     Replica,
-    /// Let it write again.
+    /// Make Redis writable again.
     Promote,
 }
 
-/// How meeting instances answer.
+/// A change in how meeting instances respond.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Upstream {
-    /// Which.
+    /// The affected instances.
     pub instances: InstanceTarget,
-    /// How.
+    /// The new response mode.
     pub answer: Answers,
 }
 
@@ -151,7 +151,7 @@ pub struct Upstream {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Hosts {
-    /// Those of these nodes.
+    /// The nodes whose hosts are affected.
     pub nodes: NodeTarget,
 }
 
@@ -165,7 +165,7 @@ pub struct Cut {
     pub to: SiteTarget,
 }
 
-/// One direction between two sites, and what it does to bytes.
+/// Traffic shaping for one direction between two sites.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shaping {
@@ -173,53 +173,53 @@ pub struct Shaping {
     pub from: SiteTarget,
     /// The site that receives.
     pub to: SiteTarget,
-    /// How long each byte is on its way.
+    /// The one-way delay.
     #[serde(default = "no_pause")]
     pub delay: HumanDuration,
-    /// Up to so much more, at random.
+    /// Maximum additional random delay.
     #[serde(default = "no_pause")]
     pub jitter: HumanDuration,
     /// Bytes per second.
     #[serde(default)]
     pub rate: Option<u64>,
-    /// So many of a hundred packets are lost, in a lab.
+    /// Packet loss in percent. Lab only.
     #[serde(default)]
     pub loss_percent: Percent,
 }
 
-/// Where a move shall go.
+/// The destination of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Destination {
     /// The site; the best node there is chosen.
     pub to: SiteTarget,
-    /// The cluster must refuse it: there is a rule that such a move breaks.
+    /// Expect the cluster to refuse the move because of a safety rule.
     #[serde(default)]
     pub refused: bool,
 }
 
-/// Who shall lead.
+/// A leadership transfer.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Leadership {
-    /// Any of these nodes that does not lead already; nothing is done if there is none but the leader.
+    /// The candidates. One that is not already the leader is chosen. If there is none, the step has no effect.
     pub to: NodeTarget,
 }
 
-/// What is changed in the specification; the rest stays as it is.
+/// Changes to the specification. Everything else stays as it is.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SpecChange {
-    /// In `[policy]`.
+    /// Changes to `[policy]`.
     pub policy: PolicyChange,
     /// The interface of the floating IP.
     pub interface: Option<InterfaceName>,
-    /// Take the floating IP out.
+    /// Remove the floating IP.
     pub withdraw: bool,
 }
 
 impl SpecChange {
-    /// Whether no node can serve the floating IP after it: there is none, or no host has its interface.
+    /// Whether no node can serve the floating IP after the change, because it is removed or no host has its interface.
     pub fn leaves_nobody(&self) -> bool {
         self.withdraw || self.interface.is_some()
     }
@@ -239,7 +239,7 @@ impl SpecChange {
     }
 }
 
-/// What is changed in `[policy]`, in its words.
+/// Changes to `[policy]`, with the same keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct PolicyChange {
@@ -269,15 +269,15 @@ impl PolicyChange {
     }
 }
 
-/// The same steps again and again.
+/// A repetition of steps.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Repeat {
-    /// How often, 1 to 1,000 times.
+    /// Number of iterations, 1 to 1,000.
     pub times: u32,
-    /// From the beginning of one time to that of the next; at once, if the steps take longer.
+    /// Interval between the starts of iterations. If the steps take longer, the next iteration starts immediately.
     pub every: Limit,
-    /// What is done each time.
+    /// The steps of each iteration.
     pub steps: Vec<Step>,
 }
 
@@ -285,42 +285,42 @@ pub struct Repeat {
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Recover {
-    /// Where; the first of these that may own the floating address. It is stopped, recovered and started.
+    /// The candidates. The first one that may own the floating address is stopped, recovered and started.
     pub on: NodeTarget,
-    /// Whether the person attests that the lost nodes are switched off, which saves the waiting.
+    /// Whether the operator attests that the lost nodes are powered off, which skips the wait.
     #[serde(default)]
     pub attest_power_off: bool,
 }
 
-/// Waiting for something.
+/// A wait for a condition.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Wait {
-    /// For what.
+    /// The condition.
     pub until: Condition,
-    /// For how long at most.
+    /// The timeout.
     pub within: Limit,
 }
 
-/// What can be waited for.
+/// The conditions that a step can wait for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Condition {
-    /// The floating address is answered under a newer token than before the first step.
+    /// The floating address responds under a newer token than before the first step.
     OwnerChanged,
-    /// The floating address is answered from the other site.
+    /// The floating address responds from the other site.
     OwnerAtOtherSite,
-    /// The floating address is answered from the owner's site, that of before the first step.
+    /// The floating address responds from the site that owned it before the first step.
     OwnerAtOwnerSite,
-    /// The floating address is answered.
+    /// The floating address responds.
     Answering,
-    /// The floating address is not answered by anybody.
+    /// The floating address does not respond.
     Silent,
-    /// No verdict of an instance that was hit says healthy any more.
+    /// No instance that was hit still has the verdict healthy.
     VictimsUnhealthy,
-    /// No node that was hit runs any more: after a start it means that each of them refused to go on.
+    /// No node that was hit is running. After a start, this means that each of them refused to continue.
     VictimsEnded,
-    /// Every upstream has the verdict healthy, every node is there, nothing is moving.
+    /// Every upstream has the verdict healthy, every node is reachable, and no move is in progress.
     Healthy,
     /// There is a leader.
     Led,
@@ -330,17 +330,17 @@ pub enum Condition {
     MovesEnded,
     /// The managed Redis may be used, and a replica follows the primary. Needs `topology.managed_redis`.
     RedisPaired,
-    /// The same, and the primary is at the other site.
+    /// The managed Redis may be used, and its primary is at the other site.
     RedisAtOtherSite,
 }
 
 impl Condition {
-    /// Whether it is about a Redis that the cluster manages.
+    /// Whether the condition concerns the managed Redis.
     pub(super) const fn is_about_redis(self) -> bool {
         matches!(self, Self::RedisPaired | Self::RedisAtOtherSite)
     }
 
-    /// The words for people.
+    /// Returns a human-readable description.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::OwnerChanged => "a new owner answers",

@@ -1,6 +1,6 @@
-//! Whom a step is for: by name, or by role. Owner and leader are those of the moment of the step (the last known ones
-//! while there is no quorum); `owner-site` and `other-site` are those of the time before the first step, so that they
-//! do not change their meaning in the middle of a drill.
+//! The targets of a step, by name or by role. Owner and leader are resolved when the step runs; without a
+//! quorum, the last known ones apply. `owner-site` and `other-site` are fixed before the first step, so that
+//! their meaning does not change during a drill.
 
 use serde::Deserialize;
 use std::fmt;
@@ -13,7 +13,7 @@ macro_rules! target {
         #[serde(try_from = "String")]
         pub enum $name {
             $($(#[$variant_doc])* $variant,)*
-            /// This very one.
+            /// A target given by its name.
             Named($names),
         }
 
@@ -56,7 +56,7 @@ target! {
         OtherSite = "other-site",
         /// The witness.
         Witness = "witness",
-        /// The owner's site and the witness: with them the quorum is gone.
+        /// The owner's site and the witness. Losing them loses the quorum.
         Majority = "majority",
         /// Every node.
         All = "all",
@@ -82,15 +82,15 @@ target! {
 target! {
     /// Meeting instances.
     InstanceTarget(UpstreamName) {
-        /// The one with the most participants.
+        /// The instance with the most participants.
         Busiest = "busiest",
-        /// All of the owner's site.
+        /// All instances of the owner's site.
         OwnerSite = "owner-site",
-        /// All of the other serving site.
+        /// All instances of the other serving site.
         OtherSite = "other-site",
-        /// Every one.
+        /// Every instance.
         All = "all",
-        /// Every one that an earlier step has hit.
+        /// Every instance that an earlier step has hit.
         Victims = "victims",
     }
 }

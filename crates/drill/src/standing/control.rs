@@ -1,5 +1,6 @@
-//! What others may ask of the process that keeps a lab: one line of JSON over a Unix socket that only root can reach, and
-//! one line back. A line that is too long, too late or makes no sense gets an answer that says so, and does nothing.
+//! The control protocol of a lab's supervisor. Request and response are one line of JSON each, over a Unix
+//! socket that only root can access. An oversized, late or malformed request gets an error response and has
+//! no effect.
 
 use super::status::LabStatus;
 use serde::{Deserialize, Serialize};
@@ -19,57 +20,57 @@ use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
 use twinsite_testbed::wan::{Percent, Shape};
 
-/// The version of what is said.
+/// The protocol version.
 const VERSION: u32 = 1;
-/// The longest line that may be asked, in bytes.
+/// Maximum length of a request, in bytes.
 const QUESTION_MAX: u64 = 4_096;
-/// The longest answer, in bytes: the status of the greatest lab has 20,000.
+/// Maximum length of a response, in bytes. The status of the largest lab has 20,000.
 const ANSWER_MAX: u64 = 256 * 1024;
-/// How long somebody may take to ask, and to take the answer.
+/// Timeout for a client to send its request, and to read the response.
 const ASKING_MAX: Duration = Duration::from_secs(5);
-/// How many may ask at once; more wait.
+/// Maximum number of concurrent clients. Further clients wait.
 const ASKERS_MAX: usize = 16;
-/// How long an answer may take: a process that is killed has ten seconds to be gone.
+/// Timeout for handling a request. A killed process may take ten seconds to exit.
 const ANSWERING_MAX: Duration = Duration::from_secs(15);
-/// The greatest delay that a link may be given.
+/// Maximum delay of a link.
 const DELAY_MAX: Duration = Duration::from_mins(1);
 
-/// What is asked for.
+/// A request to a lab's supervisor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Wish {
-    /// What runs, and how its links are.
+    /// Report the state of processes and links.
     Status,
     /// Change a direction between two sites.
     Link(LinkChange),
-    /// Make a direction whole.
+    /// Restore one direction.
     Heal {
         /// The site that sends.
         from: SiteName,
         /// The site that receives.
         to: SiteName,
     },
-    /// Make all directions whole, and give all hosts the network back.
+    /// Restore all directions and reconnect all hosts.
     HealAll,
-    /// Cut a host off, or give it the network back.
+    /// Disconnect or reconnect a host.
     Host {
-        /// Its name, as the status shows it.
+        /// The host's name, as the status shows it.
         name: String,
-        /// Nothing passes to it and from it; else everything does.
+        /// True drops all traffic to and from the host; false restores it.
         cut: bool,
     },
-    /// Do something to a process.
+    /// Signal or start a process.
     Process {
-        /// Its name, as the status shows it.
+        /// The process's name, as the status shows it.
         name: String,
-        /// What.
+        /// The action.
         act: ProcessAct,
     },
-    /// End everything.
+    /// Shut the lab down.
     Down,
 }
 
-/// What can be done to a process.
+/// The possible actions on a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProcessAct {
@@ -79,11 +80,11 @@ pub enum ProcessAct {
     Freeze,
     /// SIGCONT.
     Thaw,
-    /// Start it, if it does not run.
+    /// Start the process if it is not running.
     Start,
 }
 
-/// A change of one direction between two sites. What is not named stays as it is.
+/// A change of one direction between two sites. Omitted fields keep their values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LinkChange {
@@ -91,25 +92,25 @@ pub struct LinkChange {
     pub from: SiteName,
     /// The site that receives.
     pub to: SiteName,
-    /// Nothing passes.
+    /// Drop all traffic.
     #[serde(default)]
     pub cut: bool,
-    /// How long each packet is on its way; a minute at most.
+    /// The one-way delay; at most a minute.
     #[serde(default)]
     pub delay: Option<HumanDuration>,
-    /// Up to so much more, at random; a minute at most.
+    /// Maximum additional random delay; at most a minute.
     #[serde(default)]
     pub jitter: Option<HumanDuration>,
     /// Bytes per second, at least one.
     #[serde(default)]
     pub rate: Option<u64>,
-    /// So many of a hundred packets are lost.
+    /// Packet loss in percent.
     #[serde(default)]
     pub loss_percent: Option<Percent>,
 }
 
 impl LinkChange {
-    /// The direction afterwards, or why it cannot be so.
+    /// Returns the direction's shaping after the change, or the reason why the change is invalid.
     pub(super) fn applied(&self, before: Shape) -> Result<Shape, String> {
         for (what, value) in [("delay", self.delay), ("jitter", self.jitter)] {
             if value.is_some_and(|value| value.0 > DELAY_MAX) {
@@ -129,15 +130,15 @@ impl LinkChange {
     }
 }
 
-/// What comes back.
+/// A response from a lab's supervisor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
-    /// How the lab is.
+    /// The lab's status.
     Status(Box<LabStatus>),
-    /// It was done; a line that says what is so now.
+    /// The request succeeded. Holds a line that describes the new state.
     Done(String),
-    /// It was not done; a line that says why.
+    /// The request was refused. Holds the reason.
     Refused(String),
 }
 
@@ -148,7 +149,7 @@ struct Question {
     wish: Wish,
 }
 
-/// The version alone, of whatever else there is.
+/// Reads only the version of a request, and ignores its other fields.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
@@ -161,31 +162,31 @@ struct Reply {
     answer: Answer,
 }
 
-/// Why there is no answer.
+/// A control request got no valid response.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// Nobody listens, or nobody answers.
+    /// The supervisor does not listen or does not respond.
     #[error("{}: {source}; the process that keeps the lab does not answer", path.display())]
     Silent {
         /// The socket.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What came back makes no sense.
+    /// The response cannot be parsed, or has another version.
     #[error("{}: {problem}; the lab is of another version of twinsite", path.display())]
     Strange {
         /// The socket.
         path: PathBuf,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
 }
 
-/// How long who asks waits for an answer.
+/// How long a client waits for a response.
 pub const ANSWER_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Asks the process that keeps a lab.
+/// Sends a request to a lab's supervisor and returns the response.
 pub fn ask(control: &Path, wish: Wish, patience: Duration) -> Result<Answer, ControlError> {
     let question = serde_json::to_vec(&Question { version: VERSION, wish });
     let asked = || -> io::Result<String> {
@@ -208,14 +209,14 @@ pub fn ask(control: &Path, wish: Wish, patience: Duration) -> Result<Answer, Con
     }
 }
 
-/// A wish, and the way back to who has it.
+/// A request and the channel for its response.
 #[derive(Debug)]
 pub(super) struct Asked {
     pub(super) wish: Wish,
     pub(super) answer: oneshot::Sender<Answer>,
 }
 
-/// The socket of the process that keeps a lab. Nobody is listened to any more once it is dropped.
+/// The control socket of a lab's supervisor. Stops listening on drop.
 #[derive(Debug)]
 pub struct ControlSocket {
     asked: mpsc::Receiver<Asked>,
@@ -223,16 +224,16 @@ pub struct ControlSocket {
 }
 
 impl ControlSocket {
-    /// Listens. Call it on a tokio runtime.
+    /// Starts listening. Call it on a tokio runtime.
     pub fn listen(path: &Path) -> io::Result<Self> {
         let listener = UnixListener::bind(path)?;
-        // Its folder is closed to others already.
+        // The socket's folder already excludes other users.
         fs::set_permissions(path, Permissions::from_mode(0o600))?;
         let (queue, asked) = mpsc::channel(ASKERS_MAX);
         Ok(Self { asked, listening: tokio::spawn(listen(listener, queue)) })
     }
 
-    /// What is wished for next.
+    /// Returns the next request.
     pub(super) async fn next(&mut self) -> Option<Asked> {
         self.asked.recv().await
     }
@@ -252,7 +253,7 @@ async fn listen(listener: UnixListener, queue: mpsc::Sender<Asked>) {
             Ok((stream, _)) => {
                 let queue = queue.clone();
                 tokio::spawn(async move {
-                    // Who goes away, or takes too long, has only themselves to tell.
+                    // If the client disconnects or times out, the error concerns only that client.
                     drop(attend(stream, &queue).await);
                     drop(place);
                 });
@@ -284,7 +285,7 @@ async fn attend(stream: UnixStream, queue: &mpsc::Sender<Asked>) -> io::Result<(
     timeout(ASKING_MAX, writing.write_all(&reply)).await?
 }
 
-/// What a line asks for.
+/// Parses a request line.
 fn understood(line: &[u8]) -> Result<Wish, String> {
     let Some(line) = line.strip_suffix(b"\n") else {
         return Err(format!("no line: it ends with a newline, within {QUESTION_MAX} bytes"));

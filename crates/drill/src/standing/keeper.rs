@@ -1,4 +1,4 @@
-//! The process that keeps a lab: it has the cluster, and does what is wished for, one thing after the other.
+//! The supervisor of a lab: the process that owns the cluster and handles requests one at a time.
 
 use super::control::{Answer, Asked, ControlSocket, LinkChange, ProcessAct, Wish};
 use super::register::{Claim, Found, Record};
@@ -15,7 +15,7 @@ use twinsite_testbed::layout::Layout;
 use twinsite_testbed::process::{Cluster, ProcessName};
 use twinsite_testbed::wan::Shape;
 
-/// How long is waited until a process does what it was told by a signal, and how often is looked.
+/// Timeout for a signal to take effect, and the polling interval.
 const OBEYS_WITHIN: Duration = Duration::from_secs(2);
 const OBEYED_EVERY: Duration = Duration::from_millis(5);
 
@@ -30,22 +30,22 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Keeps a cluster that is up in a lab, under a name that is noted.
+    /// Takes over a running cluster in a lab, under a registered name.
     pub fn new(cluster: Cluster, lab: Arc<Lab>, claim: &Claim) -> Result<Self, LabError> {
         let kernels = cluster.kernels()?.into_iter().collect();
         Ok(Self { cluster, lab, found: claim.found().clone(), record: claim.record().clone(), kernels })
     }
 
-    /// The cluster's.
+    /// Returns the cluster's layout.
     pub fn layout(&self) -> &Layout {
         self.cluster.layout()
     }
 
-    /// Does what is wished for, until it is that everything ends.
+    /// Handles requests until one asks for shutdown.
     pub async fn keep(&mut self, control: &mut ControlSocket) {
         while let Some(Asked { wish, answer }) = control.next().await {
             if wish == Wish::Down {
-                // Who does not wait for the answer gets what they wanted all the same.
+                // Shut down even if the client does not wait for the response.
                 answer.send(Answer::Done("going down".to_owned())).ok();
                 return;
             }
@@ -54,7 +54,7 @@ impl Keeper {
         }
     }
 
-    /// Ends the cluster's processes.
+    /// Stops the cluster's processes.
     pub async fn stop(self) {
         self.cluster.stop().await;
     }
@@ -137,8 +137,8 @@ impl Keeper {
         Ok(format!("{process}: {}", now.as_str()))
     }
 
-    /// What a process does once it does what is wanted, or after [`OBEYS_WITHIN`]: a signal is sent before it is obeyed, by
-    /// every thread when the scheduler next comes to it.
+    /// Waits up to [`OBEYS_WITHIN`] for a process to reach `wanted`, and returns its state. A signal takes
+    /// effect only when each thread is next scheduled.
     async fn becomes(&mut self, process: &ProcessName, wanted: ProcessState) -> ProcessState {
         let deadline = Instant::now() + OBEYS_WITHIN;
         loop {
@@ -159,7 +159,7 @@ impl Keeper {
                 processes.collect::<Vec<_>>().iter().map(|process| self.process(process)).collect();
             let name = NodeName::new(place.name.as_str()).ok();
             let kernel = name.and_then(|name| self.kernels.get_mut(&name));
-            // A kernel that does not tell is one that is not known.
+            // If the kernel cannot be queried, the address's state is unknown.
             let floating = kernel.and_then(|kernel| kernel.look_closely().ok());
             let is_cut = self.lab.is_cut(&place.name);
             HostStatus { place, processes, is_cut, floating }
@@ -191,7 +191,7 @@ impl Keeper {
     }
 }
 
-/// What a person types for a process.
+/// Returns the name of a process on the command line.
 fn called(process: &ProcessName) -> String {
     match process {
         ProcessName::Guardian(node) => format!("{node}/guardian"),

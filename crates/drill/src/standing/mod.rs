@@ -1,13 +1,13 @@
-//! A lab that stands by itself: a cluster in a lab, kept by a process of its own, and looked at and broken by others.
+//! A persistent lab: a cluster in a lab with its own supervisor process. Other processes inspect it and inject faults.
 //!
-//! | question | where |
+//! | topic | where |
 //! |---|---|
-//! | which labs are there, and whose are they? | `register.rs`: a folder for each, with its record |
-//! | what can be asked of the process that keeps one? | `control.rs`: one line of JSON there, one back |
-//! | what does it answer? | `keeper.rs`, `status.rs` |
+//! | list of labs and their supervisors | `register.rs`: one folder per lab, with its record |
+//! | requests to a supervisor | `control.rs`: one line of JSON each way |
+//! | responses | `keeper.rs`, `status.rs` |
 //!
-//! The process that keeps a lab may die in any way: the kernel ends the cluster's processes with it (the reaper), its
-//! record says what else it made, and [`Found::remove`] takes that away.
+//! The supervisor may die in any way. The reaper then kills the cluster's processes. The record lists the
+//! lab's other resources, and [`Found::remove`] removes them.
 
 mod control;
 mod keeper;

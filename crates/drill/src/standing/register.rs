@@ -1,7 +1,7 @@
-//! The labs of this machine, by name: a folder for each, with a record of whose it is and what it is made of.
+//! The registry of this machine's labs. Each lab has a folder with a record of its supervisor and its resources.
 //!
-//! The folder goes when the lab is down, so a folder whose process has ended is what a killed one has left. What changes
-//! folders has the register's lock, so that of two who want the same name one gets it.
+//! The folder is removed on shutdown, so a folder without a running supervisor is the leftover of a killed
+//! one. Changes to folders take the registry's lock, so only one of two competing processes gets a name.
 
 use super::LabName;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use twinsite_testbed::lab::life::Life;
 use twinsite_testbed::lab::{HostPlace, leftovers, places};
 use twinsite_testbed::layout::Layout;
 
-/// Where all labs of a machine are noted. It is gone after a restart of the machine, as they are.
+/// The registry's folder. Like the labs, it does not survive a reboot.
 const ROOT: &str = "/run/twinsite-lab";
 const LOCK: &str = ".lock";
 const RECORD: &str = "lab.json";
@@ -25,10 +25,10 @@ const CONTROL: &str = "control";
 const FILES: &str = "cluster";
 /// The version of the record.
 const VERSION: u32 = 1;
-/// A record of the greatest lab is far shorter.
+/// Size limit for reading a record. The record of the largest lab is far shorter.
 const RECORD_BYTES_MAX: u64 = 256 * 1024;
 
-/// Why a lab cannot be noted or found.
+/// An error in registering or finding a lab.
 #[derive(Debug, thiserror::Error)]
 pub enum RegisterError {
     /// The name is taken.
@@ -39,7 +39,7 @@ pub enum RegisterError {
     Taken {
         /// The name.
         name: LabName,
-        /// Whose it is.
+        /// The PID of the lab's supervisor.
         pid: u32,
     },
     /// There is no such lab.
@@ -47,27 +47,27 @@ pub enum RegisterError {
     Unknown {
         /// The name.
         name: LabName,
-        /// Those that there are.
+        /// The names of the existing labs.
         known: Vec<LabName>,
     },
-    /// A record cannot be understood.
+    /// A record cannot be parsed.
     #[error(
         "{}: {problem}; it is damaged, or of another version of twinsite: take that lab down with the program that made it, \
          or end its process and remove the folder",
         path.display()
     )]
     Damaged {
-        /// Which.
+        /// The record's file.
         path: PathBuf,
-        /// What is wrong.
+        /// Description of the problem.
         problem: String,
     },
-    /// The system refused.
+    /// A file operation failed.
     #[error("{}: {source}", path.display())]
     Io {
-        /// What.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
 }
@@ -79,51 +79,51 @@ fn others(known: &[LabName]) -> String {
     format!("; there are: {}", known.iter().map(LabName::as_str).collect::<Vec<_>>().join(", "))
 }
 
-/// What is noted of a lab before anything of it is made.
+/// A lab's registry record. It is written before any of the lab's resources are created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
     /// The version of this format.
     version: u32,
-    /// The process that keeps it.
+    /// The lab's supervisor process.
     pub keeper: Life,
-    /// When it was begun, in milliseconds since 1970.
+    /// Start time, in milliseconds since 1970.
     pub began_unix_ms: u64,
-    /// The timings of its cluster.
+    /// The cluster's timing profile.
     pub profile: Profile,
     /// The floating address.
     pub floating: SocketAddr,
-    /// Its hosts, the clients' last.
+    /// The lab's hosts. The clients' host is last.
     pub hosts: Vec<HostPlace>,
 }
 
 impl Record {
-    /// A host by its name.
+    /// Returns the host with this name.
     pub fn host(&self, name: &str) -> Option<&HostPlace> {
         self.hosts.iter().find(|host| host.name == name)
     }
 }
 
-/// A lab that is noted.
+/// A registered lab.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Found {
-    /// Its name.
+    /// The lab's name.
     pub name: LabName,
-    /// What is noted of it; none if whoever began it was killed before it noted anything.
+    /// The lab's record; `None` if the supervisor was killed before it wrote one.
     pub record: Option<Record>,
     register: Register,
 }
 
-/// What was removed of a lab whose process has ended.
+/// The result of cleaning up after a dead supervisor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// How many namespaces.
+    /// Number of removed namespaces.
     pub namespaces: usize,
-    /// Processes that still live there, and cannot be ended.
+    /// Processes in those namespaces that could not be killed.
     pub left: BTreeSet<u32>,
 }
 
-/// The labs of a machine.
+/// The registry of a machine's labs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Register {
     root: PathBuf,
@@ -136,12 +136,12 @@ impl Default for Register {
 }
 
 impl Register {
-    /// One that lies elsewhere.
+    /// Returns a registry in another folder.
     pub(super) fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Opens a file for what the process that keeps a lab has to say; what it says is added at the end.
+    /// Opens the log file of a lab's supervisor for appending.
     pub fn open_log(&self, name: &LabName) -> Result<File, RegisterError> {
         self.make_root()?;
         let path = self.log(name);
@@ -157,7 +157,7 @@ impl Register {
         self.root.join(name.as_str())
     }
 
-    /// All that are noted, by name.
+    /// Returns all registered labs, sorted by name.
     pub fn labs(&self) -> Result<Vec<Found>, RegisterError> {
         let failed = |source| RegisterError::Io { path: self.root.clone(), source };
         let entries = match fs::read_dir(&self.root) {
@@ -173,7 +173,7 @@ impl Register {
         names.into_iter().map(|name| self.read(name)).collect()
     }
 
-    /// The lab of this name.
+    /// Returns the lab with this name.
     pub fn find(&self, name: &LabName) -> Result<Found, RegisterError> {
         if self.folder(name).is_dir() {
             return self.read(name.clone());
@@ -204,7 +204,7 @@ impl Register {
         Ok(Found { name, record, register: self.clone() })
     }
 
-    /// Takes a name for the lab of this process, and what a killed one has left under it away.
+    /// Claims a name for this process's lab. Removes the leftovers of a killed lab with that name.
     pub fn claim(&self, name: &LabName, layout: &Layout) -> Result<Claim, RegisterError> {
         let lock = self.lock()?;
         match self.find(name) {
@@ -246,7 +246,7 @@ impl Register {
         made.map_err(|source| RegisterError::Io { path: self.root.clone(), source })
     }
 
-    /// Nobody else changes the register until this is dropped.
+    /// Locks the registry until the returned file is dropped.
     fn lock(&self) -> Result<File, RegisterError> {
         self.make_root()?;
         let path = self.root.join(LOCK);
@@ -272,22 +272,22 @@ impl Register {
 }
 
 impl Found {
-    /// Whether the process that keeps it lives.
+    /// Whether the lab's supervisor is running.
     pub fn is_kept(&self) -> bool {
         self.record.as_ref().is_some_and(|record| record.keeper.goes_on())
     }
 
-    /// Its folder.
+    /// Returns the lab's folder.
     pub fn folder(&self) -> PathBuf {
         self.register.folder(&self.name)
     }
 
-    /// Where the process that keeps it listens.
+    /// Returns the path of the control socket.
     pub fn control(&self) -> PathBuf {
         self.folder().join(CONTROL)
     }
 
-    /// The file by which commands reach its cluster.
+    /// Returns the client configuration with which commands reach the lab's cluster.
     pub fn client_file(&self) -> PathBuf {
         self.files().join("client.toml")
     }
@@ -297,20 +297,20 @@ impl Found {
         self.folder().join(FILES)
     }
 
-    /// Where the process that keeps it says what it has to, unless that is on a terminal.
+    /// Returns the supervisor's log file, which it uses unless it writes to a terminal.
     pub fn log(&self) -> PathBuf {
         self.register.log(&self.name)
     }
 
-    /// Those of its namespaces that are there.
+    /// Returns the lab's namespaces that exist.
     pub fn namespaces(&self) -> Vec<String> {
         self.record.as_ref().map_or_else(Vec::new, |record| leftovers::namespaces(record.keeper.pid))
     }
 
-    /// Takes away what a lab has left whose process has ended; nothing of one whose process lives.
+    /// Removes the leftovers of a lab whose supervisor has died. Has no effect if the supervisor is running.
     pub fn remove(&self) -> Result<Removed, RegisterError> {
         let _lock = self.register.lock()?;
-        // It may have been taken down meanwhile, and another one up.
+        // The lab may have been replaced by another one meanwhile.
         match self.register.find(&self.name) {
             Ok(now) if now == *self && !now.is_kept() => now.remove_locked(),
             Ok(_) | Err(RegisterError::Unknown { .. }) => Ok(Removed::default()),
@@ -319,7 +319,7 @@ impl Found {
     }
 
     fn remove_locked(&self) -> Result<Removed, RegisterError> {
-        // Nobody has its number now, unless it was given anew, perhaps to a process with a lab: then these are that one's.
+        // If the PID was reused, the namespaces named after it may belong to the new process's lab. Leave them alone then.
         let is_free = self.record.as_ref().is_some_and(|record| Life::of(record.keeper.pid).is_none());
         let namespaces = if is_free { self.namespaces() } else { Vec::new() };
         let left = leftovers::end_inhabitants(&namespaces);
@@ -331,7 +331,7 @@ impl Found {
     }
 }
 
-/// A name that is this process's. It and everything in its folder go when this is dropped.
+/// A lab name that this process holds. Dropping it releases the name and removes the folder.
 #[derive(Debug)]
 pub struct Claim {
     found: Found,
@@ -339,12 +339,12 @@ pub struct Claim {
 }
 
 impl Claim {
-    /// Where everything of the lab is.
+    /// Returns the registered lab, which has the paths of its files.
     pub fn found(&self) -> &Found {
         &self.found
     }
 
-    /// What is noted of it.
+    /// Returns the lab's record.
     pub fn record(&self) -> &Record {
         &self.record
     }
@@ -355,12 +355,12 @@ impl Drop for Claim {
         let register = &self.found.register;
         let forgotten = register.lock().and_then(|_lock| register.forget(&self.found.name));
         if let Err(error) = forgotten {
-            tracing::warn!(%error, "what the lab has written cannot be removed");
+            tracing::warn!(%error, "lab files could not be removed");
         }
     }
 }
 
-/// Writes a file that is there whole or not at all.
+/// Writes a file atomically.
 fn write_whole(path: &Path, text: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let mut file = File::options().create(true).write(true).truncate(true).mode(0o600).open(&new)?;

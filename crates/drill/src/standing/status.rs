@@ -1,4 +1,4 @@
-//! How a lab is, in words that go over its control socket and to scripts.
+//! The status of a lab, as sent over its control socket and printed for scripts.
 
 use super::LabName;
 use serde::{Deserialize, Serialize};
@@ -11,75 +11,75 @@ use twinsite_testbed::lab::holding::Holding;
 use twinsite_testbed::lab::life::ProcessState;
 use twinsite_testbed::wan::{Percent, Shape};
 
-/// How a lab is.
+/// The status of a lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LabStatus {
-    /// Its name.
+    /// The lab's name.
     pub name: LabName,
-    /// The process that keeps it.
+    /// The PID of the lab's supervisor.
     pub pid: u32,
-    /// When it was begun, in milliseconds since 1970.
+    /// Start time, in milliseconds since 1970.
     pub began_unix_ms: u64,
-    /// The timings of its cluster.
+    /// The cluster's timing profile.
     pub profile: Profile,
     /// The floating address.
     pub floating: SocketAddr,
-    /// The file by which commands reach its cluster.
+    /// The client configuration with which commands reach the cluster.
     pub client_file: PathBuf,
-    /// The folder with a folder for each process, and its log in it.
+    /// The folder that has a subfolder for each process, with its log.
     pub directory: PathBuf,
-    /// Its hosts, the clients' last.
+    /// The lab's hosts. The clients' host is last.
     pub hosts: Vec<HostStatus>,
     /// Every direction between two sites.
     pub links: Vec<LinkStatus>,
-    /// Why nothing is carried between the sites any more, if that is so.
+    /// The reason why forwarding between the sites has stopped, if it has.
     pub links_ended: Option<String>,
 }
 
-/// How a host is.
+/// The status of a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostStatus {
-    /// Where it is.
+    /// The host's position in the network.
     #[serde(flatten)]
     pub place: HostPlace,
-    /// What should run on it.
+    /// The processes that should run on the host.
     pub processes: Vec<ProcessStatus>,
-    /// Whether nothing passes to it and from it.
+    /// Whether all traffic to and from the host is dropped.
     #[serde(rename = "cut")]
     pub is_cut: bool,
-    /// What its kernel says of the floating address; none where that can never be.
+    /// The state of the floating address in the host's kernel; `None` if the host can never hold the address.
     pub floating: Option<Holding>,
 }
 
-/// How a process is.
+/// The status of a process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessStatus {
-    /// Its name, by which it is killed, frozen, thawed and started.
+    /// The name used to kill, freeze, thaw and start the process.
     pub name: String,
-    /// Its number; none if it does not run.
+    /// The PID; `None` if the process is not running.
     pub pid: Option<u32>,
-    /// What it does.
+    /// The process's state.
     pub state: ProcessState,
-    /// Its log.
+    /// The process's log file.
     pub log: PathBuf,
 }
 
-/// How a direction between two sites is.
+/// The status of one direction between two sites.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkStatus {
     /// The site that sends.
     pub from: SiteName,
     /// The site that receives.
     pub to: SiteName,
-    /// Nothing passes.
+    /// Whether all traffic is dropped.
     pub cut: bool,
-    /// How long each packet is on its way.
+    /// The one-way delay.
     pub delay: HumanDuration,
-    /// Up to so much more, at random.
+    /// Maximum additional random delay.
     pub jitter: HumanDuration,
     /// Bytes per second; none for no limit.
     pub rate: Option<u64>,
-    /// So many of a hundred packets are lost.
+    /// Packet loss in percent.
     pub loss_percent: Percent,
 }
 
@@ -96,7 +96,7 @@ impl LinkStatus {
         }
     }
 
-    /// The same, for people.
+    /// Returns the direction's shaping, for display.
     pub fn shape(&self) -> Shape {
         Shape {
             cut: self.cut,

@@ -1,4 +1,4 @@
-//! Names and their folders; and a control socket that is asked nonsense.
+//! Tests of the lab registry, and of the control socket with malformed requests.
 
 use super::*;
 use rustix::process::Signal;
@@ -23,7 +23,7 @@ fn name(name: &str) -> LabName {
     name.parse().unwrap()
 }
 
-/// A process that has ended.
+/// Returns the identity of a process that has exited.
 fn ended() -> Life {
     let mut child = Command::new("sleep").arg("1000").spawn().unwrap();
     let life = Life::of(child.id()).unwrap();
@@ -57,7 +57,7 @@ fn a_name_is_taken_once_and_given_back() {
     assert_eq!(register.labs().unwrap(), [other.found().clone()]);
 }
 
-/// What a killed process has left under a name.
+/// Creates the leftovers of a killed supervisor under this name.
 fn leave(register: &Register, called: &LabName) -> Found {
     let claim = register.claim(called, &layout()).unwrap();
     let mut record = serde_json::to_value(claim.record()).unwrap();
@@ -105,15 +105,15 @@ fn a_record_that_makes_no_sense_is_nobodys_to_remove() {
         found.remove().unwrap_err();
         assert!(path.exists());
     }
-    // Killed before it noted anything: there is nothing else of it.
+    // A supervisor that was killed before it wrote its record has no other leftovers.
     fs::remove_file(&path).unwrap();
     assert!(register.claim(&name("one"), &layout()).is_ok());
 }
 
-/// Sends this and says no more; the answer.
+/// Sends these bytes, closes the write side and returns the response.
 fn say(control: &Path, bytes: &[u8]) -> Value {
     let mut stream = UnixStream::connect(control).unwrap();
-    // Whoever sends too much is answered before all is read.
+    // An oversized request is answered before it is read completely, so the write may fail.
     drop(stream.write_all(bytes));
     drop(stream.shutdown(Shutdown::Write));
     let mut line = String::new();
@@ -146,7 +146,7 @@ async fn nonsense_on_the_control_socket_is_answered_and_hurts_nobody() {
             let reply = say(&path, bytes);
             assert!(reply["answer"]["refused"].is_string(), "{reply}");
         }
-        // Who connects and says nothing keeps nobody from being heard.
+        // Clients that connect and stay silent do not block the others.
         let silent: Vec<_> = (0..8).map(|_| UnixStream::connect(&path).unwrap()).collect();
         let done = Answer::Done("done".to_owned());
         assert_eq!(ask(&path, Wish::HealAll, Duration::from_secs(2)).unwrap(), done);

@@ -1,24 +1,24 @@
-//! A file system of a node's own, in memory, that can be filled: for what a full disk does. Slow disks need a device
-//! mapper or a controller of the kernel's that not every machine has, so there are none.
+//! A node's own in-memory file system, which can be filled to test a full disk. Slow disks are not supported,
+//! because they need a device mapper or a kernel controller that not every machine has.
 
 use super::{LabError, PREFIX, run};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
-/// The file that takes all room.
+/// The file that takes up all free space.
 const BALLAST: &str = "ballast";
-/// How much of it is written at once: first much, in the end every byte that still fits.
+/// Write sizes for filling: large ones first, and single bytes at the end.
 const PIECES: [usize; 3] = [256 * 1024, 4 * 1024, 1];
-/// Where the kernel says what is mounted.
+/// The kernel's list of mounts.
 const MOUNTS: &str = "/proc/self/mounts";
 
-/// A small file system at a folder, for as long as this value lives.
+/// A small file system mounted on a folder. Unmounted on drop.
 #[derive(Debug)]
 pub(crate) struct Disk(PathBuf);
 
 impl Disk {
-    /// Mounts one at an empty folder. Needs root.
+    /// Mounts a file system on an empty folder. Needs root.
     pub(crate) fn mount(at: &Path, mib: u32) -> Result<Self, LabError> {
         let name = format!("{PREFIX}{}-disk", std::process::id());
         let options = format!("size={mib}m,mode=700");
@@ -26,7 +26,7 @@ impl Disk {
         Ok(Self(at.to_owned()))
     }
 
-    /// Leaves no room. What a node has freed since, as it does with its log, is taken again.
+    /// Fills all free space. Calling it again also takes space that the node has freed since, for example from its log.
     pub(crate) fn fill(&self) -> io::Result<()> {
         let mut ballast = File::options().create(true).append(true).open(self.0.join(BALLAST))?;
         for piece in PIECES.map(|length| vec![0; length]) {
@@ -41,12 +41,12 @@ impl Disk {
         Ok(())
     }
 
-    /// Whether it was filled.
+    /// Whether the disk was filled.
     pub(crate) fn is_full(&self) -> bool {
         self.0.join(BALLAST).exists()
     }
 
-    /// Makes room again.
+    /// Frees the space again.
     pub(crate) fn free(&self) -> io::Result<()> {
         match fs::remove_file(self.0.join(BALLAST)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -57,12 +57,12 @@ impl Disk {
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: who still has a file open there is just being killed.
+        // Unmount lazily, because a process that is being killed may still have a file open.
         drop(run("umount", &["--lazy", &self.0.to_string_lossy()]));
     }
 }
 
-/// Unmounts what a lab has left whose process is gone, as `gone` says by the name.
+/// Unmounts the disks of dead labs. `gone` decides by a mount's name whether its lab's process has exited.
 pub(super) fn unmount_leftovers(gone: impl Fn(&str) -> bool) {
     let mounts = fs::read_to_string(MOUNTS).unwrap_or_default();
     let left = mounts.lines().filter_map(|line| {
@@ -71,7 +71,8 @@ pub(super) fn unmount_leftovers(gone: impl Fn(&str) -> bool) {
         gone(name).then_some(at)
     });
     for at in left {
-        // Blanks and their like are written in octal there; a cluster's folder has none unless its user wanted one.
+        // The list escapes blanks and similar characters in octal. A cluster's folder has none unless the
+        // user chose such a name.
         drop(run("umount", &["--lazy", at]));
     }
 }

@@ -1,4 +1,5 @@
-//! The frames of a prober: ICMP echo requests (RFC 792, RFC 4443) for one interface, and what says the address as its own.
+//! Builds the prober's ICMP echo requests (RFC 792, RFC 4443) for one interface, and classifies frames sent
+//! with the floating address.
 
 use crate::measure::hosts::Frame;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -10,7 +11,7 @@ pub(super) const ETHERNET_BYTES: usize = 14;
 const IPV4_BYTES: usize = 20;
 const IPV6_BYTES: usize = 40;
 const ICMP_BYTES: usize = 8;
-/// The prober's mark, the host, and the number of the probe.
+/// Payload size: the prober's mark, the host's number and the probe's number.
 const CARRIED_BYTES: usize = 8 + 2 + 8;
 const MESSAGE_BYTES: u8 = (ICMP_BYTES + CARRIED_BYTES) as u8;
 
@@ -18,7 +19,7 @@ const ETHERTYPE_IPV4: [u8; 2] = [0x08, 0x00];
 const ETHERTYPE_ARP: [u8; 2] = [0x08, 0x06];
 const ETHERTYPE_IPV6: [u8; 2] = [0x86, 0xdd];
 const DONT_FRAGMENT: u8 = 0x40;
-/// No host hands it on.
+/// The hop limit, so that no host forwards a probe.
 const HOPS: u8 = 1;
 const PROTOCOL_ICMP: u8 = 1;
 const PROTOCOL_ICMPV6: u8 = 58;
@@ -27,11 +28,11 @@ const ECHO_REPLY: u8 = 0;
 const ECHO_REQUEST_V6: u8 = 128;
 const ECHO_REPLY_V6: u8 = 129;
 const NEIGHBOUR_ADVERTISEMENT: u8 = 136;
-/// In an ARP message, after the numbers of its types and lengths (RFC 826).
+/// Offset of the ARP operation, which follows the type and length fields (RFC 826).
 const ARP_OPERATION: usize = ETHERNET_BYTES + 6;
 const ARP_REQUEST: [u8; 2] = [0, 1];
 
-/// Of whom and to whom probes are.
+/// Source and destination addresses of probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ends {
     V4 { from: Ipv4Addr, to: Ipv4Addr },
@@ -39,7 +40,7 @@ pub(super) enum Ends {
 }
 
 impl Ends {
-    /// None if they are not of one family.
+    /// Returns `None` if the addresses are of different families.
     pub(super) fn new(from: IpAddr, to: IpAddr) -> Option<Self> {
         match (from, to) {
             (IpAddr::V4(from), IpAddr::V4(to)) => Some(Self::V4 { from, to }),
@@ -49,19 +50,20 @@ impl Ends {
     }
 }
 
-/// The probes to one host, which differ in their number only.
+/// The frame template for probes to one host, which differ only in their number.
 #[derive(Debug, Clone)]
 pub(super) struct Request {
     frame: Vec<u8>,
-    /// Where the message begins.
+    /// Offset of the ICMP message.
     message: usize,
-    /// What is summed up beside the message: with IPv6 the addresses, its length and its kind (RFC 8200, section 8.1).
+    /// The checksum's pseudo-header. For IPv6: the addresses, the message's length and its protocol (RFC
+    /// 8200, section 8.1).
     pseudo: Vec<u8>,
 }
 
 impl Request {
-    /// From one interface to another. `mark` tells the prober's own probes from others, `host` the hosts of one prober from
-    /// each other.
+    /// Builds the template for probes from one interface to another. `mark` identifies the prober, and `host`
+    /// the target among its hosts.
     pub(super) fn new([from, to]: [Mac; 2], ends: Ends, mark: u64, host: u16) -> Self {
         let (ethertype, ip, kind, pseudo) = match ends {
             Ends::V4 { from, to } => {
@@ -85,7 +87,7 @@ impl Request {
         Self { frame, message: ETHERNET_BYTES + ip.len(), pseudo }
     }
 
-    /// The frame of probe number `number`.
+    /// Returns the frame of probe number `number`.
     pub(super) fn numbered(&mut self, number: u64) -> &[u8] {
         let Self { frame, message, pseudo } = self;
         let message = &mut frame[*message..];
@@ -97,9 +99,9 @@ impl Request {
     }
 }
 
-/// Which probe of which host a frame answers, if it answers one with this mark.
+/// Returns the host and probe numbers if the frame is an echo reply with this mark.
 pub(super) fn answered(frame: &[u8], mark: u64) -> Option<(u16, u64)> {
-    // Without options in the header, because the probes had none.
+    // The header has no options, because the probes had none.
     let (at, kind) = match frame.get(12..14)?.try_into().ok()? {
         ETHERTYPE_IPV4 => {
             let [version, protocol] = [frame.get(ETHERNET_BYTES)?, frame.get(ETHERNET_BYTES + 9)?];
@@ -116,13 +118,13 @@ pub(super) fn answered(frame: &[u8], mark: u64) -> Option<(u16, u64)> {
     ours.then(|| (u16::from_be_bytes(*host), u64::from_be_bytes(*number)))
 }
 
-/// Where the `ICMPv6` message of a frame begins, if it is one without extension headers.
+/// Returns the offset of a frame's `ICMPv6` message, if it has one without extension headers.
 fn icmpv6(frame: &[u8]) -> Option<usize> {
     let is_ours = frame.get(12..14)? == ETHERTYPE_IPV6 && *frame.get(ETHERNET_BYTES + 6)? == PROTOCOL_ICMPV6;
     is_ours.then_some(ETHERNET_BYTES + IPV6_BYTES)
 }
 
-/// As what a frame says the address that it has as its source; none if it is too short to say anything.
+/// Classifies a frame that was sent with the floating address. Returns `None` if the frame is too short.
 pub(super) fn kind(frame: &[u8]) -> Option<Frame> {
     let message = icmpv6(frame).and_then(|at| frame.get(at));
     Some(if frame.get(12..14)? == ETHERTYPE_ARP {
@@ -137,7 +139,7 @@ pub(super) fn kind(frame: &[u8]) -> Option<Frame> {
     })
 }
 
-/// RFC 1071. Of an even number of bytes.
+/// Computes the Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
     let sum: u32 = bytes.chunks_exact(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum();
     let sum = (sum >> 16) + (sum & 0xffff);
@@ -155,7 +157,7 @@ mod tests {
         [ends("10.88.191.1", "10.88.0.10"), ends("fd88:0:0:1::1", "fd88::a")]
     }
 
-    /// What a host makes of a probe.
+    /// Returns a host's reply to a probe.
     fn reply(request: &[u8]) -> Vec<u8> {
         let mut reply = request.to_vec();
         let (at, kind) = if request[12] == 8 { (34, ECHO_REPLY) } else { (54, ECHO_REPLY_V6) };
@@ -163,8 +165,7 @@ mod tests {
         reply
     }
 
-    /// Byte by byte as RFC 791 and RFC 792 have it; the sums are of the kind that is right when all together, itself
-    /// included, gives none.
+    /// Checks the bytes against RFC 791 and RFC 792. A checksum is right if the sum that includes it is zero.
     #[test]
     fn a_probe_is_an_echo_request_for_one_interface() {
         let mut request = Request::new(MACS, ends()[0], 7, 3);
@@ -178,7 +179,7 @@ mod tests {
         }
     }
 
-    /// The same as RFC 8200 and RFC 4443 have it.
+    /// Checks the bytes against RFC 8200 and RFC 4443.
     #[test]
     fn a_probe_over_ipv6_is_one_too() {
         let mut request = Request::new(MACS, ends()[1], 7, 3);

@@ -1,9 +1,9 @@
-//! What the ears of a prober hear: filters that the kernel runs over every frame (classic BPF, `linux/filter.h`).
+//! Kernel filters for the prober's capture sockets (classic BPF, `linux/filter.h`).
 
 use socket2::SockFilter;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// So much of a frame is looked at.
+/// Number of bytes captured per frame.
 pub(super) const FRAME_BYTES: u32 = 128;
 
 /// `ld`, `ldh` and `ldb` absolute, `jeq`, `ret`.
@@ -12,14 +12,14 @@ const LOAD_HALF: u16 = 0x28;
 const LOAD_BYTE: u16 = 0x30;
 const JUMP_EQUAL: u16 = 0x15;
 const RETURN: u16 = 0x06;
-/// Where the filter finds of what type a packet is (`SKF_AD_OFF + SKF_AD_PKTTYPE`), and the type of one that goes out.
+/// Offset of the packet type (`SKF_AD_OFF + SKF_AD_PKTTYPE`), and the type of outgoing packets.
 const PACKET_TYPE: u32 = 0xffff_f004;
 const PACKET_OUTGOING: u32 = 4;
 
-/// What one ear hears, of the frames that say the address as their own.
+/// The class of frames that one socket captures, among those sent with the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Heard {
-    /// Echo replies. They have an ear of their own, so that the owner's traffic drowns none.
+    /// Echo replies. They have their own socket, so that the owner's traffic cannot crowd them out.
     Answers,
     /// Everything else.
     Rest,
@@ -35,7 +35,7 @@ pub(super) fn nothing() -> Vec<SockFilter> {
     vec![SockFilter::new(RETURN, 0, 0, 0)]
 }
 
-/// Frames that come in with this address as their source, or that answer in its name whose it is.
+/// Returns a filter for incoming frames that have this address as their source or that advertise it.
 pub(super) fn sent_by(address: IpAddr, heard: Heard) -> Vec<SockFilter> {
     match address {
         IpAddr::V4(address) => sent_by_v4(address, heard),
@@ -47,7 +47,7 @@ fn load(size: u16, offset: u32) -> SockFilter {
     SockFilter::new(size, 0, 0, offset)
 }
 
-/// A jump goes on so many instructions after the next one.
+/// Conditional jump. `yes` and `no` are the numbers of instructions to skip.
 fn equal(value: u32, yes: u8, no: u8) -> SockFilter {
     SockFilter::new(JUMP_EQUAL, yes, no, value)
 }
@@ -60,17 +60,17 @@ fn sent_by_v4(address: Ipv4Addr, heard: Heard) -> Vec<SockFilter> {
     let address = u32::from(address);
     vec![
         load(LOAD_WORD, PACKET_TYPE),
-        equal(PACKET_OUTGOING, 13, 0), // to the last
-        load(LOAD_HALF, 12),           // what kind of frame
+        equal(PACKET_OUTGOING, 13, 0), // outgoing: jump to the end
+        load(LOAD_HALF, 12),           // ethertype
         equal(0x0806, 7, 0),           // ARP
         equal(0x0800, 0, 10),          // IPv4
-        load(LOAD_WORD, 26),           // its source
+        load(LOAD_WORD, 26),           // source address
         equal(address, 0, 8),
-        load(LOAD_BYTE, 23), // its protocol
+        load(LOAD_BYTE, 23), // protocol
         equal(1, 0, 4),      // ICMP
-        load(LOAD_BYTE, 34), // its type
+        load(LOAD_BYTE, 34), // ICMP type
         equal(0, 3, 2),      // an echo reply
-        load(LOAD_WORD, 28), // of ARP, the sender
+        load(LOAD_WORD, 28), // ARP sender address
         equal(address, 0, 2),
         give(heard.takes(Heard::Rest)),
         give(heard.takes(Heard::Answers)),
@@ -78,16 +78,16 @@ fn sent_by_v4(address: Ipv4Addr, heard: Heard) -> Vec<SockFilter> {
     ]
 }
 
-/// Also advertisements with the address as their target, whatever their source is.
+/// Also matches neighbour advertisements from any source that have the address as their target.
 fn sent_by_v6(address: Ipv6Addr, heard: Heard) -> Vec<SockFilter> {
     let bits = address.to_bits();
     let [one, two, three, four] = [96, 64, 32, 0].map(|shift| (bits >> shift) as u32);
     vec![
         load(LOAD_WORD, PACKET_TYPE),
-        equal(PACKET_OUTGOING, 28, 0), // to the last
-        load(LOAD_HALF, 12),           // what kind of frame
+        equal(PACKET_OUTGOING, 28, 0), // outgoing: jump to the end
+        load(LOAD_HALF, 12),           // ethertype
         equal(0x86dd, 0, 26),          // IPv6
-        load(LOAD_WORD, 22),           // its source
+        load(LOAD_WORD, 22),           // source address
         equal(one, 0, 10),
         load(LOAD_WORD, 26),
         equal(two, 0, 8),
@@ -95,15 +95,15 @@ fn sent_by_v6(address: Ipv6Addr, heard: Heard) -> Vec<SockFilter> {
         equal(three, 0, 6),
         load(LOAD_WORD, 34),
         equal(four, 0, 4),
-        load(LOAD_BYTE, 20), // its protocol
+        load(LOAD_BYTE, 20), // next header
         equal(58, 0, 14),    // ICMPv6
-        load(LOAD_BYTE, 54), // its type
+        load(LOAD_BYTE, 54), // ICMPv6 type
         equal(129, 13, 12),  // an echo reply
-        load(LOAD_BYTE, 20), // of another source
+        load(LOAD_BYTE, 20), // another source: next header
         equal(58, 0, 12),
         load(LOAD_BYTE, 54),
         equal(136, 0, 10),   // a neighbour advertisement
-        load(LOAD_WORD, 62), // its target
+        load(LOAD_WORD, 62), // target address
         equal(one, 0, 8),
         load(LOAD_WORD, 66),
         equal(two, 0, 6),

@@ -1,8 +1,8 @@
-//! What the kernel of each host says of the floating address.
+//! Reads the state of the floating address from each host's kernel.
 //!
-//! A file of `/proc/net` shows the network that it was opened in, and a netlink socket asks the one that it was made in,
-//! wherever their reader is later. So a thread visits each host once, and from then on one reader asks them all, without
-//! a process of theirs (which may be dead) and without going from namespace to namespace.
+//! A file in `/proc/net` and a netlink socket stay bound to the namespace in which they were opened. A thread
+//! therefore enters each host once to open them, and afterwards one reader queries all hosts. It needs no
+//! process on the hosts, which may be dead, and never switches namespaces.
 
 use super::{HostPlace, LabError, enter};
 use crate::layout::Layout;
@@ -23,48 +23,48 @@ use std::io::{self, Read, Seek};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use twinsite_model::{FloatingIpName, NodeName};
 
-/// The set in which the provider `netlink` has the address while it is light.
+/// The nftables set in which the provider `netlink` keeps the address while it is unblocked.
 const LIT: &str = "lit";
-/// The kernel's routes and addresses are few on a host of a lab.
+/// Size limit for reading a host's routes and addresses. A lab's host has few.
 const ADDRESSES_BYTES_MAX: u64 = 256 * 1024;
-/// How often a list that changed while it was read is read again.
+/// Maximum number of attempts to read a list that changes during the read.
 const READINGS_MAX: usize = 3;
-/// Netlink messages begin at multiples of this, in bytes.
+/// Alignment of netlink messages, in bytes.
 const ALIGNMENT: usize = 4;
 
-/// Whether packets of the floating address leave and enter a host.
+/// Whether a host's firewall lets the floating address's packets in and out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Gate {
-    /// The rules drop them.
+    /// Blocked: the rules drop the packets.
     Dark,
-    /// The rules let them through at this moment.
+    /// Unblocked: the rules currently let the packets through.
     Light,
-    /// There are no rules that would drop them.
+    /// The host has no rules that could drop the packets.
     Missing,
 }
 
-/// What the kernel of one host says of the floating address.
+/// The state of the floating address in one host's kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Holding {
     /// The address is on an interface.
     pub present: bool,
-    /// Whether its packets pass.
+    /// Whether the firewall lets the address's packets through.
     pub gate: Gate,
-    /// Whether a socket listens on it, if that was asked.
+    /// Whether a socket listens on the address; `None` if this was not queried.
     pub listening: Option<bool>,
 }
 
 impl Holding {
-    /// Whether the host answers for the address, with whatever: ARP is enough to take the traffic of others. An address
-    /// that is present and dark answers nothing, so several hosts may have that.
+    /// Whether the host answers for the address in any way. ARP alone is enough to take other hosts' traffic.
+    /// A present but blocked address is silent, so several hosts may be in that state.
     pub fn answers(self) -> bool {
         self.present && self.gate != Gate::Dark
     }
 }
 
-/// The kernel of one host.
+/// Open handles for querying one host's kernel.
 #[derive(Debug)]
 pub struct HostKernel {
     address: SocketAddr,
@@ -73,7 +73,7 @@ pub struct HostKernel {
     firewall: Firewall,
 }
 
-/// The kernels of all hosts of a lab that may own the floating address.
+/// Opens the kernels of all hosts of a lab that may own the floating address.
 pub fn of_owners(layout: &Layout, hosts: &[HostPlace]) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
     let owners = layout.nodes.iter().filter(|node| node.kind.serves());
     let places = owners
@@ -90,7 +90,7 @@ impl HostKernel {
         let table = format!("twinsite-{ip}");
         let visit = move || -> Result<io::Result<Self>, LabError> {
             enter(&namespace)?;
-            // The thread's own: those of the process show where its first thread is.
+            // Use the thread's files, because those of the process show the main thread's namespace.
             let open = |file: &str| File::open(format!("/proc/thread-self/net/{file}"));
             let opened = || -> io::Result<_> {
                 let (sockets, addresses) = match address.ip() {
@@ -108,14 +108,14 @@ impl HostKernel {
         opened?.map_err(failed)
     }
 
-    /// What it says now of the address, cheaply enough for every few milliseconds.
+    /// Returns the address's current state. Cheap enough to call every few milliseconds.
     pub fn look(&mut self) -> io::Result<Holding> {
         let gate = self.firewall.gate()?;
         Ok(Holding { present: self.is_present()?, gate, listening: None })
     }
 
-    /// The same, and whether a socket listens. For a host with few sockets the kernel walks the table of all hosts for
-    /// that, which takes longer than all the rest.
+    /// Returns the address's state, including whether a socket listens. For that the kernel walks the socket
+    /// table of all hosts, which takes longer than the rest of the query.
     pub fn look_closely(&mut self) -> io::Result<Holding> {
         let seen = self.look()?;
         Ok(Holding { listening: Some(self.is_listening()?), ..seen })
@@ -137,7 +137,8 @@ impl HostKernel {
     }
 }
 
-/// Whether an address is a host's own, by `/proc/net/fib_trie`: its line is followed by one for each of its routes.
+/// Whether an address is local according to `/proc/net/fib_trie`. There, an address's line is followed by one
+/// line per route.
 fn is_local(routes: &str, address: Ipv4Addr) -> bool {
     let leaf = format!("|-- {address}");
     let mut lines = routes.lines().map(str::trim);
@@ -149,13 +150,13 @@ fn is_local(routes: &str, address: Ipv4Addr) -> bool {
     false
 }
 
-/// Whether an address is a host's own, by `/proc/net/if_inet6`: the first word of each line is one, in 32 digits.
+/// Whether an address is local according to `/proc/net/if_inet6`. There, each line starts with an address as 32 hex digits.
 fn is_on_an_interface(addresses: &str, address: Ipv6Addr) -> bool {
     let wanted = format!("{:032x}", address.to_bits());
     addresses.lines().any(|line| line.split_whitespace().next() == Some(&wanted))
 }
 
-/// A line to the packet filter of one host.
+/// A netlink connection to one host's packet filter.
 struct Firewall {
     socket: Socket,
     question: Vec<u8>,
@@ -172,7 +173,7 @@ impl Firewall {
         let mut socket = Socket::new(NETLINK_NETFILTER)?;
         socket.bind_auto()?;
         socket.connect(&NetlinkAddress::new(0, 0))?;
-        // The kernel works a question off while it is asked: the answer is there, or there is none.
+        // The kernel handles a request synchronously, so the response is either ready or never comes.
         socket.set_non_blocking(true)?;
         let elements = SetElementMessage {
             attributes: vec![SetElementList::Table(table.to_owned()), SetElementList::Set(LIT.to_owned())],
@@ -201,11 +202,12 @@ impl Firewall {
                 Err(error) => return Err(error),
             }
         }
-        // It changes all the time, and the element was in none of its states.
+        // The set changed during every read, and no read contained the element.
         Ok(Gate::Dark)
     }
 
-    /// None if the set changed while it was read, and the element was not seen. Elements whose time is over are not listed.
+    /// Reads the response. Returns `None` if the set changed during the read and the element was not seen.
+    /// Expired elements are not listed.
     fn answer(&self) -> io::Result<Option<Gate>> {
         let (mut is_lit, mut is_whole) = (false, true);
         while let Some(datagram) = self.receive()? {
@@ -261,7 +263,7 @@ fn invalid(error: impl std::fmt::Display) -> io::Error {
 mod tests {
     use super::*;
 
-    /// As Linux shows it.
+    /// A sample of `/proc/net/fib_trie`.
     const ROUTES: &str = "Main:
   +-- 0.0.0.0/0 3 0 5
      +-- 10.88.0.0/16 2 0 2

@@ -1,4 +1,4 @@
-//! What belongs to a lab, found by its name: its namespaces, and the processes in them.
+//! Finds and removes a lab's resources by name: its namespaces and the processes in them.
 
 use super::life::{LOOK_EVERY, Life};
 use super::{NAMES, PREFIX, disk, run};
@@ -9,10 +9,10 @@ use std::os::linux::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long killed processes may take to be gone.
+/// Timeout for killed processes to exit.
 const DEATH_MAX: Duration = Duration::from_secs(10);
 
-/// The namespaces of the lab that this process has made, by name.
+/// Returns the names of the namespaces that the process `pid` created for its lab.
 pub fn namespaces(pid: u32) -> Vec<String> {
     let prefix = format!("{PREFIX}{pid}-");
     all().filter(|name| name.starts_with(&prefix)).collect()
@@ -26,19 +26,19 @@ pub fn remove_leftovers() {
     }
 }
 
-/// Whether this is the name of something that belongs to a lab whose process is gone.
+/// Whether this name belongs to a resource of a lab whose process has exited.
 fn is_left(name: &str) -> bool {
     let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse().ok());
     pid.is_some_and(|pid| Life::of(pid).is_none())
 }
 
-/// Removes a namespace; what is not there any more need not be removed.
+/// Removes a namespace. A missing one is not an error.
 pub fn remove(namespace: &str) {
     drop(run("ip", &["netns", "delete", namespace]));
 }
 
-/// Ends whatever lives in these namespaces, this process excepted: shells that were opened there too. Says who is
-/// still there after some seconds.
+/// Kills all other processes in these namespaces, including shells opened there. Returns the PIDs that remain
+/// after some seconds.
 pub fn end_inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
     let deadline = Instant::now() + DEATH_MAX;
     loop {
@@ -54,15 +54,15 @@ pub fn end_inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
     }
 }
 
-/// Ends one of them, unless its number is another one's by now.
+/// Kills a process in these namespaces, unless its PID has been reused.
 fn kill(pid: u32, namespaces: &[String]) {
     if let Some(life) = Life::of(pid).filter(|_| is_in(pid, &places(namespaces))) {
-        // Who cannot be killed is still there when it is looked again.
+        // If the kill fails, the next scan finds the process again.
         life.signal(Signal::KILL).ok();
     }
 }
 
-/// The living processes in these namespaces.
+/// Returns the PIDs of the running processes in these namespaces.
 pub fn inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
     let places = places(namespaces);
     let Ok(processes) = fs::read_dir("/proc") else { return BTreeSet::new() };
@@ -70,7 +70,7 @@ pub fn inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
     numbers.filter(|pid| is_in(*pid, &places) && Life::of(*pid).is_some()).collect()
 }
 
-/// The name of the namespace that this process is in, if it is one of these.
+/// Returns the namespace among these that this process is in, if any.
 pub fn own_place(namespaces: &[String]) -> Option<&String> {
     let own = identity(Path::new("/proc/self/ns/net"))?;
     namespaces.iter().find(|name| identity(&Path::new(NAMES).join(name)) == Some(own))
@@ -85,13 +85,13 @@ fn is_in(pid: u32, places: &BTreeSet<(u64, u64)>) -> bool {
         .is_some_and(|place| places.contains(&place))
 }
 
-/// A namespace is the same if it is the same file.
+/// Identifies a namespace by the device and inode of its file.
 fn identity(file: &Path) -> Option<(u64, u64)> {
     let found = fs::metadata(file).ok()?;
     Some((found.st_dev(), found.st_ino()))
 }
 
-/// Everything that is called like a lab's.
+/// Returns all namespaces whose name has the lab prefix.
 fn all() -> impl Iterator<Item = String> {
     let names = fs::read_dir(NAMES).into_iter().flatten();
     names

@@ -1,5 +1,4 @@
-//! Whether a process still lives. Its number alone does not tell: numbers are given anew; together with the time of the
-//! start they are not.
+//! Identifies a process and checks whether it is still running. PIDs are reused, but the pair of PID and start time is not.
 
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -8,33 +7,33 @@ use std::fs;
 use std::io;
 use std::time::{Duration, Instant};
 
-/// How often is looked whether a process has ended.
+/// Interval between checks whether a process has exited.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// One process, for as long as it lives.
+/// The identity of a process: its PID and start time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Life {
-    /// Its number.
+    /// The process ID.
     pub pid: u32,
-    /// When it started, in the kernel's ticks since the machine did (`starttime` in proc(5)).
+    /// Start time in kernel ticks since boot (`starttime` in proc(5)).
     pub started: u64,
 }
 
-/// What a process does.
+/// The state of a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ProcessState {
-    /// It runs, or waits for something.
+    /// The process is running or sleeping.
     Running,
-    /// It was stopped in its tracks.
+    /// The process is stopped.
     Frozen,
-    /// It has ended, or never began.
+    /// The process has exited or never started.
     Gone,
 }
 
 impl ProcessState {
-    /// The word for people.
+    /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Running => "running",
@@ -43,26 +42,26 @@ impl ProcessState {
         }
     }
 
-    /// What the process with this number does now.
+    /// Returns the current state of the process with this PID.
     pub fn of(pid: u32) -> Self {
         fs::read_to_string(format!("/proc/{pid}/stat")).map_or(Self::Gone, |stat| parse(&stat).0)
     }
 }
 
 impl Life {
-    /// This process.
+    /// Returns the identity of this process.
     pub fn own() -> io::Result<Self> {
         Self::of(std::process::id()).ok_or_else(|| io::Error::other("/proc does not show this process"))
     }
 
-    /// The process that has this number now, if any; one that has ended and whose parent does not care has none.
+    /// Returns the process that has this PID now, if any. A zombie does not count.
     pub fn of(pid: u32) -> Option<Self> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (state, started) = parse(&stat);
         (state != ProcessState::Gone).then_some(Self { pid, started: started? })
     }
 
-    /// Sends it a signal, if it has not ended: its number may be another one's, a descriptor of it is not.
+    /// Sends a signal unless the process has exited. Uses a pidfd, because the PID may have been reused.
     pub fn signal(self, signal: Signal) -> io::Result<()> {
         let number = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         let Some(number) = number else { return Ok(()) };
@@ -76,7 +75,7 @@ impl Life {
         }
     }
 
-    /// Waits until it has ended; false if that takes longer.
+    /// Waits for the process to exit. Returns false on timeout.
     pub fn wait(self, within: Duration) -> bool {
         let deadline = Instant::now() + within;
         while self.goes_on() {
@@ -88,13 +87,14 @@ impl Life {
         true
     }
 
-    /// Whether it has not ended.
+    /// Whether the process still exists.
     pub fn goes_on(self) -> bool {
         Self::of(self.pid) == Some(self)
     }
 }
 
-/// The state and the start of a line of `/proc/PID/stat`. The name of the program is in it, with whatever characters.
+/// Parses the state and start time from `/proc/PID/stat`. The line contains the program's name, which may
+/// have any characters.
 fn parse(stat: &str) -> (ProcessState, Option<u64>) {
     let mut fields = stat.rsplit_once(") ").map_or("", |(_, rest)| rest).split(' ');
     let state = match fields.next().unwrap_or_default() {
@@ -102,7 +102,7 @@ fn parse(stat: &str) -> (ProcessState, Option<u64>) {
         "" | "Z" | "X" | "x" => ProcessState::Gone,
         _ => ProcessState::Running,
     };
-    // The state is the third of all fields, the start the twenty-second.
+    // The state is the third field, and the start time the twenty-second.
     (state, fields.nth(18).and_then(|started| started.parse().ok()))
 }
 

@@ -1,9 +1,9 @@
-//! The links between sites, in user space: Ethernet frames are carried from one site's TAP to the others', each direction
-//! with a delay, a rate, losses and cuts of its own. Nothing of the kernel's traffic control is needed, so it runs in any
-//! virtual machine or container that may make TAPs.
+//! The links between sites, in user space. Ethernet frames are forwarded from one site's TAP to the others,
+//! and each direction has its own delay, rate, loss and cut. This needs no kernel traffic control, so it runs
+//! in any virtual machine or container that may create TAPs.
 //!
-//! They are carried by one thread, in the namespace of the TAPs. What is delayed waits at least as long as it should and
-//! up to a millisecond more, which is how often timers tick.
+//! One thread forwards all frames, in the namespace of the TAPs. A delay is never too short, and at most a
+//! millisecond too long, which is the timers' resolution.
 
 use super::{LabError, enter};
 use crate::wan::Direction;
@@ -17,11 +17,11 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tun::Tun;
 use twinsite_model::SiteName;
 
-/// The longest frame: Ethernet's usual one, and a VLAN's tag.
+/// Maximum frame size: a standard Ethernet frame plus a VLAN tag.
 const FRAME_MAX: usize = 1_518;
-/// Frames on their way over one direction, at most.
+/// Maximum number of frames in flight per direction.
 const UNDER_WAY_MAX: usize = 8_192;
-/// Hosts of which is known where they are, at most.
+/// Maximum number of entries in the MAC table.
 const LEARNED_MAX: usize = 4_096;
 
 /// An Ethernet address.
@@ -32,18 +32,18 @@ pub(super) fn tap(place: usize) -> String {
     format!("wan{place}")
 }
 
-/// The thread that carries frames, and what becomes of them. It ends when this is dropped.
+/// The forwarding thread and the settings of each direction. The thread stops on drop.
 #[derive(Debug)]
 pub(super) struct Links {
     directions: BTreeMap<(SiteName, SiteName), Arc<Direction>>,
-    /// Why nothing is carried any more.
+    /// The reason why forwarding has stopped.
     ended: Arc<OnceLock<String>>,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Links {
-    /// Makes a TAP for each site in a namespace, and begins to carry.
+    /// Creates a TAP for each site in a namespace, and starts forwarding.
     pub(super) fn start(namespace: &str, sites: &[SiteName]) -> Result<Self, LabError> {
         let pairs = sites.iter().flat_map(|from| sites.iter().map(move |to| (from, to)));
         let directions: BTreeMap<_, _> = pairs
@@ -72,12 +72,12 @@ impl Links {
         Ok(Self { directions, ended, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Why nothing is carried any more, if that is so.
+    /// Returns the reason why forwarding has stopped, if it has.
     pub(super) fn ended(&self) -> Option<&str> {
         self.ended.get().map(String::as_str)
     }
 
-    /// What becomes of what one site sends to another.
+    /// Returns the direction from one site to another.
     pub(super) fn direction(&self, from: &SiteName, to: &SiteName) -> Result<&Direction, LabError> {
         if let Some(why) = self.ended.get() {
             return Err(LabError::Link(why.clone()));
@@ -118,13 +118,13 @@ fn open(
 
 struct Carrier {
     taps: Vec<Arc<Tun>>,
-    /// From and to, by the places of the sites.
+    /// The directions, indexed by source site and destination site.
     ways: Vec<Vec<Option<Arc<Direction>>>>,
-    /// At which site a host was last heard.
+    /// The MAC table: the site at which each host was last seen.
     learned: Arc<Mutex<BTreeMap<Mac, usize>>>,
 }
 
-/// One direction, as who sends sees it.
+/// The sending end of one direction.
 struct Way {
     direction: Arc<Direction>,
     to: usize,
@@ -132,7 +132,7 @@ struct Way {
 }
 
 impl Carrier {
-    /// Carries until stopped. Says why it ended before that.
+    /// Forwards frames until stopped. Returns the reason if it fails before that.
     async fn run(self, stopped: oneshot::Receiver<()>) -> Option<String> {
         let mut tasks = tokio::task::JoinSet::new();
         for (place, ways) in self.ways.iter().enumerate() {
@@ -156,7 +156,7 @@ impl Carrier {
     }
 }
 
-/// Takes what a site sends elsewhere, and puts it on its way.
+/// Reads a site's outgoing frames and queues them for their destinations.
 async fn carry(
     here: usize,
     tap: Arc<Tun>,
@@ -165,7 +165,7 @@ async fn carry(
 ) -> io::Result<()> {
     let mut buffer = [0; FRAME_MAX];
     loop {
-        // A TAP that always has something must not keep the thread from everybody else.
+        // Yield, so that a busy TAP cannot starve the other tasks.
         consume_budget().await;
         let length = tap.recv(&mut buffer).await?;
         let frame = &buffer[..length];
@@ -176,32 +176,32 @@ async fn carry(
                 learned.clear();
             }
             learned.insert(by, here);
-            // To a group, or to somebody who has not been heard yet: everywhere.
+            // Flood multicast frames and frames for unknown hosts.
             learned.get(&to).copied().filter(|_| to[0] & 1 == 0)
         };
         let now = Instant::now();
         for way in ways.iter().filter(|way| place.is_none_or(|place| place == way.to)) {
             if let Some(arrival) = way.direction.packet(now, frame.len()) {
-                // More than fits is lost, as on any link.
+                // A full queue drops the frame, as a real link does.
                 drop(way.queue.try_send((arrival, frame.to_vec())));
             }
         }
     }
 }
 
-/// What is under way arrives, in order.
+/// Delivers queued frames in order, each at its arrival time.
 async fn deliver(mut queue: mpsc::Receiver<(Instant, Vec<u8>)>, tap: Arc<Tun>) -> io::Result<()> {
     while let Some((arrival, frame)) = queue.recv().await {
         if arrival > Instant::now() {
             sleep_until(arrival).await;
         }
-        // What a port does not take, because it is not up, is lost; that a TAP is gone, its reader finds.
+        // A port that is down drops the frame. The TAP's reader detects a TAP that is gone.
         drop(tap.send_all(&frame).await);
     }
     Ok(())
 }
 
-/// For whom a frame is, and from whom.
+/// Returns a frame's destination and source addresses.
 fn addresses(frame: &[u8]) -> Option<(Mac, Mac)> {
     let (to, rest) = frame.split_first_chunk()?;
     Some((*to, *rest.first_chunk()?))

@@ -1,9 +1,9 @@
-//! A network of this machine's own: a namespace for every host of a cluster and one for its clients, a bridge for every
-//! site, and between the sites a WAN made in user space ([`links`]).
+//! A private network on this machine. It has a namespace for every host and one for the clients, a bridge for
+//! every site, and a user-space WAN between the sites ([`links`]).
 //!
-//! Addresses are real there: a floating IP is put on an interface, answered for by ARP and taken over, as between
-//! machines. Everything has its name, `twinsite-lab-PID-HOST`, so that what a lab has left that was killed is found and
-//! removed by the next one. Needs root, `ip` (iproute2) and `/dev/net/tun`.
+//! Addresses behave as they do between machines: a floating IP is added to an interface, resolved by ARP and
+//! taken over. Resources are named `twinsite-lab-PID-HOST`, so that the next lab can find and remove the
+//! leftovers of a killed one. Needs root, `ip` (iproute2) and `/dev/net/tun`.
 //!
 //! ```text
 //!            clients ── br0 ──┬─────────────┬─────────────┐
@@ -13,8 +13,8 @@
 //!                             wan0 ─────────┴─────────────┘        frames from TAP to TAP
 //! ```
 //!
-//! A site's way to the clients and its WAN are isolated from each other (bridge port isolation), so what one site sends to
-//! another has one way only, and clients have theirs whatever becomes of the WAN.
+//! Bridge port isolation separates a site's client uplink from its WAN port. Traffic between sites therefore
+//! has only one path, and WAN faults do not affect the clients' path.
 
 mod disk;
 mod echo;
@@ -50,20 +50,20 @@ use twinsite_model::{ClusterName, SiteName};
 
 /// Where `ip netns` keeps its names.
 const NAMES: &str = "/run/netns";
-/// Where TAPs come from.
+/// The device that creates TAPs.
 const TUN: &str = "/dev/net/tun";
 const PREFIX: &str = "twinsite-lab-";
-/// The namespace from which clients come, and in which the bridge is.
+/// The namespace of the clients and the bridge.
 pub const CLIENTS: &str = "clients";
-/// The hardware address of the clients' bridge: one that somebody has chosen.
+/// The hardware address of the clients' bridge. It is locally administered.
 const GATEWAY_HARDWARE: &str = "02:88:00:00:00:01";
 /// The interface of every host.
 pub const INTERFACE: &str = "eth0";
 
-/// Why there is no lab.
+/// An error in creating or operating a lab.
 #[derive(Debug, thiserror::Error)]
 pub enum LabError {
-    /// Not root.
+    /// The process does not run as root.
     #[error(
         "a lab makes network namespaces, which needs root: run it with sudo, or without a lab, on loopback addresses \
          (`twinsite demo`, `twinsite drill run --no-lab`)"
@@ -80,7 +80,7 @@ pub enum LabError {
         /// Debian's package.
         package: &'static str,
     },
-    /// There are no TAPs.
+    /// TAP devices are not available.
     #[error(
         "a lab carries packets over TAPs, and {TUN}: {0}; load the module `tun`, or do without a lab, on loopback addresses \
          (`twinsite demo`, `twinsite drill run --no-lab`)"
@@ -89,35 +89,35 @@ pub enum LabError {
     /// A command failed.
     #[error("`{command}`: {problem}")]
     Command {
-        /// What was run.
+        /// The command line.
         command: String,
-        /// What it said.
+        /// The command's error output.
         problem: String,
     },
     /// A namespace cannot be entered.
     #[error("{}: {source}", path.display())]
     Enter {
-        /// Which.
+        /// The namespace's file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// What the kernel of a host says cannot be asked for.
-    #[error("the kernel of host {host} cannot be asked: {source}")]
+    /// A host's kernel cannot be queried.
+    #[error("the kernel of host {host} cannot be queried: {source}")]
     Ask {
         /// The host.
         host: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The links between the sites cannot be made, or are gone.
+    /// The links between the sites cannot be created, or have stopped.
     #[error("the links between the sites of the lab do not work: {0}")]
     Link(String),
     /// There is no such host.
     #[error("there is no host {0} in this lab")]
     NoHost(String),
     /// The hosts cannot be probed.
-    #[error("the hosts of the lab cannot be asked for the floating address: {0}")]
+    #[error("the hosts of the lab cannot be probed for the floating address: {0}")]
     Prober(String),
     /// There is no such link.
     #[error("there is no link {from} -> {to}")]
@@ -129,20 +129,20 @@ pub enum LabError {
     },
 }
 
-/// The namespaces of a cluster. They go when this is dropped.
+/// The network namespaces of a cluster. Removed on drop.
 #[derive(Debug)]
 pub struct Lab {
-    /// What the cluster in it is called.
+    /// The name of the lab's cluster.
     cluster: ClusterName,
     hosts: Vec<HostPlace>,
-    /// Those of them, by their place, to and from which nothing passes.
+    /// Indices of the hosts that are cut off.
     cut: Mutex<BTreeSet<usize>>,
-    /// Between the making of the namespaces and their removal.
+    /// Set from the creation of the namespaces until their removal.
     links: Option<Links>,
 }
 
 impl Lab {
-    /// Makes the network for a layout whose ground is [`crate::layout::Ground::Lab`].
+    /// Creates the network for a layout whose network mode is [`crate::layout::Ground::Lab`].
     pub fn up(layout: &Layout) -> Result<Arc<Self>, LabError> {
         require()?;
         remove_leftovers();
@@ -171,7 +171,7 @@ impl Lab {
             let of_site = site_bridge(site);
             bridge.extend([
                 bridge_called(&of_site),
-                // It is in the namespace of the clients' addresses, and would answer for them itself.
+                // The bridge is in the clients' namespace and would otherwise answer ARP for their addresses.
                 format!("link set {of_site} arp off up"),
                 format!("link add in{site} type veth peer name out{site}"),
             ]);
@@ -190,7 +190,7 @@ impl Lab {
             ];
             batch(&host.namespace, &commands)?;
             if layout.provider.is_some() && !may_own(layout, &host.name) {
-                // Who does not have the address itself finds it as clients do, by the routes that the provider changes.
+                // A host that never has the address reaches it as clients do, through the routes that the provider changes.
                 let route = format!("route add {} via {}", alone(layout.floating.ip()), layout.gateway());
                 batch(&host.namespace, &[route])?;
             }
@@ -199,7 +199,7 @@ impl Lab {
                 let known = format!("lladdr {GATEWAY_HARDWARE} dev {INTERFACE} nud permanent");
                 let commands = [
                     format!("route add {clients} via {gateway}"),
-                    // A host that has just become the owner answers at once: it knows its router, as hosts do that serve.
+                    // A new owner can respond immediately, because it knows its router, as a busy production host would.
                     format!("neigh add {gateway} {known}"),
                 ];
                 batch(&host.namespace, &commands)?;
@@ -209,11 +209,11 @@ impl Lab {
         }
         batch(&clients, &bridge)?;
         if layout.family == Family::Ipv6 {
-            // Else only an interface's own addresses can be a connection's source; with IPv4 the route is enough.
+            // Without this, only an interface's own addresses can be a connection's source. With IPv4 the route is enough.
             set(&clients, &[("/proc/sys/net/ipv6/ip_nonlocal_bind", "1")])?;
         }
         if layout.provider.is_some() {
-            // Hosts that were told of a shorter way would go on taking it when the route has changed.
+            // Disable ICMP redirects, because hosts would keep using a redirect after the route has changed.
             let redirects = ["all", "br0"].map(|of| format!("/proc/sys/net/ipv4/conf/{of}/send_redirects"));
             let [all, bridge] = redirects.each_ref().map(|setting| (setting.as_str(), "0"));
             set(&clients, &[("/proc/sys/net/ipv4/ip_forward", "1"), all, bridge])?;
@@ -225,38 +225,37 @@ impl Lab {
         Ok(())
     }
 
-    /// Goes where the clients are: this thread, and all threads and processes that it starts from now on.
+    /// Moves this thread into the clients' namespace. Threads and processes that it starts inherit the namespace.
     pub fn enter(&self) -> Result<(), LabError> {
         enter(&self.clients())
     }
 
-    /// The namespace in which the clients are.
+    /// Returns the name of the clients' namespace.
     pub fn clients(&self) -> String {
         namespace(CLIENTS)
     }
 
-    /// Begins to ask every host that serves, all the time, whether it answers for the floating address.
+    /// Starts probing the floating address continuously on every serving host.
     pub fn prober(&self, layout: &Layout) -> Result<Prober, LabError> {
         Prober::start(layout, PROBE_EVERY)
     }
 
-    /// How a person runs a command where the clients are.
+    /// Returns the command prefix that runs a program in the clients' namespace.
     pub fn as_client(&self) -> String {
         format!("ip netns exec {}", self.clients())
     }
 
-    /// What the cluster in it is called.
+    /// Returns the name of the lab's cluster.
     pub fn cluster(&self) -> &ClusterName {
         &self.cluster
     }
 
-    /// Every host, the clients' last.
+    /// Returns all hosts. The clients' host is last.
     pub fn hosts(&self) -> &[HostPlace] {
         &self.hosts
     }
 
-    /// Takes from every host what a holder of the address has left there that was killed: the address, and the rules
-    /// that keep it dark.
+    /// Removes the leftovers of a killed holder from every host: the address and the rules that block it.
     pub fn clear_hosts(&self, floating: IpAddr) -> Result<(), LabError> {
         let floating = alone(floating);
         for host in self.hosts.iter().filter(|host| host.site.is_some()) {
@@ -267,20 +266,20 @@ impl Lab {
         Ok(())
     }
 
-    /// Changes what becomes of what one site sends to another, from now on. Clients reach everybody.
+    /// Sets the shaping of traffic from one site to another. Clients still reach every host.
     pub(crate) fn set_link(&self, from: &SiteName, to: &SiteName, shape: Shape) -> Result<(), LabError> {
         let missing = || LabError::NoLink { from: from.clone(), to: to.clone() };
         self.links.as_ref().ok_or_else(missing)?.direction(from, to)?.set(shape);
         Ok(())
     }
 
-    /// What becomes of it.
+    /// Returns the shaping of traffic from one site to another.
     pub(crate) fn link(&self, from: &SiteName, to: &SiteName) -> Shape {
         let direction = self.links.as_ref().and_then(|links| links.direction(from, to).ok());
         direction.map(Direction::shape).unwrap_or_default()
     }
 
-    /// Why nothing is carried between the sites any more, if that is so.
+    /// Returns the reason why forwarding between the sites has stopped, if it has.
     pub fn links_ended(&self) -> Option<&str> {
         self.links.as_ref().and_then(Links::ended)
     }
@@ -299,17 +298,17 @@ impl Drop for Lab {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct HostPlace {
-    /// What it is called: like the node or the meeting instance on it, `redis` or `clients`.
+    /// The host's name: that of its node or meeting instance, `redis` or `clients`.
     pub name: String,
-    /// Its site; none for the clients.
+    /// The host's site; `None` for the clients.
     pub site: Option<SiteName>,
-    /// Its own address.
+    /// The host's own address.
     pub address: IpAddr,
-    /// Its namespace, as `ip netns` knows it.
+    /// The host's namespace, as named in `ip netns`.
     pub namespace: String,
 }
 
-/// The hosts of the lab that this process makes for a layout, the clients' last.
+/// Returns the hosts of this process's lab for a layout. The clients' host is last.
 pub fn places(layout: &Layout) -> Vec<HostPlace> {
     let nodes = layout.nodes.iter().map(|node| (node.name.as_str(), Some(&node.site), node.ip));
     let instances = layout.instances.iter().filter(|one| one.beside.is_none());
@@ -330,7 +329,7 @@ fn namespace(host: &str) -> String {
     format!("{PREFIX}{}-{host}", std::process::id())
 }
 
-/// The same command, on a host of the lab that this process has made.
+/// Wraps a command so that it runs on a host of this process's lab.
 pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process::Command {
     let command = command.as_std();
     let mut there = tokio::process::Command::new("ip");
@@ -344,7 +343,7 @@ pub fn on_host(host: &str, command: &tokio::process::Command) -> tokio::process:
 /// The host of the cluster's own Redis.
 pub const REDIS: &str = "redis";
 
-/// Whether a lab can be made here, and if not, what is missing.
+/// Checks that a lab can be created here. The error names the missing requirement.
 pub fn require() -> Result<(), LabError> {
     require_root()?;
     let (program, package) = ("ip", "iproute2");
@@ -355,12 +354,12 @@ pub fn require() -> Result<(), LabError> {
     Ok(())
 }
 
-/// Labs are root's.
+/// Checks that this process runs as root, which labs require.
 pub fn require_root() -> Result<(), LabError> {
     if rustix::process::geteuid().is_root() { Ok(()) } else { Err(LabError::NotRoot) }
 }
 
-/// This thread, and all threads and processes that it starts from now on, go to a network namespace, by its name.
+/// Moves this thread into the named network namespace. Threads and processes that it starts inherit the namespace.
 pub fn enter(namespace: &str) -> Result<(), LabError> {
     let path = Path::new(NAMES).join(namespace);
     let entered = File::open(&path)
@@ -368,7 +367,7 @@ pub fn enter(namespace: &str) -> Result<(), LabError> {
     entered.map_err(|source| LabError::Enter { path, source })
 }
 
-/// Changes settings in the kernel of one namespace.
+/// Changes kernel settings in one namespace.
 fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabError> {
     let change = || {
         enter(namespace)?;
@@ -377,7 +376,7 @@ fn set(namespace: &str, settings: &[(&str, &str)]) -> Result<(), LabError> {
                 .map_err(|source| LabError::Enter { path: PathBuf::from(setting), source })
         })
     };
-    // A thread that has entered a namespace stays there.
+    // Use a separate thread, because a thread stays in the namespace that it has entered.
     std::thread::scope(|scope| scope.spawn(change).join()).unwrap_or_else(|_| {
         let source = io::Error::other("who visited it panicked");
         Err(LabError::Enter { path: Path::new(NAMES).join(namespace), source })
@@ -389,7 +388,7 @@ fn may_own(layout: &Layout, host: &str) -> bool {
     layout.nodes.iter().any(|node| node.name.as_str() == host && node.kind.may_own())
 }
 
-/// Removes every rule of the packet filter on a host, as a firewall that is restarted does.
+/// Removes all packet filter rules on a host, as a firewall restart does.
 pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
     let (program, package) = ("nft", "nftables");
     if Command::new(program).arg("-v").stdout(Stdio::null()).stderr(Stdio::null()).status().is_err() {
@@ -398,7 +397,7 @@ pub(crate) fn flush_firewall(host: &str) -> Result<(), LabError> {
     run("ip", &["netns", "exec", &namespace(host), program, "flush", "ruleset"])
 }
 
-/// Has the packet filter of a host drop what comes to a port, as a careless rule does, or removes that rule.
+/// Adds or removes a rule that drops incoming traffic to a port on a host, as a careless rule would.
 pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(), LabError> {
     let rules = if closed {
         format!(
@@ -411,34 +410,35 @@ pub(crate) fn set_port_closed(host: &str, port: u16, closed: bool) -> Result<(),
     run("ip", &["netns", "exec", &namespace(host), "nft", &rules])
 }
 
-/// Puts a file over another one, for one process alone: `ip netns exec` has given it mounts of its own.
+/// Bind-mounts a file over another for one process only. `ip netns exec` has given the process its own mount namespace.
 pub(crate) fn bind_for(pid: u32, file: &Path, over: &Path) -> Result<(), LabError> {
     let (pid, file, over) = (pid.to_string(), file.to_string_lossy(), over.to_string_lossy());
     run("nsenter", &["--mount", "--target", &pid, "mount", "--bind", &file, &over])
 }
 
-/// Takes that away again.
+/// Removes such a bind mount.
 pub(crate) fn unbind_for(pid: u32, over: &Path) -> Result<(), LabError> {
     run("nsenter", &["--mount", "--target", &pid.to_string(), "umount", &over.to_string_lossy()])
 }
 
-/// Gives an interface an address in the lab's network. It is used at once: nobody else can have it.
+/// Returns the command that gives an interface an address in the lab's network. It skips duplicate address
+/// detection, because no other host can have the address.
 fn address(address: IpAddr, layout: &Layout, interface: &str) -> String {
     let nodad = if address.is_ipv6() { " nodad" } else { "" };
     format!("address add {address}/{} dev {interface}{nodad}", layout.network_bits())
 }
 
-/// The bridge of a site, by its place among the sites.
+/// Returns the name of a site's bridge, by the site's index.
 fn site_bridge(site: usize) -> String {
     format!("site{site}")
 }
 
-/// A bridge that forwards at once, multicast too.
+/// Returns the command that creates a bridge without forwarding delay or multicast snooping.
 fn bridge_called(name: &str) -> String {
     format!("link add {name} type bridge forward_delay 0 mcast_snooping 0")
 }
 
-/// Several commands of `ip` in one namespace, by one process.
+/// Runs several `ip` commands in one namespace, in a single process.
 fn batch(namespace: &str, commands: &[String]) -> Result<(), LabError> {
     feed("ip", &["-netns", namespace, "-batch", "-"], &commands.join("\n"))
 }
@@ -447,7 +447,7 @@ fn run(program: &str, arguments: &[&str]) -> Result<(), LabError> {
     feed(program, arguments, "")
 }
 
-/// Runs a program to its end, with this on its standard input.
+/// Runs a program to completion, with `input` on its standard input.
 fn feed(program: &str, arguments: &[&str], input: &str) -> Result<(), LabError> {
     let failed = |problem: String| LabError::Command {
         command: std::iter::once(program).chain(arguments.iter().copied()).collect::<Vec<_>>().join(" "),

@@ -1,10 +1,10 @@
-//! The hosts' ends at their bridges: what cuts a host off, and nobody there is told.
+//! The hosts' bridge ports. Disabling one silently cuts a host off.
 
 use super::{Lab, LabError, run};
 use std::sync::PoisonError;
 
 impl Lab {
-    /// Cuts a host off: nothing comes to it or from it any more, and it does not notice, for its interface stays up.
+    /// Drops all traffic to and from a host. The host does not notice, because its interface stays up.
     pub fn cut_host(&self, host: &str) -> Result<(), LabError> {
         let place = self.place(host)?;
         self.set_port(place, "disabled")?;
@@ -12,7 +12,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Gives a host that was cut off the network back.
+    /// Reconnects a host that was cut off.
     pub fn heal_host(&self, host: &str) -> Result<(), LabError> {
         let place = self.place(host)?;
         self.set_port(place, "forwarding")?;
@@ -20,7 +20,7 @@ impl Lab {
         Ok(())
     }
 
-    /// Gives all hosts that were cut off the network back.
+    /// Reconnects all hosts that were cut off.
     pub fn heal_hosts(&self) -> Result<(), LabError> {
         let mut hosts = self.hosts.iter().filter(|host| host.site.is_some());
         hosts.try_for_each(|host| self.heal_host(&host.name))
@@ -39,12 +39,13 @@ impl Lab {
 
     fn set_port(&self, place: usize, state: &str) -> Result<(), LabError> {
         let clients = self.clients();
-        // `ip link set ... type bridge_slave state` says nothing and does nothing.
+        // Use `bridge`, because `ip link set ... type bridge_slave state` is silently ignored.
         run("bridge", &["-netns", &clients, "link", "set", "dev", &port(place), "state", state])
     }
 }
 
-/// A port of a bridge that reaches those ports only that are not isolated, before anything goes through it.
+/// Returns the commands that attach an isolated port to a bridge. The port is isolated before it comes up,
+/// and reaches only ports that are not isolated.
 pub(super) fn isolated(port: &str, bridge: &str) -> [String; 3] {
     [
         format!("link set {port} master {bridge}"),
@@ -53,7 +54,7 @@ pub(super) fn isolated(port: &str, bridge: &str) -> [String; 3] {
     ]
 }
 
-/// A host's end at its bridge, by its place among the hosts; interfaces have short names.
+/// Returns the name of a host's bridge port. It uses the host's index, because interface names are short.
 pub(super) fn port(host: usize) -> String {
     format!("port{host}")
 }

@@ -1,14 +1,15 @@
-//! Asking every host of a lab all the time whether it answers for the floating address, from where the clients are.
+//! Probes every host of a lab continuously for the floating address, from the clients' namespace.
 //!
-//! A probe is an ICMP echo request to the address, in a frame that is addressed to one host's interface: it gets to this
-//! host whoever owns the address, by the way that clients' packets take. ICMP and no TCP SYN, because what is asked is
-//! whether the *host* is light, be its process frozen or dead: the kernel answers an echo by itself, keeps nothing of it
-//! (a thousand SYNs a second would be half-open connections, each with answers sent again for a minute), and disturbs no
-//! listener. Its time to live is 1, so that no host hands it on to another one. The answer says by what it carries which
-//! probe it answers.
+//! A probe is an ICMP echo request to the address, in a frame addressed to one host's interface. It reaches
+//! that host regardless of the owner, on the path that clients' packets take. Its time to live is 1, so that
+//! no host forwards it. The reply's payload identifies the probe.
 //!
-//! Heard is on every site's bridge what the hosts of this site send with the address as its source, answers to probes
-//! and everything else, to whomever. What `measure::hosts` makes of it is described there.
+//! Probes use ICMP rather than TCP SYN because they test whether the *host* is unblocked, even if its process
+//! is frozen or dead. The kernel answers an echo on its own, keeps no state and disturbs no listener. A
+//! thousand SYNs a second would leave half-open connections, each retransmitting for a minute.
+//!
+//! On every site's bridge, the prober captures all frames that the site's hosts send with the address as
+//! their source. `measure::hosts` describes the analysis.
 
 use super::echo::{Ends, Mac, Request, answered, kind};
 use super::filter::{FRAME_BYTES, Heard, nothing, sent_by};
@@ -29,33 +30,33 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// How often every host is asked, unless the machine is too busy: [`Probing::apart`] says.
+/// Interval between probes of a host. A busy machine may be slower, which [`Probing::apart`] shows.
 pub const PROBE_EVERY: Duration = Duration::from_millis(1);
-/// What is answered later counts as not answered.
+/// A probe whose reply takes longer counts as unanswered.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long is listened for answers after the last probe.
+/// How long to wait for replies after the last probe.
 const LAST_ANSWERS: Duration = Duration::from_millis(50);
-/// The thread's own niceness: it is what measures.
+/// Niceness of the prober's thread. It has priority because it takes the measurements.
 const NICE: i32 = -10;
-/// The client from which probes come.
+/// Number of the client address that probes use as their source.
 const CLIENT: usize = 15_997;
-/// What may wait to be read by one ear, in bytes, if the machine allows so much.
+/// Receive buffer of each capture socket in bytes, if the machine allows this size.
 const RECEIVE_BYTES: usize = 4 * 1024 * 1024;
-/// Frames that one ear reads at once, so that the next probe is not late.
+/// Maximum number of frames read from one socket in a batch, so that the next probe is not late.
 const READ_AT_ONCE: usize = 64;
 
-/// The thread that asks and listens. It ends when this is dropped.
+/// The thread that sends probes and captures replies. It stops on drop.
 #[derive(Debug)]
 pub struct Prober {
     began: Instant,
-    /// When each host was last heard to answer, in microseconds since it began; 0 for never.
+    /// Time of each host's last reply, in microseconds since the start; 0 if it never replied.
     heard: Arc<Vec<(NodeName, AtomicU64)>>,
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<io::Result<Probing>>>,
 }
 
 impl Prober {
-    /// Begins to ask every host that serves.
+    /// Starts probing every serving host.
     pub(crate) fn start(layout: &Layout, every: Duration) -> Result<Self, LabError> {
         let failed = |problem: String| LabError::Prober(problem);
         let floating = layout.floating.ip();
@@ -95,7 +96,7 @@ impl Prober {
         Ok(Self { began, heard, stop, thread: Some(thread) })
     }
 
-    /// The hosts that answered a moment ago.
+    /// Returns the hosts that replied within the last `within`.
     pub fn answering(&self, within: Duration) -> Vec<NodeName> {
         let now = micros(self.began.elapsed());
         let recent = |at: u64| at != 0 && now.saturating_sub(at) <= micros(within);
@@ -103,12 +104,12 @@ impl Prober {
         heard.map(|(host, _)| host.clone()).collect()
     }
 
-    /// Asks nothing any more, as of now.
+    /// Stops sending probes.
     pub fn stop(&self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 
-    /// Ends it, and says what was seen.
+    /// Stops the prober and returns its results.
     pub fn finish(mut self) -> Result<Probing, LabError> {
         self.stop();
         let ended = self.thread.take().map(JoinHandle::join);
@@ -133,11 +134,11 @@ fn micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// A host, and where it is.
+/// A host to probe, with its site and namespace.
 #[derive(Debug)]
 struct Place {
     host: NodeName,
-    /// The number of its site.
+    /// The index of the host's site.
     site: usize,
     namespace: String,
 }
@@ -149,14 +150,14 @@ struct Network {
     sites: usize,
 }
 
-/// A probe of which is not known yet what becomes of it.
+/// A probe whose result is not recorded yet.
 #[derive(Debug, Clone, Copy)]
 struct Pending {
     number: u64,
     probe: Probe,
 }
 
-/// A socket on the bridge of a site.
+/// A capture socket on a site's bridge.
 #[derive(Debug)]
 struct Ear {
     site: usize,
@@ -172,12 +173,12 @@ struct Target {
     asked: Asked,
 }
 
-/// Everything that is needed for asking.
+/// The state of the probing thread.
 #[derive(Debug)]
 struct Asking {
     out: Socket,
     ears: Vec<Ear>,
-    /// Tells this prober's probes from all others.
+    /// Distinguishes this prober's probes from all others.
     mark: u64,
     targets: Vec<Target>,
     heard: Arc<Vec<(NodeName, AtomicU64)>>,
@@ -185,7 +186,7 @@ struct Asking {
 }
 
 impl Asking {
-    /// On the thread that will ask, which goes to the clients' namespace.
+    /// Opens the sockets. Call it on the probing thread, which it moves into the clients' namespace.
     fn open(
         network: &Network,
         clients: &str,
@@ -212,7 +213,7 @@ impl Asking {
         });
         let ears = ears.collect::<io::Result<Vec<_>>>().map_err(failed)?;
         let mark = fastrand::u64(..);
-        // Without it probes are further apart on a busy machine, and the report says so.
+        // If this fails, probes are further apart on a busy machine, which the report shows.
         rustix::process::setpriority_process(None, NICE).ok();
         let targets = places.into_iter().zip(macs).enumerate().map(|(number, (place, mac))| Target {
             mac,
@@ -237,7 +238,7 @@ impl Asking {
                 between = Some((between.map_or(now, |(first, _)| first), now));
                 rounds += 1;
                 self.settle(now.checked_sub(ANSWER_MAX));
-                // What was missed is not made up for: late probes in a heap would say nothing new.
+                // Skip missed rounds, because a burst of late probes adds no information.
                 due = (due + every).max(now + every / 2);
             }
             self.listen(due)?;
@@ -258,7 +259,7 @@ impl Asking {
                 Ok(_) => {
                     target.pending.push_back(Pending { number, probe: Probe { sent, answered: None } });
                 }
-                // Not sent, and so nothing that could be answered.
+                // The probe was not sent, so no reply is expected.
                 Err(error) if is_passing(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -266,7 +267,7 @@ impl Asking {
         Ok(())
     }
 
-    /// What was answered, and what was sent before a time, is settled, in order.
+    /// Records, in order, the probes that were answered or were sent before `before`.
     fn settle(&mut self, before: Option<Instant>) {
         for target in &mut self.targets {
             let settled = |pending: &Pending| {
@@ -279,7 +280,7 @@ impl Asking {
         }
     }
 
-    /// Takes in what comes until then.
+    /// Waits for frames until `until`, and processes those that arrive.
     fn listen(&mut self, until: Instant) -> io::Result<()> {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = Timespec { tv_sec: left.as_secs().cast_signed(), tv_nsec: left.subsec_nanos().into() };
@@ -308,7 +309,7 @@ impl Asking {
     fn hear(&mut self, site: usize, frame: &[u8]) {
         let now = Instant::now();
         let by = frame.get(6..12);
-        // What comes to a site from another one was heard there before.
+        // Ignore frames from another site, because they were already captured there.
         let here = |target: &Target| target.site == site && by == Some(&target.mac[..]);
         let Some(host) = self.targets.iter().position(here) else { return };
         let target = &mut self.targets[host];
@@ -320,7 +321,8 @@ impl Asking {
                 }
                 self.heard[host].1.store(micros(now.duration_since(self.began)).max(1), Ordering::Relaxed);
             }
-            // An answer for another host cannot be, because nobody hands a probe on; it would say the address too.
+            // A reply to another host's probe is impossible, because probes are not forwarded. It would count
+            // as a frame with the address too.
             _ => {
                 if let Some(kind) = kind(frame) {
                     target.asked.frame(kind, now);
@@ -330,7 +332,7 @@ impl Asking {
     }
 }
 
-/// Errors of a moment, as when an interface is just going down.
+/// Whether an error is transient, as when an interface is going down.
 fn is_passing(error: &io::Error) -> bool {
     let passing = [Errno::NETDOWN, Errno::NOBUFS, Errno::AGAIN, Errno::INTR];
     Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
@@ -347,16 +349,16 @@ fn mac(interface: &NetworkInterface) -> io::Result<Mac> {
     mac.ok_or_else(|| io::Error::other(format!("{} has no Ethernet address", interface.name)))
 }
 
-/// A socket for whole frames on an interface, which hears what a filter lets through.
+/// Opens a raw packet socket on an interface, with a filter.
 fn packet_socket(
     interface: &NetworkInterface,
     promiscuous: bool,
     filter: &[SockFilter],
 ) -> io::Result<Socket> {
-    // No protocol: until it is bound it hears nothing.
+    // Without a protocol, the socket receives no frames until it is bound.
     let socket = Socket::new(Domain::PACKET, Type::RAW, None)?;
     socket.attach_filter(filter)?;
-    // What does not fit is lost, and a lost answer shows as a darkness that was not.
+    // A full buffer drops replies, which would make a host look blocked.
     socket.set_recv_buffer_size(RECEIVE_BYTES)?;
     // The library binds a copy of the descriptor and closes it.
     let copy = socket.try_clone()?.into_raw_fd();

@@ -1,4 +1,4 @@
-//! A real lab: its links, seen by hosts that send each other datagrams, and its hosts, seen by who asks them all.
+//! Tests on a real lab: its links, with hosts that exchange datagrams, and its prober.
 
 use super::*;
 use crate::layout::{Family, Ground, Shape as Size, Store};
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, Profile};
 
 const PORT: u16 = 7;
-/// Ports take a moment to be up, and hosts ask each other's address again after a second.
+/// Ports take a moment to come up, and hosts retry address resolution after a second.
 const SOON: Duration = Duration::from_secs(10);
-/// Nothing is on its way so long in a lab whose links are not slow.
+/// No packet takes this long in a lab without slow links.
 const SILENCE: Duration = Duration::from_secs(1);
 
-/// A lab, unless none can be made here; then it is said.
+/// Creates a lab. If that is impossible here, records the test as left out.
 fn lab() -> Option<(Arc<Lab>, Layout)> {
     lab_of(Family::Ipv4)
 }
@@ -34,7 +34,7 @@ fn lab_of(family: Family) -> Option<(Arc<Lab>, Layout)> {
     None
 }
 
-/// Where the first node of a site is.
+/// Returns the name and address of a site's first node.
 fn place(layout: &Layout, site: &SiteName) -> (String, IpAddr) {
     let node = layout.nodes.iter().find(|node| node.site == *site).unwrap();
     (node.name.to_string(), node.ip)
@@ -50,7 +50,7 @@ fn socket(host: &str, address: SocketAddr) -> UdpSocket {
     std::thread::spawn(bind).join().unwrap()
 }
 
-/// Answers everything for as long as the process lives.
+/// Starts an echo server that runs until the process exits.
 fn echo(host: &str, ip: IpAddr) -> SocketAddr {
     let socket = socket(host, SocketAddr::new(ip, PORT));
     let address = socket.local_addr().unwrap();
@@ -63,7 +63,7 @@ fn echo(host: &str, ip: IpAddr) -> SocketAddr {
     address
 }
 
-/// A host that asks another.
+/// A host that sends datagrams to an echo server.
 struct Asker {
     socket: UdpSocket,
     number: u32,
@@ -85,7 +85,7 @@ impl Asker {
         self.number
     }
 
-    /// The number of the next answer; none after a silence.
+    /// Returns the number in the next reply, or `None` on timeout.
     fn answer(&self) -> Option<u32> {
         let mut buffer = [0; 2_048];
         self.socket.recv(&mut buffer).ok()?;
@@ -99,7 +99,7 @@ impl Asker {
         }
     }
 
-    /// How long a question and its answer take; answers to earlier ones may still come.
+    /// Measures one round trip. Skips replies to earlier datagrams.
     fn round_trip(&mut self) -> Option<Duration> {
         let (asked, number) = (Instant::now(), self.send(100));
         while let Some(answered) = self.answer() {
@@ -132,7 +132,7 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
     assert!(both_ways >= 2 * slow.delay, "{both_ways:?}");
     lab.set_link(sbg, gra, whole).unwrap();
 
-    // A hundred kilobytes a second: twenty of a kilobyte take a fifth of one.
+    // At 100 kB/s, twenty datagrams of 1 kB take 0.2 s.
     lab.set_link(gra, sbg, Shape { rate: Some(100_000), ..whole }).unwrap();
     let began = Instant::now();
     let sent: Vec<_> = (0..20).map(|_| asker.send(1_000)).collect();
@@ -148,7 +148,7 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
     while asker.answer().is_some() {
         answered += 1;
     }
-    // With chances of less than one to ten million it is less or more.
+    // The chance of a result outside this range is below one in ten million.
     assert!((60..=140).contains(&answered), "{answered} of 200");
 
     for (from, to) in [(gra, sbg), (sbg, gra)] {
@@ -173,7 +173,7 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
     assert!(known.contains(mac), "{far_ip} knows the clients' bridge, {mac}, and no other: {known}");
 }
 
-/// What a command on a host prints.
+/// Runs a command on a host and returns its output.
 fn said(host: &str, command: &[&str]) -> String {
     let mut ip = Command::new("ip");
     let output = ip.args(["netns", "exec", &namespace(host)]).args(command).output().unwrap();
@@ -234,14 +234,14 @@ fn a_disk_is_full_as_told_and_nothing_of_it_stays() {
     drop(disk);
     assert!(!at.join("file").exists(), "it was on the small disk");
 
-    // What a lab has left that was killed, the next one removes; no process has such a number.
+    // The next lab removes the leftovers of a killed one. No process has this PID.
     let left = format!("{PREFIX}{}-disk", u32::MAX);
     run("mount", &["-t", "tmpfs", &left, &at.to_string_lossy()]).unwrap();
     remove_leftovers();
     assert!(!std::fs::read_to_string("/proc/self/mounts").unwrap().contains(&left));
 }
 
-/// Gives a host the floating address, or takes it away.
+/// Adds the floating address to a host, or removes it.
 fn set_address(layout: &Layout, verb: &str, host: &str) {
     let (address, namespace) = (alone(layout.floating.ip()), namespace(host));
     let mut arguments = vec!["-netns", &namespace, "address", verb, &address, "dev", INTERFACE];
@@ -279,7 +279,7 @@ fn found(prober: Prober) -> Answering {
     found
 }
 
-/// The proof that no two hosts answer finds two that do, and for how long; and none where one comes after the other.
+/// The prober detects two answering hosts and measures the overlap. It does not report a clean handover as an overlap.
 #[test]
 fn two_hosts_with_one_address_are_found_and_a_handover_is_not_taken_for_it() {
     for family in [Family::Ipv4, Family::Ipv6] {
@@ -309,12 +309,12 @@ fn two_hosts_are_found(lab: &Lab, layout: &Layout) {
     set_address(layout, "delete", "sbg-2");
     answer(&prober, &["gra-1"]);
     let both = found(prober);
-    // Less by what is not proven, at most: on a busy machine the probes are apart.
+    // The proven time may be shorter by the probe intervals, which grow on a busy machine.
     assert!(both.two_hosts.total + 4 * (both.apart + both.every) >= A_WHILE, "{both:?}");
     assert!(both.evidence[0].line.starts_with("gra-1 and sbg-2 both answered probes for "), "{both:?}");
 }
 
-/// A host that answers nobody, and says the address all the same: that would take the traffic.
+/// Probes a host that ignores echo requests but still sends frames with the address, which would attract the traffic.
 fn what_a_dark_host_says(family: Family, answers_nobody: &'static str) -> Option<Answering> {
     let (lab, layout) = lab_of(family)?;
     let darken = move || {
@@ -326,7 +326,7 @@ fn what_a_dark_host_says(family: Family, answers_nobody: &'static str) -> Option
     let prober = lab.prober(&layout).unwrap();
     set_address(&layout, "add", "gra-1");
     answer(&prober, &["gra-1"]);
-    // Nobody has that address, so its owner is asked for first.
+    // No host has that address, so the sender first tries to resolve it.
     let nobody = SocketAddr::new(layout.site_address(&layout.sites[1]), PORT);
     let mut asker = Asker::new("gra-2", layout.floating.ip(), nobody);
     asker.send(100);

@@ -1,4 +1,4 @@
-//! What the nodes of such a cluster agree on.
+//! Builds the cluster specification for a layout.
 
 use super::{Ground, HTTPS_PORT, InstancePlace, Layout, NodePlace, PEER_PORT, Store, name};
 use crate::lab::INTERFACE;

@@ -50,7 +50,7 @@ fn every_dial_across_sites_meets_a_relay_and_no_relay_has_another_ones_address()
     assert_eq!(addresses.len(), passages.len() + floating.len());
 }
 
-/// In a lab all reach all: nothing is dialled through a relay, and the floating IP is one of the network.
+/// In a lab all hosts reach each other without a relay, and the floating IP is in their network.
 #[test]
 fn a_lab_has_the_same_places_and_no_relays() {
     let lab = Layout::on(Ground::Lab, 70, Profile::Lan, &Shape::default(), Store::OwnRedis);

@@ -1,4 +1,4 @@
-//! HTTP as the clients of a drill speak it: from an address of their own, asking who answers.
+//! The HTTP client of drills. It binds its own source address and asks the node to identify itself.
 
 use crate::measure::Identity;
 use bytes::Bytes;
@@ -14,18 +14,18 @@ use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-/// How long an attempt to connect may go unanswered until it is made anew: the least that RFC 8305 recommends. A kernel
-/// would ask again after a second, and what a client waits then says little of the cluster.
+/// Timeout of one connection attempt, which is the minimum that RFC 8305 recommends. The kernel would
+/// retransmit only after a second, and that wait would not reflect the cluster.
 pub const CONNECT_PATIENCE: Duration = Duration::from_millis(100);
 /// The longest body that a client reads, in bytes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// A complete answer.
+/// A complete response.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The HTTP status.
     pub status: u16,
-    /// Which node answered, under which token.
+    /// The node that responded, and its token.
     pub identity: Option<Identity>,
     /// Whether the server will close this connection.
     pub closes: bool,
@@ -33,30 +33,31 @@ pub struct Answer {
     pub body: Bytes,
 }
 
-/// Why there is no answer.
+/// The reason why a request failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum Failure {
-    /// Nobody listens.
+    /// The connection was refused.
     #[error("refused")]
     Refused,
-    /// Nobody is there: the attempt to connect went unanswered, as on a network where no host has the address.
+    /// The connection attempt got no reply, as on a network where no host has the address.
     #[error("unanswered")]
     Unanswered,
-    /// Nothing came in time.
+    /// The response did not arrive in time.
     #[error("timed out")]
     TimedOut,
-    /// The connection broke before the answer was complete.
+    /// The connection broke before the response was complete.
     #[error("broken")]
     Broken,
     /// The connection turned out to be closed before the request was sent on it.
     #[error("closed before sending")]
     Closed,
-    /// The answer has a status of 500 or more.
+    /// The response has a status of 500 or more.
     #[error("server error")]
     ServerError,
 }
 
-/// Connects from one address to another, within a time: one attempt, which ends after [`CONNECT_PATIENCE`].
+/// Makes one connection attempt from `from` to `to`. It times out after `within` or [`CONNECT_PATIENCE`],
+/// whichever is shorter.
 pub async fn connect(from: IpAddr, to: SocketAddr, within: Duration) -> Result<TcpStream, Failure> {
     let attempt = async { bound_socket(from)?.connect(to).await };
     match timeout(within.min(CONNECT_PATIENCE), attempt).await {
@@ -91,7 +92,7 @@ impl Cookies {
         self.0.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
     }
 
-    /// Adds them to a request.
+    /// Adds the cookies to a request.
     pub fn add_to(&self, headers: &mut HeaderMap) {
         let pairs: Vec<_> = self.0.iter().map(|(name, value)| format!("{name}={value}")).collect();
         if let Some(line) = HeaderValue::from_str(&pairs.join("; ")).ok().filter(|line| !line.is_empty()) {
@@ -104,7 +105,7 @@ impl Cookies {
 pub struct Connection {
     sender: http1::SendRequest<Empty<Bytes>>,
     driver: tokio::task::JoinHandle<()>,
-    /// Cookies of every request.
+    /// Cookies sent with every request.
     pub cookies: Cookies,
 }
 
@@ -115,8 +116,8 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// Connects. With `abrupt` the end is a reset, which leaves no trace in the kernel: for clients that open
-    /// hundreds of connections a second.
+    /// Connects. With `abrupt` the connection closes with a reset and leaves no kernel state. That suits
+    /// clients that open hundreds of connections a second.
     pub async fn open(from: IpAddr, to: SocketAddr, within: Duration, abrupt: bool) -> Result<Self, Failure> {
         let stream = connect(from, to, within).await?;
         if abrupt {
@@ -131,7 +132,7 @@ impl Connection {
         Ok(Self { sender, driver, cookies: Cookies::default() })
     }
 
-    /// Sends a traced GET and reads the whole answer.
+    /// Sends a traced GET and reads the whole response.
     pub async fn ask(&mut self, to: SocketAddr, path: &str, within: Duration) -> Result<Answer, Failure> {
         match timeout(within, self.exchange(to, path)).await {
             Ok(answer) => answer,
@@ -168,7 +169,7 @@ impl Connection {
     }
 }
 
-/// Who answered, as the trace headers say.
+/// Returns the responding node's identity from the trace headers.
 pub fn identity(headers: &HeaderMap) -> Option<Identity> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
     let node = text("x-twinsite-node")?.parse().ok()?;
@@ -176,7 +177,7 @@ pub fn identity(headers: &HeaderMap) -> Option<Identity> {
     Some(Identity { node, token })
 }
 
-/// Who answered, as the node's own page says.
+/// Returns the responding node's identity from the body of its identity page.
 fn identity_in_body(body: &Bytes) -> Option<Identity> {
     #[derive(serde::Deserialize)]
     struct Page {
@@ -187,7 +188,7 @@ fn identity_in_body(body: &Bytes) -> Option<Identity> {
     Some(Identity { node: page.node.parse().ok()?, token: page.token.and_then(|token| token.parse().ok()) })
 }
 
-/// Connects, asks one thing, and hangs up.
+/// Connects, sends one request and closes the connection.
 pub async fn ask_once(from: IpAddr, to: SocketAddr, path: &str, within: Duration) -> Result<Answer, Failure> {
     let ask = async { Connection::open(from, to, within, true).await?.ask(to, path, within).await };
     timeout(within, ask).await.unwrap_or(Err(Failure::TimedOut))

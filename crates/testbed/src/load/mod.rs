@@ -1,13 +1,12 @@
-//! The clients of a drill: on the floating address, from many source addresses, writing down all that they see.
+//! The clients of a drill. They use the floating address from many source addresses and record all observations.
 //!
-//! * **new connections** (every 2 ms by default) with one request each: who answers now;
-//! * **keep-alive clients** that are patient: they wait up to [`PATIENCE`] for somebody to listen, and ask again on a
-//!   new connection when a used one breaks before the answer; what remains is a failed request, and every attempt
-//!   that their patience hides is counted too;
-//! * **participants** in rooms over WebSocket, which reconnect as Socket.IO does.
+//! * **New connections** (every 2 ms by default) send one request each, to see which node responds.
+//! * **Keep-alive clients** are patient. They wait up to [`PATIENCE`] for a listener, and retry on a new
+//!   connection if a used one breaks before the response. A request that still fails is a failed request.
+//!   Every attempt that a retry hides is counted too.
+//! * **Participants** join rooms over WebSocket and reconnect as Socket.IO does.
 //!
-//! A connection or tunnel that a client gave up is kept and asked on: an old owner that comes back to life and
-//! answers on it must not go unseen.
+//! An abandoned connection or tunnel is kept and probed further, to detect an old owner that resumes and responds on it.
 
 pub mod http;
 mod participants;
@@ -24,50 +23,50 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long a client waits for an answer, or for somebody to listen, before its request has failed.
+/// How long a client waits for a response or a listener before its request fails.
 pub const PATIENCE: Duration = Duration::from_secs(2);
 
-/// How much load.
+/// The settings of the load generator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadPlan {
-    /// How many keep-alive clients.
+    /// Number of keep-alive clients.
     pub http_clients: usize,
-    /// How long each of them pauses between requests.
+    /// Each keep-alive client's pause between requests.
     pub http_pause: Duration,
-    /// The path they ask for.
+    /// The requested path.
     pub path: String,
-    /// How often a new connection is made.
+    /// Interval between new connections.
     pub connect_every: Duration,
-    /// How many participants.
+    /// Number of participants.
     pub participants: usize,
-    /// In how many rooms.
+    /// Number of rooms.
     pub rooms: usize,
-    /// How often each participant says something.
+    /// Interval between a participant's messages.
     pub say_every: Duration,
-    /// How long a participant waits for an answer before it gives its WebSocket up.
+    /// How long a participant waits for an echo before it abandons its WebSocket.
     pub silence_max: Duration,
     /// The first pause before a participant reconnects; doubled with every further attempt, ±50 %.
     pub reconnect: Duration,
     /// The longest pause before a participant reconnects.
     pub reconnect_max: Duration,
-    /// Through which addresses the participants come.
+    /// The addresses through which participants connect.
     pub entry: Entry,
-    /// Whether participants log in before they enter a room, and stay so.
+    /// Whether participants log in before they join a room, and stay logged in.
     pub logins: bool,
 }
 
-/// Through which addresses participants enter.
+/// The addresses through which participants connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Entry {
     /// Through the floating address.
     #[default]
     Floating,
-    /// In turn through the floating address and every node's own.
+    /// Through the floating address and every node's own address, in turn.
     AllNodes,
 }
 
-/// Running clients. Dropping it stops them.
+/// The running clients. They stop on drop.
 #[derive(Debug)]
 pub struct Load {
     recorder: Arc<Recorder>,
@@ -75,7 +74,7 @@ pub struct Load {
     tasks: TaskTracker,
 }
 
-/// What every client needs.
+/// The state that all clients share.
 #[derive(Debug, Clone)]
 pub(crate) struct Client {
     floating: SocketAddr,
@@ -107,12 +106,12 @@ impl Load {
         Self { recorder: client.recorder, stop: client.stop, tasks: client.tasks }
     }
 
-    /// What is being written down.
+    /// Returns the clients' recorder.
     pub fn recorder(&self) -> &Arc<Recorder> {
         &self.recorder
     }
 
-    /// Stops the clients and waits for their end.
+    /// Stops the clients and waits for their tasks.
     pub async fn stop(&self) {
         self.stop.cancel();
         self.tasks.close();

@@ -1,4 +1,4 @@
-//! Participants of meetings: a WebSocket in a room, words now and then, and a new WebSocket when the old one is gone.
+//! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and reconnects after a loss.
 
 use super::{Client, Entry, LoadPlan, http};
 use crate::layout::Layout;
@@ -16,11 +16,11 @@ use tokio_tungstenite::tungstenite::http::HeaderValue;
 use tokio_tungstenite::tungstenite::{Error as WsError, Message};
 use twinsite_model::UpstreamName;
 
-/// The source addresses of participants begin here in the clients' block.
+/// Index of the participants' first source address in the clients' block.
 const FIRST_ADDRESS: usize = 1_000;
-/// How often a WebSocket that was given up is spoken on.
+/// Interval between messages on an abandoned WebSocket.
 const SPEAK_ON_EVERY: Duration = Duration::from_millis(100);
-/// Words whose echo is waited for.
+/// Maximum number of messages that await their echo.
 const UNANSWERED_MAX: usize = 256;
 
 type Socket = WebSocketStream<TcpStream>;
@@ -31,7 +31,7 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
         let serving = layout.nodes.iter().filter(|node| node.kind.serves());
         entries.extend(serving.map(|node| layout.own_http(node)));
     }
-    // A name of its own for each load, so that rooms of an earlier run are not met again.
+    // Each load uses its own room names, so that it does not reuse the rooms of an earlier run.
     let meeting = fastrand::u32(..);
     for number in 0..plan.participants {
         let room = number % plan.rooms.max(1);
@@ -41,7 +41,7 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
             number,
             room,
             source: layout.client(FIRST_ADDRESS + number),
-            // Neighbours in a room enter through different addresses.
+            // Participants of one room connect through different addresses.
             entry: entries[(number / plan.rooms.max(1)) % entries.len()],
             cookies: http::Cookies::default(),
             login: Login::Missing,
@@ -69,14 +69,14 @@ struct Participant {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Login {
     Missing,
-    /// The session has it. The callback follows during the meeting.
+    /// The login is stored in the session. The callback follows during the meeting.
     Stored,
     Complete,
     /// The instance could not read the session. The real client does not retry after that.
     Rejected,
 }
 
-/// What the meeting instance says.
+/// A message from the meeting instance.
 #[derive(Deserialize)]
 struct Heard {
     #[serde(rename = "type")]
@@ -87,22 +87,22 @@ struct Heard {
     data: Option<String>,
 }
 
-/// A WebSocket after its welcome.
+/// A WebSocket that has received its welcome message.
 struct Seat {
     socket: Socket,
-    /// Its number in the recording.
+    /// The tunnel's index in the recording.
     tunnel: usize,
     identity: Option<Identity>,
     floating: bool,
     me: String,
-    /// What was said and not heard back yet, with the time of saying.
+    /// Messages that await their echo, with their send times.
     unanswered: VecDeque<(u64, Instant)>,
     said: u64,
 }
 
 impl Participant {
     async fn attend(mut self) {
-        // Arriving in step is what real participants do not do.
+        // Stagger the start, because real participants do not arrive simultaneously.
         sleep(self.plan.say_every.mul_f64(fastrand::f64())).await;
         let mut pause = self.plan.reconnect;
         while self.login != Login::Rejected {
@@ -216,9 +216,9 @@ impl Participant {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Ended {
-    /// The other end closed, or the connection broke.
+    /// The peer closed the connection, or it broke.
     Broken,
-    /// Nothing came for too long.
+    /// No echo arrived within the timeout.
     Silent,
 }
 
@@ -229,7 +229,7 @@ impl Seat {
         if self.unanswered.len() > UNANSWERED_MAX {
             self.unanswered.pop_front();
         }
-        // A full socket of a frozen proxy must not hold up the participant's own clock.
+        // A frozen proxy fills the socket, which must not block the participant's timer.
         let sent = timeout(SPEAK_ON_EVERY, self.socket.send(Message::text(self.said.to_string()))).await;
         sent.unwrap_or(Ok(()))
     }
@@ -274,7 +274,7 @@ async fn next(socket: &mut Socket) -> Result<Heard, WsError> {
     }
 }
 
-/// Goes on speaking and listening on a WebSocket that its participant gave up: nothing should come any more.
+/// Keeps sending and receiving on an abandoned WebSocket. No message should arrive there any more.
 async fn speak_on(client: Client, mut seat: Seat) {
     let mut ticks = interval(SPEAK_ON_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -8,15 +8,15 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
-/// How long a new connection with its one request may take.
+/// Timeout for a new connection with its one request.
 const PROBE_PATIENCE: Duration = Duration::from_millis(500);
-/// The page on which a node says who it is.
+/// The page on which a node identifies itself.
 pub const IDENTITY_PATH: &str = "/.well-known/twinsite";
-/// How soon a browser asks again whether somebody listens.
+/// Delay before a browser retries a failed connection attempt.
 const CONNECT_AGAIN: Duration = Duration::from_millis(5);
-/// How often a connection that was given up is asked on.
+/// Interval between requests on an abandoned connection.
 const ASK_OLD_EVERY: Duration = Duration::from_millis(100);
-/// The source addresses of new connections; the first of the clients' block.
+/// Number of source addresses for new connections. They are the first in the clients' block.
 const PROBE_ADDRESSES: usize = 32;
 
 pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
@@ -70,7 +70,7 @@ struct Browser {
 impl Browser {
     async fn browse(mut self, pause: Duration) {
         loop {
-            // Spread, so that the clients do not ask in step.
+            // Add jitter, so that the clients are not synchronised.
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             match self.request().await {
                 Ok(retried) => self.client.recorder.request_ok(retried),
@@ -79,16 +79,16 @@ impl Browser {
         }
     }
 
-    /// One request as a browser's user sees it; says whether it took more than one attempt.
+    /// Performs one request as a browser's user sees it. Returns whether it needed a retry.
     async fn request(&mut self) -> Result<bool, Failure> {
         let deadline = Instant::now() + PATIENCE;
         let mut retried = false;
         if let Some(connection) = self.connection.take() {
             match self.attempt(connection, deadline).await {
                 Ok(()) => return Ok(false),
-                // Closed while idle: no question was lost, and HTTP allows it at any time.
+                // Closed while idle: no request was lost, and HTTP allows this at any time.
                 Err(Failure::Closed) => retried = true,
-                // Broken with the question on its way: a GET on a used connection is asked once more.
+                // Broken with the request in flight: a GET on a reused connection is retried once.
                 Err(failure @ Failure::Broken) => {
                     self.client.recorder.attempt_failed(failure);
                     retried = true;
@@ -111,7 +111,7 @@ impl Browser {
         self.attempt(connection, deadline).await.map(|()| retried)
     }
 
-    /// Asks on a connection, on a task of its own: when the browser has lost patience, the task goes on listening.
+    /// Sends a request from a separate task, which keeps waiting for the response after the browser has timed out.
     async fn attempt(&mut self, mut connection: Connection, deadline: Instant) -> Result<(), Failure> {
         let (client, path) = (self.client.clone(), self.path.clone());
         let (done, outcome) = tokio::sync::oneshot::channel();
@@ -135,7 +135,7 @@ impl Browser {
     }
 }
 
-/// Goes on asking on a connection whose browser has given it up: nobody should answer there any more.
+/// Keeps sending requests on an abandoned connection. No node should respond there any more.
 async fn ask_on(client: &Client, mut connection: Connection, path: &str) {
     loop {
         sleep(ASK_OLD_EVERY).await;

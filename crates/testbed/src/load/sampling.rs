@@ -1,4 +1,4 @@
-//! Two things that are looked at all the time: what the instances announce, and how late this process is.
+//! Continuously samples the instances' announced addresses and this process's scheduling delay.
 
 use super::{Client, http};
 use crate::layout::Layout;
@@ -23,7 +23,7 @@ pub(super) fn start(client: &Client, layout: &Layout) {
                 ticks.tick().await;
                 let at = Instant::now();
                 let answer = http::ask_once(source, instance.address, "/announced", ANNOUNCED_PATIENCE).await;
-                // An instance that is down announces nothing, rightly.
+                // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);
                     let sample = AnnouncedSample { at, instance: instance.name.clone(), address };

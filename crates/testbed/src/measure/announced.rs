@@ -1,4 +1,4 @@
-//! Meeting instances that announce another address than they should, once everything has settled.
+//! Detects meeting instances that announce a wrong address after the cluster has settled.
 
 use super::AnnouncedSample;
 use std::collections::BTreeMap;
@@ -6,19 +6,19 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
-/// A time in which nothing was moving, and what each instance should have announced in it.
+/// A period without moves, and the address that each instance should have announced in it.
 #[derive(Debug, Clone)]
 pub struct Settled {
-    /// From when.
+    /// Start of the period.
     pub from: Instant,
-    /// Until when.
+    /// End of the period.
     pub to: Instant,
     /// The right address of each instance.
     pub expected: BTreeMap<UpstreamName, IpAddr>,
 }
 
-/// The longest time that one instance announced something wrong, with a line about it. A single wrong sample
-/// counts as the time to the next one, at least 1 ms.
+/// Returns the longest total time in which one instance announced a wrong address, with a description. A
+/// wrong sample counts until the next sample, and for at least 1 ms.
 pub fn mismatch(samples: &[AnnouncedSample], settled: &[Settled]) -> (Duration, Option<String>) {
     let mut by_instance: BTreeMap<&UpstreamName, Vec<&AnnouncedSample>> = BTreeMap::new();
     for sample in samples {

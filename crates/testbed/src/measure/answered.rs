@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// Answers of a node that are no further apart belong together.
+/// Responses of a node that are at most this far apart form one period.
 const TOGETHER: Duration = Duration::from_millis(100);
-/// Times that are kept of each node.
+/// Maximum number of periods kept per node.
 const PERIODS_MAX: usize = 10_000;
 
-/// The times in which each node answered, from the first answer of a row to its last, up to a moment.
+/// Returns the periods of consecutive responses of each node, up to `until`.
 pub fn by_node(answers: &[Answer], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
     let mut moments: BTreeMap<&NodeName, Vec<Instant>> = BTreeMap::new();
     for answer in answers.iter().filter(|answer| answer.floating && answer.received <= until) {

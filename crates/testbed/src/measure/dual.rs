@@ -1,4 +1,4 @@
-//! Two owners that answer for the floating address at once: what must never be seen.
+//! Detects two owners that respond for the floating address simultaneously, which must never happen.
 
 use super::{Answer, Evidence, Kind};
 use std::collections::BTreeMap;
@@ -6,14 +6,14 @@ use std::ops::Bound;
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, Token};
 
-/// What the answers show.
+/// The result of the search for two simultaneous owners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Dual {
-    /// For how long two owners answered; a single such answer counts at least 1 ms.
+    /// Time in which two owners responded. A single stale response counts as at least 1 ms.
     pub overlap: Duration,
-    /// Up to a few of the answers that should not have been.
+    /// The first few offending responses.
     pub evidence: Vec<Evidence>,
-    /// Answers that say who gave them under which token. With none, nothing is proven.
+    /// Number of responses that name their node and token. If it is 0, the result proves no safety.
     pub traced: u64,
 }
 
@@ -26,11 +26,11 @@ struct Tenure {
     last: Instant,
 }
 
-/// Looks for answers of an owner after a newer one had answered, and for two nodes that answer under one token.
+/// Finds responses of an owner after a newer owner had responded, and two nodes that respond under one token.
 ///
-/// An answer is stale without doubt when its question was sent after a newer token had been seen. One that was
-/// asked before and came later may have waited in this process; it is stale when it came more than `slack` after
-/// the newer token, with `slack` above the worst scheduling delay of the measuring process itself.
+/// A response is certainly stale if its request was sent after a newer token had been seen. A response to an
+/// earlier request may have been delayed in this process. It is stale only if it arrived more than `slack`
+/// after the newer token. `slack` must exceed this process's worst scheduling delay.
 pub fn find(answers: &[Answer], slack: Duration) -> Dual {
     let mut in_order: Vec<_> = answers.iter().filter(|answer| answer.floating).collect();
     in_order.sort_by_key(|answer| answer.received);
@@ -178,8 +178,8 @@ mod tests {
     }
 
     proptest::proptest! {
-        /// Owners that follow one another, with a dark time of at least 1 ms between them, show nothing, however
-        /// late this process reads (within the slack); one answer of an earlier owner after that always shows.
+        /// Consecutive owners with an outage of at least 1 ms between them show no overlap, for any read
+        /// delay within the slack. A later response of an earlier owner is always detected.
         #[test]
         fn tenures_that_do_not_overlap_show_nothing_and_any_stale_answer_shows(
             tenures in proptest::collection::vec((1_u32..200, 1_u32..100), 2..6),

@@ -4,9 +4,9 @@ use super::hosts::Period;
 use super::{Answer, Kind, Tunnel};
 use std::time::{Duration, Instant};
 
-/// The longest time without an answer that touches the window, given the moments of all answers in any order. The
-/// last answer before the window counts as its beginning; an outage that lasts to the window's end counts up to
-/// there.
+/// Returns the longest period without a response that touches the window. `moments` are the times of all
+/// responses, in any order. A gap may start at the last response before the window, and ends at the window's
+/// end at the latest.
 pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: Instant) -> Period {
     let mut moments: Vec<_> = moments.into_iter().filter(|moment| *moment <= to).collect();
     moments.sort_unstable();
@@ -23,14 +23,14 @@ pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: In
     longest
 }
 
-/// The gap that HTTP clients of one kind saw: when none of them got any answer.
+/// Returns the longest period in which no HTTP client of this kind got a response.
 pub fn http(answers: &[Answer], kind: Kind, from: Instant, to: Instant) -> Option<Period> {
     let mut moments = answers.iter().filter(|answer| answer.kind == kind && answer.floating).peekable();
     moments.peek()?;
     Some(longest(moments.map(|answer| answer.received), from, to))
 }
 
-/// The gap that WebSocket clients saw: when no participant got any answer to what it said.
+/// Returns the longest period in which no participant got an echo of its messages.
 pub fn websocket(answers: &[Answer], from: Instant, to: Instant) -> Option<Period> {
     let answers = answers.iter().filter(|answer| answer.kind == Kind::Tunnel && answer.sent.is_some());
     let mut moments = answers.map(|answer| answer.received).peekable();
@@ -38,18 +38,18 @@ pub fn websocket(answers: &[Answer], from: Instant, to: Instant) -> Option<Perio
     Some(longest(moments, from, to))
 }
 
-/// How participants lost their `WebSockets` and got new ones.
+/// Statistics of lost and re-established WebSocket connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Tunnels {
-    /// How many were lost within the window.
+    /// Number of connections lost within the window.
     pub lost: usize,
-    /// How many of those participants had a new one by the end of the window.
+    /// Number of affected participants that had reconnected by the end of the window.
     pub back: usize,
-    /// The longest time that a participant was without.
+    /// The longest time that a participant was disconnected.
     pub longest: Duration,
 }
 
-/// Counts what was lost between the two moments, and what came back.
+/// Counts the tunnels that were lost between `from` and `to`, and those that were re-established.
 pub fn tunnels(tunnels: &[Tunnel], from: Instant, to: Instant) -> Tunnels {
     let mut found = Tunnels::default();
     for tunnel in tunnels {
@@ -58,7 +58,7 @@ pub fn tunnels(tunnels: &[Tunnel], from: Instant, to: Instant) -> Tunnels {
         let successors = tunnels.iter().filter(|other| {
             other.participant == tunnel.participant && other.opened > tunnel.opened && other.opened <= to
         });
-        // What the participant noticed begins with the last message, not with its noticing the end.
+        // For the participant the outage starts at the last message, not when the loss is detected.
         let silent_since = tunnel.last.min(lost).max(from);
         let back = successors.map(|other| other.opened).min();
         found.back += usize::from(back.is_some());
@@ -79,7 +79,7 @@ mod tests {
         let at = |ms: u32| start + ms * MS;
         let moments = [10, 12, 14, 380, 382].map(at);
         assert_eq!(longest(moments, at(15), at(400)), Period { from: at(14), to: at(380) });
-        // An earlier hole is not of this fault.
+        // An earlier gap does not belong to this fault.
         let moments = [10, 200, 202, 230, 240].map(at);
         assert_eq!(longest(moments, at(203), at(241)).lasts(), 28 * MS);
     }
@@ -90,7 +90,7 @@ mod tests {
         let at = |ms: u32| start + ms * MS;
         assert_eq!(longest([at(10)], at(11), at(500)), Period { from: at(10), to: at(500) });
         assert_eq!(longest([], at(100), at(500)).lasts(), 400 * MS);
-        // What comes after the window is not looked at.
+        // Responses after the window are ignored.
         assert_eq!(longest([at(10), at(900)], at(11), at(500)).lasts(), 490 * MS);
     }
 

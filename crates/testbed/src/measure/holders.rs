@@ -1,8 +1,8 @@
-//! Which hosts of a lab held the floating address, as their kernels say.
+//! Tracks which hosts of a lab held the floating address, according to their kernels.
 //!
-//! Two hosts may have it on their interfaces, as long as one of them is dark: so it is when an owner is frozen, whose
-//! kernel ends the light long before it takes the address away. That both *answer* is what must never be (DESIGN,
-//! invariant 2).
+//! Two hosts may have the address on their interfaces if one of them blocks it. This happens with a frozen
+//! owner, whose kernel blocks the address long before it removes it. Two hosts must never both *answer* (the
+//! invariant "No double answer" in `docs/how-it-works.md`).
 
 use super::Evidence;
 use crate::lab::holding::Holding;
@@ -10,30 +10,30 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// A time in which the same hosts held the address in the same way.
+/// A period in which the same hosts held the address in the same state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HolderPeriod {
-    /// From when.
+    /// Start of the period.
     pub from: Instant,
-    /// Until when.
+    /// End of the period.
     pub to: Instant,
     /// The hosts that have the address on an interface.
     pub holders: BTreeMap<NodeName, Holding>,
 }
 
 impl HolderPeriod {
-    /// One that begins.
+    /// Starts a period at `at`.
     pub fn beginning(at: Instant, holders: BTreeMap<NodeName, Holding>) -> Self {
         Self { from: at, to: at, holders }
     }
 
-    /// Who answered.
+    /// Returns the hosts that answered for the address.
     fn answering(&self) -> impl Iterator<Item = &NodeName> {
         self.holders.iter().filter(|(_, holding)| holding.answers()).map(|(name, _)| name)
     }
 }
 
-/// For how long two hosts answered at once, over all periods, and which they were.
+/// Returns the total time in which two hosts answered simultaneously, with evidence that names them.
 pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
     let doubled: Vec<_> = periods.iter().filter(|period| period.answering().count() > 1).collect();
     let lasted = |period: &HolderPeriod| period.to.duration_since(period.from).max(Duration::from_millis(1));
@@ -49,8 +49,9 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
     (doubled.iter().map(|period| lasted(period)).sum(), lines.collect())
 }
 
-/// Asks every kernel once, and those that answer once more if there are several: the address may have moved between
-/// two questions. Who still answers after the last one was asked, did so at that moment too.
+/// Queries every kernel once. If several hosts answer, queries the earlier ones again, because the address
+/// may have moved between two queries. A host that still answers then also answered when the last one was
+/// queried.
 pub(super) fn look<K, E>(
     hosts: &mut [(NodeName, K)],
     mut ask: impl FnMut(&mut K) -> Result<Holding, E>,

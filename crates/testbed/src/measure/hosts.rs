@@ -1,30 +1,31 @@
-//! Which hosts answer for an address, when every one of them is asked at every moment.
+//! Determines from continuous probes which hosts answer for an address.
 //!
-//! Each host is sent probes one after the other, whoever owns the address, each a packet to the address that is put
-//! into a frame for this host alone. Known of a probe is when it was about to be sent, and when its answer had been read.
-//! From that it follows when two hosts answered *at once*, without any trust in how quick the network, the hosts or this
-//! process were:
+//! Each host gets a sequence of probes, regardless of the owner. A probe is a packet to the address in a
+//! frame for that host alone. Two times are known per probe: just before it was sent, and just after its
+//! reply was read. They prove when two hosts answered *simultaneously*, without assumptions about the speed
+//! of the network, the hosts or this process:
 //!
-//! 1. An answer that was read at `r` to a probe sent at `s` proves that its host was light at some moment from `s` to
-//!    `r`. When in there, it does not say: alone it proves nothing about any single moment.
-//! 2. A host that answered two probes in a row, without an unanswered one in between, was light from the one moment to
-//!    the other, if these are at most [`CONTINUOUS`] apart. To go dark and to become light again *with another host
-//!    light in between* takes two moves of the address, each with commits of a quorum, which do not fit in there.
-//! 3. So a row of answers proves its host light from when the first answer had been read, at the latest, to when
-//!    the last answered probe was sent, at the earliest.
-//! 4. Two hosts were light at once for as long as two such times overlap. They were so at some moment, too, if a single
-//!    probe was sent and its answer read within such a time of another host.
+//! 1. A probe sent at `s` whose reply is read at `r` proves that the host was unblocked at some time from `s`
+//!    to `r`. It does not prove that for any particular time.
+//! 2. A host that answered two consecutive probes was unblocked between them, if they are at most
+//!    [`CONTINUOUS`] apart. Blocking and unblocking it *with another host unblocked in between* takes two
+//!    moves of the address. Each move needs quorum commits, and these do not fit into that time.
+//! 3. A series of replies therefore proves that the host was unblocked from the reading of the first reply to
+//!    the sending of the last answered probe.
+//! 4. Two hosts were unblocked simultaneously for as long as two such periods overlap. They also were at some
+//!    instant if one host's probe was sent and answered within such a period of the other.
 //!
-//! When the address is handed over rightly, the last answered probe to the old host was sent before that went dark, and
-//! the first answer of the new one was read after that became light: however late anything was, nothing overlaps. What
-//! is found is therefore proven, and less than there was, by at most the time between two probes and that of an answer,
-//! at both ends.
+//! In a correct handover, the last answered probe to the old host was sent before that host was blocked. The
+//! first reply of the new host was read after that host was unblocked. The periods therefore never overlap,
+//! regardless of delays. A reported overlap is proven. At each end it underestimates the real one by at most
+//! one probe interval plus one reply time.
 //!
-//! That *nobody* answered cannot be proven so: a probe or its answer may have been lost. It is counted as seen.
+//! A period in which *no* host answered cannot be proven this way, because a probe or its reply may have been
+//! lost. It is counted as observed.
 //!
-//! A dark host must send nothing with the address either. A frame that is seen has left its host at some unknown time
-//! before; it is held against a host that had answered no probe for longer than anything is late here, and did not
-//! answer the next ones.
+//! A blocked host must not send frames with the address either. A captured frame left its host at an unknown
+//! earlier time. It counts as a violation only if the host had answered no probe for longer than any delay
+//! here, and did not answer the next ones.
 
 use super::Evidence;
 use std::collections::BTreeMap;
@@ -32,38 +33,38 @@ use std::fmt;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// The longest time from the sending of a probe to the answer of the next one, and the other way round, in which a host
-/// that answered both was light throughout.
+/// A host that answered two consecutive probes was unblocked throughout if each reply came at most this long
+/// after the other probe was sent.
 pub const CONTINUOUS: Duration = Duration::from_millis(25);
-/// An overlap whose length is not known counts so much: what is not nothing must not look like it.
+/// The length counted for an overlap of unknown length, so that it never shows as zero.
 const OVERLAP_MIN: Duration = Duration::from_millis(1);
-/// How late a frame may be seen, at least.
+/// Minimum allowance for the capture delay of a frame.
 const FRAME_LATE: Duration = Duration::from_millis(20);
-/// Frames of a kind that come closer together are counted together.
+/// Frames of one kind that are closer together than this form one burst.
 const TOGETHER: Duration = Duration::from_millis(5);
-/// A shorter darkness is not told to people: a probe was lost.
+/// A shorter interruption is treated as a lost probe and is not shown.
 const BLINK: Duration = Duration::from_millis(5);
-/// Changes that are kept of each host.
+/// Maximum number of spans kept per host.
 const SPANS_MAX: usize = 100_000;
 const EVIDENCE_MAX: usize = 8;
 
 /// One probe to one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Probe {
-    /// A moment before it was sent.
+    /// The time just before the probe was sent.
     pub sent: Instant,
-    /// A moment after its answer had come; none if none came.
+    /// The time just after the reply arrived; `None` without a reply.
     pub answered: Option<Instant>,
 }
 
-/// What a host can say with an address as its own.
+/// The kinds of frame in which a host can claim an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Frame {
-    /// An ARP request, a gratuitous one among them.
+    /// An ARP request, including a gratuitous one.
     ArpRequest,
     /// An ARP reply.
     ArpReply,
-    /// A neighbour advertisement (IPv6), asked for or not.
+    /// A neighbour advertisement (IPv6), solicited or not.
     Advertisement,
     /// Any packet.
     Packet,
@@ -80,41 +81,41 @@ impl fmt::Display for Frame {
     }
 }
 
-/// Probes in a row that were answered, or were not.
+/// Consecutive probes that were all answered or all unanswered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Span {
-    /// When the first and the last of them were sent.
+    /// Send times of the first and the last probe.
     sent: (Instant, Instant),
     light: Option<Light>,
 }
 
-/// What the answers of a row show.
+/// The reply times of a span of answered probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Light {
-    /// When the first answer had come.
+    /// Time of the first reply.
     first: Instant,
-    /// When the last answer had come.
+    /// Time of the last reply.
     last: Instant,
-    /// The probe that says most exactly when its host was light: when it was sent, and when its answer had come.
+    /// Send and reply time of the probe with the shortest round trip. It bounds most tightly when the host was unblocked.
     tightest: (Instant, Instant),
 }
 
 impl Span {
-    /// In which time the host was light without doubt.
+    /// Returns the period in which the host was provably unblocked.
     fn proven(&self) -> Option<(Instant, Instant)> {
         let from = self.light?.first;
         (from < self.sent.1).then_some((from, self.sent.1))
     }
 }
 
-/// Frames that were seen close together.
+/// A burst of frames that were captured close together.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Frames {
     first: Instant,
     last: Instant,
 }
 
-/// What the probes to one host have shown.
+/// The probe results of one host.
 #[derive(Debug, Clone)]
 pub struct Asked {
     host: NodeName,
@@ -126,13 +127,13 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// A host that has not been asked yet.
+    /// Returns an empty record for a host.
     pub fn new(host: NodeName) -> Self {
         let frames = BTreeMap::new();
         Self { host, spans: Vec::new(), frames, probes: 0, answers: 0, overflow: false }
     }
 
-    /// Takes down what became of a probe. They come in the order in which they were sent.
+    /// Records the result of a probe. Call it in the order in which the probes were sent.
     pub fn probe(&mut self, probe: Probe) {
         self.probes += 1;
         self.answers += u64::from(probe.answered.is_some());
@@ -165,7 +166,7 @@ impl Asked {
         }
     }
 
-    /// Takes down a frame of this host with the address as its sender. They come in the order in which they are seen.
+    /// Records a frame that this host sent with the address. Call it in the order of capture.
     pub fn frame(&mut self, frame: Frame, seen: Instant) {
         let frames = self.frames.entry(frame).or_default();
         let fits = frames.len() < SPANS_MAX;
@@ -176,14 +177,14 @@ impl Asked {
         }
     }
 
-    /// Times without any answer: from the first probe without to the next with one, if there is one.
+    /// Returns the periods without replies: from the first unanswered probe to the next answered one, if there is one.
     fn dark(&self) -> impl Iterator<Item = (Instant, Instant)> {
         let next = self.spans.iter().skip(1).map(Some).chain([None]);
         let dark = self.spans.iter().zip(next).filter(|(span, _)| span.light.is_none());
         dark.map(|(span, next)| (span.sent.0, next.map_or(span.sent.1, |next| next.sent.0)))
     }
 
-    /// Times in which it answered, as people want to hear it: without what a lost probe tears apart.
+    /// Returns the periods with replies, for display. Merges periods that only a lost probe separates.
     fn periods(&self) -> Vec<Period> {
         let mut periods: Vec<Period> = Vec::new();
         let mut dark = Duration::MAX;
@@ -201,79 +202,79 @@ impl Asked {
     }
 }
 
-/// What the probes to all hosts have shown.
+/// The probe results of all hosts.
 #[derive(Debug, Clone)]
 pub struct Probing {
     /// Each host.
     pub hosts: Vec<Asked>,
-    /// How often all of them were asked.
+    /// Number of probe rounds.
     pub rounds: u64,
-    /// When they were asked first and last; none if never.
+    /// Times of the first and the last round; `None` if there was none.
     pub between: Option<(Instant, Instant)>,
     /// The longest time from one round to the next.
     pub apart: Duration,
 }
 
-/// A time.
+/// A period of time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Period {
-    /// From when.
+    /// Start of the period.
     pub from: Instant,
-    /// Until when.
+    /// End of the period.
     pub to: Instant,
 }
 
 impl Period {
-    /// How long it is.
+    /// Returns the period's length.
     pub fn lasts(&self) -> Duration {
         self.to.saturating_duration_since(self.from)
     }
 }
 
-/// How long something was so.
+/// The longest and the total duration of a condition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Share {
-    /// Without a pause.
+    /// The longest continuous duration.
     pub longest: Duration,
-    /// All together.
+    /// The total duration.
     pub total: Duration,
 }
 
-/// When a host answered.
+/// The periods in which a host answered.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostAnswers {
     /// The host.
     pub host: NodeName,
-    /// Probes to it.
+    /// Number of probes sent to the host.
     pub probes: u64,
-    /// Answers from it.
+    /// Number of replies from the host.
     pub answers: u64,
-    /// From the first answer of a row to its last.
+    /// Periods of consecutive replies.
     pub periods: Vec<Period>,
 }
 
-/// Who answered, and when.
+/// The analysis of the probes: which hosts answered, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Answering {
     /// Each host.
     pub hosts: Vec<HostAnswers>,
-    /// The time in which two hosts answered at once: at least so long.
+    /// A lower bound on the time in which two hosts answered simultaneously.
     pub two_hosts: Share,
-    /// The time in which no host answered, as seen.
+    /// The observed time in which no host answered.
     pub nobody: Share,
-    /// Times in which a host that was dark sent something with the address.
+    /// Number of times that a blocked host sent frames with the address.
     pub dark_frames: u64,
-    /// The time from one round of probes to the next, on average.
+    /// Mean interval between probe rounds.
     pub every: Duration,
-    /// The longest such time.
+    /// The longest interval between probe rounds.
     pub apart: Duration,
-    /// Nobody ever answered, or not everything could be kept: nothing is proven.
+    /// Whether the result proves no safety, because no host ever answered or the record overflowed.
     pub unproven: bool,
-    /// What should not have been.
+    /// Descriptions of the violations.
     pub evidence: Vec<Evidence>,
 }
 
-/// What follows from the probes; who answered nobody, only within `window`.
+/// Analyses the probes. Time in which no host answered is counted only within `window`.
 pub fn find(probing: &Probing, window: Period) -> Answering {
     let mut found = Answering { apart: probing.apart, ..Answering::default() };
     if let Some((first, last)) = probing.between {
@@ -311,7 +312,7 @@ pub fn find(probing: &Probing, window: Period) -> Answering {
     found
 }
 
-/// When two hosts were light at once; a moment of unknown length has none.
+/// Returns the periods in which two hosts were both unblocked. An overlap of unknown length has length zero.
 fn at_once(one: &[Span], other: &[Span]) -> Vec<(Instant, Instant)> {
     let mut found = Vec::new();
     let (mut left, mut right) = (one.iter().peekable(), other.iter().peekable());
@@ -336,7 +337,7 @@ fn overlap(one: &Span, other: &Span) -> Option<(Instant, Instant)> {
     both.or_else(|| moment(one, other)).or_else(|| moment(other, one))
 }
 
-/// Those that touch or overlap become one.
+/// Merges periods that touch or overlap.
 fn joined(mut times: Vec<(Instant, Instant)>) -> Vec<(Instant, Instant)> {
     times.sort_unstable();
     let mut joined: Vec<(Instant, Instant)> = Vec::new();
@@ -359,7 +360,7 @@ fn share(times: Vec<(Instant, Instant)>, min: Duration) -> Share {
     share
 }
 
-/// When all hosts were dark at once.
+/// Returns the periods in which no host answered.
 fn nobody(hosts: &[Asked], window: Period) -> Vec<(Instant, Instant)> {
     let within = |(from, to): (Instant, Instant)| (from.max(window.from), to.min(window.to));
     let mut all = vec![(window.from, window.to)];
@@ -383,16 +384,16 @@ fn nobody(hosts: &[Asked], window: Period) -> Vec<(Instant, Instant)> {
     all
 }
 
-/// In how many times of darkness a host sent frames with the address, and the first of them.
+/// Counts the blocked periods in which a host sent frames with the address, and describes the first one.
 fn frames_in_the_dark(asked: &Asked, late: Duration) -> (u64, Option<Evidence>) {
     let mut evidence = None;
     let mut times = 0;
     for span in asked.spans.iter().filter(|span| span.light.is_none()) {
-        // What is counted together with later frames may have a pause at its end.
+        // A burst that includes later frames may have a pause at the span's end, so leave that part out.
         let Some(to) = span.sent.1.checked_sub(TOGETHER) else { continue };
         let from = span.sent.0 + late;
         let seen = asked.frames.iter().find_map(|(frame, all)| {
-            // In order, so that the first one that did not end before is the only one to look at.
+            // Bursts are sorted, so only the first one that ends at or after `from` can match.
             let next = all.get(all.partition_point(|frames| frames.last < from))?;
             (next.first <= to && from < to).then(|| (*frame, next.first.max(from)))
         });

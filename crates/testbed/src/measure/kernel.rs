@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// How long two processes listened at once, over all periods.
+/// Returns the total time in which two processes listened simultaneously.
 pub fn doubly_owned(periods: &[OwnerPeriod]) -> Duration {
     let doubled = periods.iter().filter(|period| period.owners.len() > 1);
     doubled.map(|period| period.to.duration_since(period.from).max(Duration::from_millis(1))).sum()
@@ -23,21 +23,21 @@ pub fn doubly_owned(periods: &[OwnerPeriod]) -> Duration {
 
 const TCP_LISTEN: &str = "0A";
 const SAMPLE_EVERY: Duration = Duration::from_millis(5);
-/// Listening sockets stand first in the table and each has 150 bytes: more than a thousand of them.
+/// Enough for more than a thousand listening sockets. They come first in the table and take 150 bytes each.
 const TABLE_BYTES_MAX: u64 = 256 * 1024;
 
-/// The inodes of the sockets that listen on an IPv4 address, on loopback addresses.
+/// Returns the inodes of the sockets that listen on an IPv4 address, for a cluster on loopback addresses.
 pub fn listening(address: SocketAddr) -> io::Result<BTreeSet<u64>> {
     listeners(File::open("/proc/net/tcp")?, address)
 }
 
-/// The same, by a table of sockets that is read from its beginning.
+/// Returns the inodes of the sockets that listen on an address, from a socket table that is read from its start.
 pub(crate) fn listeners(table: impl Read, address: SocketAddr) -> io::Result<BTreeSet<u64>> {
     let mut file = table.take(TABLE_BYTES_MAX);
     let mut table = Vec::new();
     let mut chunk = [0; 4_096];
-    // With hundreds of connections a second the table is long; the kernel lists listeners first, so reading
-    // ends with the first line that is none.
+    // Hundreds of connections a second make the table long. The kernel lists listeners first, so stop at the
+    // first other line.
     loop {
         let read = file.read(&mut chunk)?;
         table.extend_from_slice(&chunk[..read]);
@@ -53,7 +53,7 @@ fn last_line_is_no_listener(table: &[u8]) -> bool {
     let last = complete.rsplit(|byte| *byte == b'\n').next().unwrap_or_default();
     let line = String::from_utf8_lossy(last);
     let state = line.split_whitespace().nth(3);
-    // The heading has "st" there.
+    // The header line has "st" in that column.
     state.is_some_and(|state| state != TCP_LISTEN && state != "st")
 }
 
@@ -62,7 +62,7 @@ fn inodes(table: &str, address: SocketAddr) -> BTreeSet<u64> {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     };
-    // Four octets at a time, as numbers of this machine.
+    // The kernel prints four octets at a time, in native byte order.
     let numbers =
         octets.as_chunks::<4>().0.iter().map(|octets| format!("{:08X}", u32::from_ne_bytes(*octets)));
     let wanted = format!("{}:{:04X}", numbers.collect::<String>(), address.port());
@@ -87,7 +87,7 @@ pub fn holds(pid: u32, inodes: &BTreeSet<u64>) -> bool {
     })
 }
 
-/// Looks at the tables every few milliseconds, on a thread of its own, until dropped.
+/// Samples the kernel's tables every few milliseconds on its own thread, until dropped.
 #[derive(Debug)]
 pub struct Sampler {
     stop: Arc<AtomicBool>,
@@ -95,12 +95,12 @@ pub struct Sampler {
 }
 
 impl Sampler {
-    /// Starts looking at who listens on loopback addresses.
+    /// Starts sampling which processes listen on a loopback address.
     pub fn of_processes(address: SocketAddr, pids: PidTable, recorder: Arc<Recorder>) -> io::Result<Self> {
         Self::start(move |stopped| sample(address, &pids, &recorder, stopped))
     }
 
-    /// Starts looking at who holds the address in a lab, where every host has a kernel of its own.
+    /// Starts sampling which hosts hold the address in a lab, where each host has its own network stack.
     pub fn of_hosts(hosts: Vec<(NodeName, HostKernel)>, recorder: Arc<Recorder>) -> io::Result<Self> {
         Self::start(move |stopped| sample_hosts(hosts, &recorder, stopped))
     }
@@ -130,8 +130,8 @@ fn sample(address: SocketAddr, pids: &PidTable, recorder: &Recorder, stopped: &A
         let now = Instant::now();
         period.to = now;
         match listening(address) {
-            // The same sockets have the same owners, except that a fork could share them: looked up anew only
-            // when the set changes, because that walks every descriptor of every process.
+            // Look up the owners only when the set of sockets changes, because that walks every descriptor of
+            // every process. The same sockets have the same owners, unless a fork shares them.
             Ok(seen) if seen != sockets => {
                 let all = pids.all();
                 let holders = all.into_iter().filter(|(_, pid)| !seen.is_empty() && holds(*pid, &seen));
@@ -158,7 +158,7 @@ fn sample_hosts(mut hosts: Vec<(NodeName, HostKernel)>, recorder: &Recorder, sto
                 recorder.holders(std::mem::replace(&mut period, HolderPeriod::beginning(now, seen)));
             }
             Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot ask the kernel of a host"),
+            Err(error) => tracing::warn!(%error, "host kernel query failed"),
         }
         thread::sleep(SAMPLE_EVERY);
     }

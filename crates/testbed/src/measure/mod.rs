@@ -1,9 +1,15 @@
-//! What the clients of a drill saw, and what follows from it.
+//! The observations of a drill's clients, and their analysis.
 //!
-//! [`Recorder`] takes down every answer with the node and token that gave it. The other modules are pure functions
-//! over such records: [`gap`] (how long nobody answered), [`answered`] (who did), [`dual`] (two owners answering at once), [`rooms`] (rooms
-//! on two instances), [`announced`] (wrong addresses announced), [`hosts`] (which hosts of a lab answer), [`holders`] (two
-//! hosts of a lab that let the address through). [`kernel`] looks at the kernel's own tables.
+//! [`Recorder`] records every response with its node and token. [`kernel`] samples the kernel's tables. The
+//! other modules are pure functions over such records:
+//!
+//! * [`gap`]: time without responses
+//! * [`answered`]: which nodes responded
+//! * [`dual`]: two owners that respond simultaneously
+//! * [`rooms`]: rooms on two instances
+//! * [`announced`]: wrong announced addresses
+//! * [`hosts`]: which hosts of a lab answer probes
+//! * [`holders`]: two hosts of a lab that both have the address unblocked
 
 pub mod announced;
 pub mod answered;
@@ -22,7 +28,7 @@ use std::net::IpAddr;
 use std::time::Instant;
 use twinsite_model::{NodeName, Token, UpstreamName};
 
-/// Who gave an answer.
+/// The node and token behind a response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Identity {
     /// The node.
@@ -31,16 +37,16 @@ pub struct Identity {
     pub token: Option<Token>,
 }
 
-/// Something that should not have been.
+/// An observed violation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Evidence {
-    /// When it was seen first.
+    /// Time of the first observation.
     pub at: Instant,
-    /// One line about it.
+    /// A one-line description.
     pub line: String,
 }
 
-/// On what kind of connection an answer came.
+/// The kind of connection on which a response arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// On a connection made for this one request.
@@ -51,22 +57,22 @@ pub enum Kind {
     Tunnel,
 }
 
-/// One answer, or one message from a WebSocket.
+/// One recorded response, or one message from a WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
-    /// On what.
+    /// The kind of connection.
     pub kind: Kind,
-    /// When that which it answers was sent; none for messages that answer nothing.
+    /// Send time of the request; `None` for unsolicited messages.
     pub sent: Option<Instant>,
-    /// When it was complete.
+    /// Time at which the response was complete.
     pub received: Instant,
-    /// Who gave it, as it says itself (for a WebSocket: as the upgrade said).
+    /// The identity that the response states. For a WebSocket it comes from the upgrade response.
     pub identity: Option<Identity>,
-    /// Whether it came through the floating address, not through a node's own.
+    /// Whether the response came through the floating address rather than a node's own.
     pub floating: bool,
 }
 
-/// The life of one participant's WebSocket.
+/// The record of one participant's WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tunnel {
     /// The participant's number.
@@ -79,17 +85,17 @@ pub struct Tunnel {
     pub opened: Instant,
     /// When the last message came.
     pub last: Instant,
-    /// When the participant gave it up or saw it end.
+    /// When the participant abandoned the WebSocket or saw it close.
     pub lost: Option<Instant>,
 }
 
-/// What an instance announced at some moment.
+/// One sample of an instance's announced address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncedSample {
-    /// When it was asked.
+    /// Time of the sample.
     pub at: Instant,
     /// The instance.
     pub instance: UpstreamName,
-    /// What it said; `None` for nothing.
+    /// The announced address, if any.
     pub address: Option<IpAddr>,
 }

@@ -1,4 +1,4 @@
-//! Taking down what the clients see, while they see it.
+//! Records the clients' observations during a drill.
 
 use super::holders::HolderPeriod;
 use super::{AnnouncedSample, Answer, Tunnel};
@@ -10,35 +10,34 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
-/// Records of each sort that are kept; a drill of hours at full load stays below.
+/// Maximum number of records of each kind. A drill of several hours at full load stays below it.
 const RECORDS_MAX: usize = 4_000_000;
 
-/// How requests ended.
+/// Request counts by outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// With an answer.
+    /// Requests that got a response.
     pub ok: u64,
-    /// With an answer, after a second attempt or a wait for somebody to listen, as browsers do it.
+    /// Successful requests that needed a retry or a wait for a listener, as in a browser.
     pub retried: u64,
-    /// Without a good answer, by reason.
+    /// Failed requests, by reason.
     pub failed: BTreeMap<Failure, u64>,
-    /// Single attempts that failed before another one of the same request, by reason: what a client sees that does
-    /// not try again.
+    /// Failed attempts that were retried, by reason. A client without retries would see these.
     pub hidden: BTreeMap<Failure, u64>,
 }
 
 impl Counts {
-    /// All failures together.
+    /// Returns the total number of failed requests.
     pub fn failures(&self) -> u64 {
         self.failed.values().sum()
     }
 
-    /// Attempts that found nobody: refused, or not even that.
+    /// Returns the number of attempts that were refused or got no reply to the connection attempt.
     pub fn refused(&self) -> u64 {
         self.attempts().filter(|(failure, _)| found_nobody(*failure)).map(|(_, count)| count).sum()
     }
 
-    /// Attempts that found somebody, and got no good answer, by reason; a reason may come twice.
+    /// Returns the attempts that connected but got no good response, by reason. A reason may appear twice.
     pub fn broken(&self) -> impl Iterator<Item = (Failure, u64)> {
         self.attempts().filter(|(failure, _)| !found_nobody(*failure))
     }
@@ -52,45 +51,45 @@ fn found_nobody(failure: Failure) -> bool {
     matches!(failure, Failure::Refused | Failure::Unanswered)
 }
 
-/// Everything that was seen.
+/// All recorded observations.
 #[derive(Debug, Clone, Default)]
 pub struct Recording {
     /// Every answer, roughly in the order of reception.
     pub answers: Vec<Answer>,
     /// Requests of the keep-alive clients.
     pub requests: Counts,
-    /// When a request of the keep-alive clients failed for good.
+    /// Times and reasons of keep-alive requests that failed despite retries.
     pub failures: Vec<(Instant, Failure)>,
     /// The new connections.
     pub connects: Counts,
-    /// The life of every WebSocket; the index is its number.
+    /// The record of every WebSocket. The index is its number.
     pub tunnels: Vec<Tunnel>,
-    /// When a participant was not logged in any more.
+    /// Times at which a participant lost its login.
     pub logins_lost: Vec<Instant>,
-    /// Times at which the meeting server rejected a participant for good.
+    /// Times at which the meeting server rejected a participant permanently.
     pub participants_lost: Vec<Instant>,
-    /// What the instances announced.
+    /// Samples of the instances' announced addresses.
     pub announced: Vec<AnnouncedSample>,
     /// Which processes listened on the floating address.
     pub listeners: Vec<OwnerPeriod>,
     /// Which hosts of a lab held the floating address.
     pub holders: Vec<HolderPeriod>,
-    /// How late this process itself was scheduled, at worst.
+    /// The worst scheduling delay of this process.
     pub lag: Duration,
-    /// Something did not fit any more, so that nothing can be said for certain.
+    /// Whether records were dropped, which makes the recording unreliable.
     pub overflow: bool,
 }
 
-/// What clients have seen until now, in two numbers.
+/// The clients' running totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SoFar {
-    /// Requests with an answer.
+    /// Requests that got a response.
     pub answers: u64,
-    /// Requests of patient clients that failed for good.
+    /// Requests of patient clients that failed despite retries.
     pub failed: u64,
 }
 
-/// Shared by all clients of a drill.
+/// The recorder that all clients of a drill share.
 #[derive(Debug, Default)]
 pub struct Recorder(Mutex<Recording>);
 
@@ -99,7 +98,7 @@ impl Recorder {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes down an answer.
+    /// Records a response.
     pub fn answer(&self, answer: Answer) {
         let recording = &mut *self.lock();
         push(&mut recording.answers, answer, &mut recording.overflow);
@@ -119,7 +118,7 @@ impl Recorder {
         push(&mut recording.failures, (Instant::now(), failure), &mut recording.overflow);
     }
 
-    /// Counts an attempt that failed, and after which its client tries again.
+    /// Counts a failed attempt that its client retries.
     pub fn attempt_failed(&self, failure: Failure) {
         *self.lock().requests.hidden.entry(failure).or_default() += 1;
     }
@@ -133,7 +132,7 @@ impl Recorder {
         }
     }
 
-    /// Takes down a new WebSocket and gives it a number; none when nothing fits any more.
+    /// Records a new WebSocket and returns its number, or `None` if the recording is full.
     pub fn tunnel_opened(&self, tunnel: Tunnel) -> Option<usize> {
         let recording = &mut *self.lock();
         let number = recording.tunnels.len();
@@ -141,57 +140,57 @@ impl Recorder {
         (recording.tunnels.len() > number).then_some(number)
     }
 
-    /// A message came through a WebSocket.
+    /// Records that a message arrived on a WebSocket.
     pub fn tunnel_heard(&self, number: usize, at: Instant) {
         if let Some(tunnel) = self.lock().tunnels.get_mut(number) {
             tunnel.last = tunnel.last.max(at);
         }
     }
 
-    /// A participant lost its WebSocket or gave it up.
+    /// Records that a participant lost or abandoned its WebSocket.
     pub fn tunnel_lost(&self, number: usize, at: Instant) {
         if let Some(tunnel) = self.lock().tunnels.get_mut(number) {
             tunnel.lost.get_or_insert(at);
         }
     }
 
-    /// A participant was not logged in any more.
+    /// Records that a participant lost its login.
     pub fn login_lost(&self, at: Instant) {
         let recording = &mut *self.lock();
         push(&mut recording.logins_lost, at, &mut recording.overflow);
     }
 
-    /// Records that the meeting server rejected a participant for good.
+    /// Records that the meeting server rejected a participant permanently.
     pub fn participant_lost(&self, at: Instant) {
         let recording = &mut *self.lock();
         push(&mut recording.participants_lost, at, &mut recording.overflow);
     }
 
-    /// Takes down what an instance announces.
+    /// Records a sample of an instance's announced address.
     pub fn announced(&self, sample: AnnouncedSample) {
         let recording = &mut *self.lock();
         push(&mut recording.announced, sample, &mut recording.overflow);
     }
 
-    /// Takes down who listens on the floating address.
+    /// Records which processes listen on the floating address.
     pub fn listeners(&self, period: OwnerPeriod) {
         let recording = &mut *self.lock();
         push(&mut recording.listeners, period, &mut recording.overflow);
     }
 
-    /// Takes down which hosts of a lab hold the floating address.
+    /// Records which hosts of a lab hold the floating address.
     pub fn holders(&self, period: HolderPeriod) {
         let recording = &mut *self.lock();
         push(&mut recording.holders, period, &mut recording.overflow);
     }
 
-    /// Notes how late this process was scheduled.
+    /// Records a scheduling delay of this process.
     pub fn lag(&self, lag: Duration) {
         let recording = &mut *self.lock();
         recording.lag = recording.lag.max(lag);
     }
 
-    /// How many answers came so far, and how many requests of patient clients failed.
+    /// Returns the number of responses so far, and of failed requests of patient clients.
     pub fn so_far(&self) -> SoFar {
         let recording = self.lock();
         SoFar {
@@ -200,17 +199,17 @@ impl Recorder {
         }
     }
 
-    /// A copy of everything so far.
+    /// Returns a copy of the recording.
     pub fn recording(&self) -> Recording {
         self.lock().clone()
     }
 
-    /// The life of every WebSocket so far.
+    /// Returns the record of every WebSocket so far.
     pub fn tunnels(&self) -> Vec<Tunnel> {
         self.lock().tunnels.clone()
     }
 
-    /// What each of these instances announced last.
+    /// Returns the last announced address of each of these instances.
     pub fn announced_last<'a>(
         &self,
         instances: impl Iterator<Item = &'a UpstreamName>,
@@ -223,7 +222,7 @@ impl Recorder {
         instances.map(last).collect()
     }
 
-    /// How many `WebSockets` are up.
+    /// Returns the number of open WebSocket connections.
     pub fn tunnels_up(&self) -> usize {
         self.lock().tunnels.iter().filter(|tunnel| tunnel.lost.is_none()).count()
     }
@@ -235,7 +234,7 @@ impl Recorder {
         newest.map(|answer| answer.received)
     }
 
-    /// The last answer through the floating address that says who gave it.
+    /// Returns the time and identity of the last response through the floating address that names its node.
     pub fn last_identity(&self) -> Option<(Instant, super::Identity)> {
         let recording = self.lock();
         let mut newest = recording.answers.iter().rev().filter(|answer| answer.floating);
@@ -251,13 +250,13 @@ fn push<T>(records: &mut Vec<T>, record: T, overflow: &mut bool) {
     }
 }
 
-/// A time in which the same processes listened.
+/// A period in which the same processes listened.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerPeriod {
-    /// From when.
+    /// Start of the period.
     pub from: Instant,
-    /// Until when.
+    /// End of the period.
     pub to: Instant,
-    /// Who.
+    /// The listening processes.
     pub owners: BTreeSet<ProcessName>,
 }

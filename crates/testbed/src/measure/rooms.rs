@@ -5,27 +5,27 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_model::UpstreamName;
 
-/// A room in two places.
+/// A room that was on two instances simultaneously.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Split {
     /// The room's number.
     pub room: usize,
-    /// For how long, at least.
+    /// A lower bound on the length of the overlap.
     pub overlap: Duration,
-    /// Where it was, and where somebody else met it later.
+    /// The two overlapping visits, the earlier one first.
     pub places: [Place; 2],
 }
 
-/// Where one participant met a room.
+/// One participant's stay in a room on one instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Place {
-    /// Who.
+    /// The participant's number.
     pub participant: usize,
-    /// Where.
+    /// The meeting instance.
     pub instance: UpstreamName,
-    /// From its welcome,
+    /// Time of the welcome message.
     pub from: Instant,
-    /// to the last that was heard there.
+    /// Time of the last message received.
     pub to: Instant,
 }
 
@@ -40,8 +40,8 @@ impl Place {
     }
 }
 
-/// Finds every room that was in two places for longer than `slack`, once each, with its longest overlap. A
-/// tunnel counts from its welcome to its last message: a dead one that nobody has noticed yet is not a place.
+/// Finds every room that was on two instances for longer than `slack`, once each, with its longest overlap. A
+/// tunnel counts from its welcome to its last message, so an undetected dead tunnel does not count.
 pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<Split> {
     let mut rooms: BTreeMap<usize, Vec<&Tunnel>> = BTreeMap::new();
     for tunnel in tunnels {
@@ -103,7 +103,7 @@ mod tests {
         let times = found[0].places.clone().map(|place| (place.from - start, place.to - start));
         assert_eq!(found[0].overlap, 200 * MS);
         assert_eq!(times, [(Duration::ZERO, 900 * MS), (700 * MS, 1_000 * MS)]);
-        // Whoever is written down first.
+        // The order of the records does not matter.
         let reversed: Vec<_> = seen.into_iter().rev().collect();
         assert_eq!(splits(&reversed, 20 * MS)[0].overlap, 200 * MS);
     }

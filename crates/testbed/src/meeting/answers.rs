@@ -1,5 +1,5 @@
-//! How an instance answers HTTP: as it should, or as broken servers do. Told by a file that only this machine's users
-//! reach, so that no client can break an instance.
+//! The response modes of an instance: healthy, or broken in a typical way. The mode is set through a local
+//! file, so that no client can break an instance.
 
 use super::routes::Answer;
 use bytes::Bytes;
@@ -16,30 +16,30 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// The body of an answer, whole or not.
+/// The body of a response, complete or truncated.
 pub(super) type Body = UnsyncBoxBody<Bytes, io::Error>;
 
-/// The longest file that is believed, in bytes; a word is shorter.
+/// Maximum size of the mode file, in bytes. Every mode's name is shorter.
 const FILE_BYTES_MAX: u64 = 64;
-/// How late slow answers are: later than any probe waits, sooner than a client of a drill loses patience.
+/// Delay of slow responses: longer than any probe's timeout, but shorter than that of a drill's clients.
 const SLOW: Duration = Duration::from_millis(1_500);
-/// How long the last byte of a truncated answer is waited for before the connection breaks.
+/// How long a truncated response hangs before the connection breaks.
 const LAST_BYTE: Duration = Duration::from_mins(1);
 
-/// How an instance answers.
+/// How an instance responds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answers {
-    /// As it should.
+    /// Normal responses.
     #[default]
     Well,
-    /// Well, and a second and a half late.
+    /// Normal responses, delayed by 1.5 s.
     Slow,
-    /// With the status 500.
+    /// Status 500.
     Errors,
-    /// With the status 200, and words that say that it is not well.
+    /// Status 200, with a body that reports an error.
     Wrong,
-    /// With the status 200, and all but the last byte: what the meeting service does while its Redis hangs.
+    /// Status 200, without the body's last byte. The meeting service does this while its Redis hangs.
     Truncated,
 }
 
@@ -59,7 +59,7 @@ impl fmt::Display for Answers {
 }
 
 impl Answers {
-    /// What the file says at this moment; well, if it says nothing that is known.
+    /// Reads the mode from the file. Returns `Well` if the file names no known mode.
     pub(super) async fn told_by(file: &Path) -> Self {
         match tokio::fs::metadata(file).await {
             Ok(told) if told.len() <= FILE_BYTES_MAX => {}
@@ -70,7 +70,7 @@ impl Answers {
         known.map_or(Self::Well, |(answers, _)| *answers)
     }
 
-    /// What is answered instead of asking the instance at all.
+    /// Returns the response that replaces the normal one in this mode, if any. Delays in the slow mode.
     pub(super) async fn instead(self) -> Option<Answer> {
         match self {
             Self::Well | Self::Truncated => None,
@@ -85,7 +85,7 @@ impl Answers {
         }
     }
 
-    /// What becomes of an answer on its way out.
+    /// Converts a response for sending. Withholds the last byte in the truncated mode.
     pub(super) async fn put_on_wire(self, answer: Answer) -> Response<Body> {
         let (mut head, body) = answer.into_parts();
         let Ok(whole) = body.collect().await;

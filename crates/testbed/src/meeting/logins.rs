@@ -1,4 +1,4 @@
-//! Who is logged in: sessions in the Redis that all instances share, as the meeting service keeps them (`connect-redis`).
+//! Login sessions in the Redis that all instances share, stored as the meeting service does (`connect-redis`).
 
 use redis::AsyncCommands;
 use redis::aio::{ConnectionManager, ConnectionManagerConfig};
@@ -6,12 +6,12 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// How long a session lasts that nobody uses, in seconds.
+/// Idle timeout of a session, in seconds.
 const LASTS: u64 = 3_600;
-/// How long an answer may take: longer than the endpoint on this host keeps a command.
+/// Timeout of a Redis response. It is longer than the time for which this host's endpoint holds a command.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// The way to the sessions.
+/// The connection to the session store.
 #[derive(Clone)]
 pub(super) struct Logins(ConnectionManager);
 
@@ -22,19 +22,19 @@ impl fmt::Debug for Logins {
 }
 
 impl Logins {
-    /// Connected when it is first used, and again whenever that ends.
+    /// Creates a client that connects on first use and reconnects after a loss.
     pub(super) fn new(redis: SocketAddr) -> redis::RedisResult<Self> {
         let client = redis::Client::open(format!("redis://{redis}"))?;
         let config = ConnectionManagerConfig::new().set_response_timeout(Some(ANSWER_WITHIN));
         Ok(Self(ConnectionManager::new_lazy_with_config(client, config)?))
     }
 
-    /// Notes who it is.
+    /// Stores the user of a session.
     pub(super) async fn log_in(&self, session: &str, person: &str) -> redis::RedisResult<()> {
         self.0.clone().set_ex(key(session), person, LASTS).await
     }
 
-    /// Who it is, if anybody is logged in; the session lasts longer by that.
+    /// Returns the session's user, if one is logged in, and extends the session.
     pub(super) async fn who(&self, session: &str) -> redis::RedisResult<Option<String>> {
         let mut connection = self.0.clone();
         let person: Option<String> = connection.get(key(session)).await?;

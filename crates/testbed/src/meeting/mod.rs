@@ -1,21 +1,22 @@
 //! The sample meeting instance: a small real server with the contract of the meeting service, for demos and drills.
 //!
-//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as the meeting service answers it. With a Redis it
-//!   is behind the session store: it hangs and fails when Redis does.
-//! * `GET /announced`: `{"announcedIp":…}`, read anew each time.
-//! * `GET /rooms`: who is where, by hashed room key (room names may be secrets).
-//! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from the server is
-//!   `{"type":"welcome","instance":…,"room":R,"announcedIp":…,"peers":[…]}`; then every text message of a
-//!   participant goes to all in the room, itself included, as
+//! * `GET /health`: `{"status":"ok","timestamp":…,"rooms":N,"peers":N}`, as in the meeting service. With a
+//!   Redis it depends on the session store, so it hangs and fails when Redis does.
+//! * `GET /announced`: `{"announcedIp":…}`, read from its file on every request.
+//! * `GET /rooms`: the number of participants per hashed room key (room names may be secrets).
+//! * `GET /socket.io/?roomId=R&peerId=P` (or `/ws`): a WebSocket in a room. The first message from the server
+//!   is `{"type":"welcome","instance":…,"room":R,"announcedIp":…,"peers":[…]}`. Each text message of a
+//!   participant then goes to the whole room, including the sender, as
 //!   `{"type":"message","instance":…,"from":P,"data":…}`.
-//! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then says `"user":P`, or `null` to who has
-//!   no session there. If the session cannot be read, the only message is `{"type":"rejected"}`, and the client must not retry.
+//! * `GET /auth/login?peerId=P`: logs in, if the instance has a Redis. The welcome then has `"user":P`, or
+//!   `null` for a client without a session. If the session cannot be read, the only message is
+//!   `{"type":"rejected"}`, and the client must not retry.
 //! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is not on this instance.
-//! * anything else: one static page that needs no session, also at `/socket.io/socket.io.js`.
+//! * any other path: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
-//! It can be told to answer as broken servers do ([`Answers`]), by a file; `/announced` and `/rooms` are never broken.
+//! A file can make the instance respond as broken servers do ([`Answers`]). `/announced` and `/rooms` are never broken.
 //!
-//! Rooms live in the memory of the instance and nowhere else; that is what makes room affinity necessary.
+//! Rooms exist only in the instance's memory, which is why room affinity is necessary.
 
 mod answers;
 mod logins;
@@ -41,25 +42,26 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use twinsite_model::UpstreamName;
 
-/// Connections that one instance serves at once; further ones wait in the kernel's queue.
+/// Maximum number of concurrent connections per instance. Further ones wait in the kernel's queue.
 pub const CONNECTIONS_MAX: usize = 4_096;
 /// The longest wait for a request head.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest announced-ip file that is believed, in bytes; an address is shorter.
+/// Maximum size of the announced-address file, in bytes. An address is shorter.
 const ANNOUNCED_BYTES_MAX: u64 = 256;
 
-/// What an instance needs to know.
+/// The configuration of a meeting instance.
 #[derive(Debug, Clone)]
 pub struct MeetingConfig {
-    /// Where it listens.
+    /// The listen address.
     pub listen: SocketAddr,
-    /// Its name; it says so in every message.
+    /// The instance's name, which it includes in every message.
     pub name: UpstreamName,
-    /// The file from which it reads the address that it announces, at each join anew.
+    /// The file with the address to announce. It is read at every join.
     pub announced_file: PathBuf,
-    /// The file from which it reads how it answers ([`Answers`]), at each request anew; without one it answers well.
+    /// The file with the response mode ([`Answers`]). It is read at every request. Without a file the
+    /// instance responds normally.
     pub answers_file: Option<PathBuf>,
-    /// The Redis in which it keeps who is logged in; nobody logs in without one.
+    /// The Redis that stores login sessions. Without one, login is not available.
     pub redis: Option<SocketAddr>,
 }
 
@@ -71,10 +73,10 @@ pub enum MeetingError {
     Listen {
         /// The address.
         listen: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The address of its Redis is none.
+    /// The Redis address is invalid.
     #[error("{0}")]
     Redis(#[from] redis::RedisError),
 }
@@ -86,7 +88,7 @@ pub struct Meeting {
     instance: Arc<Instance>,
 }
 
-/// What all connections share.
+/// The state that all connections share.
 #[derive(Debug)]
 struct Instance {
     name: UpstreamName,
@@ -106,7 +108,7 @@ pub fn run(config: MeetingConfig) -> BoxFuture<'static, Result<(), MeetingError>
 }
 
 impl Meeting {
-    /// Takes the address. Port 0 gives a free one: see [`Meeting::address`].
+    /// Binds the address. Port 0 picks a free port: see [`Meeting::address`].
     pub async fn bind(config: MeetingConfig) -> Result<Self, MeetingError> {
         let listener = TcpListener::bind(config.listen)
             .await
@@ -117,12 +119,12 @@ impl Meeting {
         Ok(Self { listener, instance: Arc::new(instance) })
     }
 
-    /// Where it listens.
+    /// Returns the listen address.
     pub fn address(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Serves for ever.
+    /// Serves connections indefinitely.
     pub async fn serve(self) {
         let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         loop {
@@ -158,7 +160,7 @@ impl Meeting {
 }
 
 impl Instance {
-    /// The address to announce, as the file says at this moment; none if there is no readable address in it.
+    /// Reads the address to announce from its file. Returns `None` if the file holds no valid address.
     async fn announced(&self) -> Option<IpAddr> {
         let size = tokio::fs::metadata(&self.announced_file).await.ok()?.len();
         if size > ANNOUNCED_BYTES_MAX {

@@ -15,14 +15,14 @@ use tokio_tungstenite::tungstenite::{Error as WsError, Message, Utf8Bytes};
 
 /// The longest message of a participant, in bytes.
 const MESSAGE_BYTES_MAX: usize = 16 * 1024;
-/// How often the instance asks whether the participant is still there.
+/// Interval between pings to the participant.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// After so long without a sign of life the participant is gone.
+/// A participant that sends no frame for this long is disconnected.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// The longest wait for the client's side of the upgrade, and for one write.
 const STALL_MAX: Duration = Duration::from_secs(10);
 
-/// Serves one participant from the upgrade to the end, and frees the seat whatever happens.
+/// Serves one participant from the upgrade until the connection ends. Always removes the participant from the room.
 pub(super) async fn converse(participant: Participant, mut presence: Presence, upgrade: OnUpgrade) {
     let seat = presence.seat;
     if let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await {
@@ -39,7 +39,7 @@ pub(super) async fn converse(participant: Participant, mut presence: Presence, u
     participant.instance.rooms.leave(&participant.room, seat);
 }
 
-/// Rejects a participant for good. The meeting service takes a client without a readable session for a hijacker.
+/// Rejects a participant permanently. The meeting service treats a client without a readable session as a hijacker.
 pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
     let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await else { return };
     let mut socket = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
@@ -47,12 +47,12 @@ pub(super) async fn reject(instance: Arc<Instance>, upgrade: OnUpgrade) {
     let _gone = send(&mut socket, Message::text(message.to_string())).await;
 }
 
-/// Somebody in a room.
+/// A participant in a room.
 pub(super) struct Participant {
     pub(super) instance: Arc<Instance>,
     pub(super) room: String,
     pub(super) peer: String,
-    /// As whom it is logged in.
+    /// The logged-in user.
     pub(super) user: Option<String>,
 }
 
@@ -79,7 +79,7 @@ impl Participant {
                 }
                 message = presence.inbox.recv() => match message {
                     Some(message) => send(&mut socket, Message::Text(message)).await?,
-                    // The seat was taken away: the queue was full.
+                    // The room dropped this participant because its queue was full.
                     None => return Ok(()),
                 },
                 _ = heartbeat.tick() => {
@@ -111,7 +111,7 @@ impl Participant {
     }
 }
 
-/// Sends one message; a reader that takes nothing for [`STALL_MAX`] is gone.
+/// Sends one message. Fails if the write is blocked for [`STALL_MAX`].
 async fn send(
     socket: &mut WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>,
     message: Message,

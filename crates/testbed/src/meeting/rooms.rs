@@ -1,4 +1,4 @@
-//! Who is in which room. Everything is bounded, and nobody waits for a slow reader.
+//! The participants of each room. All collections are bounded, and a slow reader never blocks the others.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,10 +10,10 @@ use twinsite_model::{ClusterName, RoomKey};
 pub const ROOMS_MAX: usize = 10_000;
 /// Participants that one room holds at most.
 pub const PEERS_PER_ROOM_MAX: usize = 500;
-/// Messages that wait for one participant; with more, it is too slow and is cut off.
+/// Maximum number of queued messages per participant. A slower participant is disconnected.
 pub(super) const QUEUE_MAX: usize = 256;
 
-/// One connection of one participant: a participant that reconnects gets a new one.
+/// Identifies one connection of a participant. A participant that reconnects gets a new ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Seat(u64);
 
@@ -33,31 +33,31 @@ struct Inner {
 #[derive(Debug, Default)]
 pub(super) struct Rooms(Mutex<Inner>);
 
-/// Why somebody cannot enter.
+/// The limit that prevents a participant from joining.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Full {
-    /// No further room fits.
+    /// The instance has the maximum number of rooms.
     Rooms,
-    /// Nobody else fits into this room.
+    /// The room has the maximum number of participants.
     Peers,
 }
 
-/// Somebody's presence in a room.
+/// A participant's membership in a room.
 #[derive(Debug)]
 pub(super) struct Presence {
     pub(super) seat: Seat,
     pub(super) inbox: mpsc::Receiver<Utf8Bytes>,
-    /// Who was there before.
+    /// The participants that were already in the room.
     pub(super) others: Vec<String>,
 }
 
 impl Rooms {
     fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
-        // Every change below is a single insertion or removal, so a poisoned map is still a whole one.
+        // Every change below is a single insertion or removal, so a poisoned map is still consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Brings a participant into a room, which begins to exist with the first one.
+    /// Adds a participant to a room. The first participant creates the room.
     pub(super) fn enter(&self, room: &str, peer: &str) -> Result<Presence, Full> {
         let mut inner = self.lock();
         if inner.rooms.len() >= ROOMS_MAX && !inner.rooms.contains_key(room) {
@@ -75,15 +75,15 @@ impl Rooms {
         Ok(Presence { seat, inbox, others })
     }
 
-    /// Gives a message to everybody in the room. Those whose queue is full lose their seat, which closes their
-    /// connection: they come back, while a room that waits for its slowest reader is lost to all.
+    /// Sends a message to all participants of the room. A participant whose queue is full is removed, which
+    /// closes its connection. It can reconnect, whereas waiting for it would stall the whole room.
     pub(super) fn tell(&self, room: &str, message: &Utf8Bytes) {
         if let Some(peers) = self.lock().rooms.get_mut(room) {
             peers.retain(|_, peer| peer.outbox.try_send(message.clone()).is_ok());
         }
     }
 
-    /// Ends a presence; the room ends with its last one.
+    /// Removes a participant. The room is removed with its last participant.
     pub(super) fn leave(&self, room: &str, seat: Seat) {
         let mut inner = self.lock();
         if let Some(peers) = inner.rooms.get_mut(room) {

@@ -1,4 +1,4 @@
-//! What the instance answers to HTTP.
+//! The instance's HTTP routes.
 
 use super::answers::{Answers, Body};
 use super::room_socket::Participant;
@@ -33,7 +33,7 @@ pub(super) async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Infallible> {
     let session = Session::of(request.headers());
-    // A drill looks there for itself, and must see what is so.
+    // Drills take their measurements from these paths, so they are never broken.
     let answers = match request.uri().path() {
         "/announced" | "/rooms" => Answers::Well,
         _ => match &instance.answers_file {
@@ -68,7 +68,7 @@ async fn route(
         }
         "/announced" => json_answer(&json!({"announcedIp": instance.announced().await})),
         "/rooms" => json_answer(&rooms_by_key(instance)),
-        // What has no last byte lets nobody in either.
+        // In the truncated mode, WebSocket upgrades fail too.
         "/socket.io/" | "/ws" if answers != Answers::Truncated => {
             if asks_for_websocket(request.headers()) {
                 join(instance, request, session).await
@@ -97,7 +97,7 @@ async fn user(instance: &Instance, session: &str) -> redis::RedisResult<Option<S
 }
 
 fn rooms_by_key(instance: &Instance) -> serde_json::Value {
-    // Keys of one domain for all instances, so that the same room has the same key wherever one looks.
+    // All instances hash with one domain, so that a room has the same key on each of them.
     let domain = ClusterName::new("meeting");
     let rooms = domain.map(|domain| instance.rooms.by_key(&domain)).unwrap_or_default();
     let rooms: serde_json::Map<_, _> =
@@ -125,8 +125,8 @@ async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str)
     }
 }
 
-/// Takes the participant into the room, and answers with the upgrade. Refusals come before the upgrade, where
-/// proxies and people can read them.
+/// Adds the participant to the room and responds with the upgrade. Refusals come before the upgrade, where
+/// proxies and operators can read them.
 async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session: &str) -> Answer {
     let (Some(room), Some(peer)) = (parameter(&request, "roomId"), parameter(&request, "peerId")) else {
         return refuse(StatusCode::BAD_REQUEST, "roomId and peerId are required");
@@ -175,15 +175,16 @@ fn asks_for_websocket(headers: &HeaderMap) -> bool {
         && headers.get(SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13")
 }
 
-/// Whose request it is.
+/// The session of a request.
 struct Session {
     id: String,
-    /// For those who brought none.
+    /// The cookie to set, if the request had none.
     cookie: Option<HeaderValue>,
 }
 
 impl Session {
-    /// That of the cookie, or a new one. Like the meeting service, `Secure` once the proxy says that the client speaks HTTPS.
+    /// Returns the cookie's session, or a new one. As in the meeting service, the cookie is `Secure` if the
+    /// proxy reports HTTPS.
     fn of(headers: &HeaderMap) -> Self {
         let cookies = headers.get_all(COOKIE).iter().filter_map(|value| value.to_str().ok());
         let pairs = cookies.flat_map(|line| line.split(';')).filter_map(|pair| pair.trim().split_once('='));

@@ -94,7 +94,7 @@ async fn participants_of_a_room_hear_each_other_and_nobody_else_does() {
         let heard = next(socket).await;
         assert_eq!((&heard["from"], &heard["data"]), (&Value::from("anna"), &Value::from("hello")));
     }
-    // Carl's first message is his own: had he heard the other room, that would have come before.
+    // Carl's first message is his own. A message from the other room would have arrived before it.
     carl.send(Message::text("alone")).await.unwrap();
     assert_eq!(next(&mut carl).await["data"], "alone");
 }
@@ -198,7 +198,7 @@ async fn it_answers_as_broken_servers_do_when_it_is_told_to() {
     );
 }
 
-/// What the meeting service does while its Redis hangs: the status, the length, and all but the last byte.
+/// The meeting service does this while its Redis hangs: it sends the status, the length, and all but the last byte.
 #[tokio::test]
 async fn a_truncated_answer_lacks_its_last_byte_and_does_not_end() {
     let server = server().await;

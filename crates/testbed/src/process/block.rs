@@ -1,10 +1,10 @@
-//! A block of loopback addresses of one's own, so that runs at the same time do not meet.
+//! Claims a private block of loopback addresses, so that concurrent runs do not collide.
 
 use crate::layout::BLOCKS;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener};
 
-/// A claimed block. The kernel gives it back when this value, or the process, ends.
+/// A claimed block. The kernel releases it when this value is dropped or the process exits.
 #[derive(Debug)]
 pub struct Block {
     number: u8,
@@ -20,8 +20,8 @@ pub struct Block {
 pub struct NoBlock;
 
 impl Block {
-    /// Claims a free block. The name of an abstract socket is taken by the first who binds it, and freed by the
-    /// kernel at the end of its life.
+    /// Claims a free block by binding an abstract socket. Only one socket can have the name, and the kernel
+    /// frees it when the socket closes.
     pub fn claim() -> Result<Self, NoBlock> {
         BLOCKS.into_iter().find_map(Self::claim_number).ok_or(NoBlock)
     }

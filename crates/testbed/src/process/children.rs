@@ -1,4 +1,4 @@
-//! Processes in one group, and the reaper that ends the group with the runner.
+//! Child processes in one group, and the reaper that kills the group when the runner exits.
 
 use super::ProcessError;
 use crate::lab;
@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStdin, Command};
 use tokio::time::timeout;
 use twinsite_model::{NodeName, UpstreamName};
 
-/// How long a killed process may take to be gone.
+/// Timeout for a killed process to exit.
 const DEATH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a log is shown when its process has failed, in bytes.
 const TAIL_BYTES: usize = 2_000;
@@ -31,14 +31,14 @@ pub enum ProcessName {
     Instance(UpstreamName),
     /// The cluster's own Redis.
     Redis,
-    /// A Redis that the cluster manages, beside this node.
+    /// A managed Redis on this node's host.
     ManagedRedis(NodeName),
-    /// What meeting servers on the host of this node use as their Redis.
+    /// The Redis endpoint that meeting servers on this node's host use.
     Endpoint(NodeName),
 }
 
 impl ProcessName {
-    /// The host that it runs on, in a lab.
+    /// Returns the process's host in a lab.
     pub fn host(&self) -> &str {
         match self {
             Self::Node(name) | Self::Guardian(name) | Self::ManagedRedis(name) | Self::Endpoint(name) => {
@@ -63,7 +63,7 @@ impl fmt::Display for ProcessName {
     }
 }
 
-/// The numbers of the running processes, for those who look at the kernel's tables.
+/// The PIDs of the running processes, for code that reads the kernel's tables.
 #[derive(Debug, Clone, Default)]
 pub struct PidTable(Arc<Mutex<BTreeMap<ProcessName, u32>>>);
 
@@ -78,12 +78,12 @@ impl PidTable {
         table.iter().map(|(name, pid)| (name.clone(), *pid)).collect()
     }
 
-    /// A running process's number.
+    /// Returns a running process's PID.
     pub fn of(&self, process: &ProcessName) -> Option<u32> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(process).copied()
     }
 
-    /// Notes a process. For backends that start processes in other ways.
+    /// Registers a process. For backends that start processes in other ways.
     pub fn insert(&self, name: ProcessName, pid: u32) {
         self.change(|table| {
             table.insert(name, pid);
@@ -95,10 +95,10 @@ impl PidTable {
 struct Running {
     child: Child,
     log: PathBuf,
-    /// Held, because closing it tells the process to end.
+    /// Kept open, because the process exits when it is closed.
     #[cfg_attr(not(test), allow(dead_code))]
     stdin: Option<ChildStdin>,
-    /// Time since which it runs without a break; none while it is frozen.
+    /// Time since which the process has run without interruption; `None` while it is frozen.
     since: Option<Instant>,
 }
 
@@ -136,7 +136,8 @@ impl Children {
         &self.pids
     }
 
-    /// Starts a process whose output is appended to `log`. It ends when `with_stdin` and the runner ends.
+    /// Starts a process whose output is appended to `log`. With `with_stdin`, its standard input is a pipe
+    /// that closes when the runner exits.
     pub fn spawn(
         &mut self,
         name: &ProcessName,
@@ -168,7 +169,7 @@ impl Children {
         self.running.get_mut(name).is_some_and(|running| matches!(running.child.try_wait(), Ok(None)))
     }
 
-    /// How long a process has run without a break; none if it does not run, or is frozen.
+    /// Returns how long a process has run without interruption, or `None` if it is dead or frozen.
     pub(super) fn age(&mut self, name: &ProcessName) -> Option<Duration> {
         if !self.runs(name) {
             return None;
@@ -176,7 +177,7 @@ impl Children {
         self.running.get(name)?.since.map(|since| since.elapsed())
     }
 
-    /// The first process that has ended by itself, if any.
+    /// Returns an error for the first process that exited on its own, if any.
     pub(super) fn ended(&mut self) -> Option<ProcessError> {
         self.running.iter_mut().find_map(|(name, running)| {
             let status = running.child.try_wait().ok()??;
@@ -189,7 +190,7 @@ impl Children {
         })
     }
 
-    /// All that have ended by themselves, and how.
+    /// Returns all processes that exited on their own, with their exit statuses.
     pub(super) fn ended_by_themselves(&mut self) -> Vec<(ProcessName, ExitStatus)> {
         let ended = |(name, running): (&ProcessName, &mut Running)| {
             let status = running.child.try_wait().ok()??;
@@ -206,7 +207,7 @@ impl Children {
         }
     }
 
-    /// Sends a signal; to a process that has ended, nothing.
+    /// Sends a signal. Has no effect on a process that has exited.
     pub fn signal(&mut self, name: &ProcessName, signal: Signal) -> Result<(), ProcessError> {
         let running = self.running.get_mut(name).ok_or_else(|| ProcessError::Unknown(name.clone()))?;
         let Some(pid) = running.pid() else { return Ok(()) };
@@ -215,16 +216,17 @@ impl Children {
             Signal::CONT => running.since = running.since.or_else(|| Some(Instant::now())),
             _ => {}
         }
-        // Not reaped yet, so the number still means this process.
+        // The child is not reaped yet, so its PID cannot have been reused.
         kill_process(pid, signal).map_err(|error| failed(name, error.into()))
     }
 
-    /// Ends a process at once and waits until it is gone.
+    /// Kills a process and waits for it to exit.
     pub async fn kill(&mut self, name: &ProcessName) -> Result<(), ProcessError> {
         self.end(name, Signal::KILL, DEATH_TIMEOUT).await.map(drop)
     }
 
-    /// Asks a process to end, and ends it when it has not done so `within` the time. Says how it ended.
+    /// Sends a signal and waits for the process to exit. Kills it if that takes longer than `within`. Returns
+    /// the exit status.
     pub(super) async fn end(
         &mut self,
         name: &ProcessName,
@@ -248,7 +250,7 @@ impl Children {
         }
     }
 
-    /// Ends everything, the reaper included.
+    /// Kills all processes, including the reaper.
     pub async fn end_all(&mut self) {
         // An error means that the group is gone already.
         kill_process_group(self.group, Signal::KILL).ok();
@@ -259,7 +261,7 @@ impl Children {
         self.pids.change(BTreeMap::clear);
     }
 
-    /// Does to the reaper what the runner's death does.
+    /// Closes the reaper's standard input, as the runner's death would.
     #[cfg(test)]
     pub(super) fn close_reaper_input(&mut self) {
         self.reaper.stdin = None;

@@ -1,4 +1,4 @@
-//! The running cluster: start, break, repair, end.
+//! The running cluster: start, fault injection, repair and shutdown.
 
 mod condition;
 mod hosts;
@@ -29,40 +29,40 @@ use twinsite_model::{NodeName, Profile, SiteName, UpstreamName};
 const READY_PATIENCE: Duration = Duration::from_mins(1);
 /// `RestartSec` of a node's unit.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
-/// `RestartPreventExitStatus` of the same: damaged or foreign data.
+/// `RestartPreventExitStatus` of a node's unit: damaged or foreign data.
 const NOT_AGAIN: i32 = 78;
-/// A node has a host of its own in reality; here it shares the processors with all others, and above all with hundreds of
-/// clients, which must not keep it from renewing its lease.
+/// Priority boost for nodes and guardians. In production a node has its own host. Here it shares the
+/// processors with hundreds of clients, which must not delay its lease renewals.
 const OWN_HOST_NICE_STEP: i32 = -10;
-/// How long a process may take to end when it is asked to.
+/// Timeout for a process to exit after SIGTERM.
 const END_PATIENCE: Duration = Duration::from_secs(15);
 
-/// So much of what a process has written is kept when a drill fails, in bytes.
+/// Number of bytes kept from the end of each log when a drill fails.
 const LOG_KEPT: u64 = 256 * 1024;
 
-/// What kind of cluster to start.
+/// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct ClusterOptions {
     /// The programs.
     pub launcher: Launcher,
-    /// Where its files go; none for a new folder that is removed at the end.
+    /// The folder for the cluster's files. `None` uses a temporary folder that is removed at the end.
     pub directory: Option<PathBuf>,
     /// The timings.
     pub profile: Profile,
-    /// How many of what.
+    /// The cluster's size and features.
     pub shape: Shape,
     /// Where session placement is kept.
     pub store: Store,
-    /// The network on which it runs; none for loopback addresses.
+    /// The lab to run in; `None` for loopback addresses.
     pub lab: Option<Arc<Lab>>,
 }
 
-/// A process that had ended by itself and was started again.
+/// A process that exited on its own and was restarted.
 #[derive(Debug, Clone)]
 pub struct Restarted {
-    /// Which.
+    /// The process.
     pub process: ProcessName,
-    /// How it had ended.
+    /// The previous exit status.
     pub ended: ExitStatus,
 }
 
@@ -72,35 +72,35 @@ impl fmt::Display for Restarted {
     }
 }
 
-/// The end of what a process wrote.
+/// The end of a process's log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Log {
-    /// Whose, fit to be the name of a file.
+    /// The process's name, usable as a file name.
     pub name: String,
-    /// Its bytes.
+    /// The last bytes of the log.
     pub end: Vec<u8>,
 }
 
-/// A running cluster. [`Cluster::stop`] ends it in order; dropping it ends it at once.
+/// A running cluster. [`Cluster::stop`] kills its processes and waits for them. Dropping it kills them without waiting.
 #[derive(Debug)]
 pub struct Cluster {
     layout: Layout,
     files: Files,
     launcher: Launcher,
     children: Children,
-    /// When it was noticed of a process that it had ended by itself, until it is started.
+    /// Time at which each unexpected exit was noticed. An entry is removed when the process starts again.
     ended: BTreeMap<ProcessName, Instant>,
-    /// Nodes that ended in good order when they were asked to.
+    /// Nodes that shut down cleanly on request.
     released: BTreeSet<NodeName>,
-    /// Nodes whose host drops what clients send.
+    /// Nodes whose host drops client traffic.
     closed_ports: BTreeSet<NodeName>,
-    /// Nodes whose certificate for clients has ended, with the process that it ended for.
+    /// Nodes whose client-facing certificate was replaced with an expired one, with the affected PID.
     ended_certificates: BTreeMap<NodeName, u32>,
     wan: Wan,
     lab: Option<Arc<Lab>>,
-    /// Who routes the floating address, if nobody else does.
+    /// The simulated provider that routes the floating address, if any.
     provider: Option<Provider>,
-    /// Of each node, if they have some of their own. Before the folder that they are in.
+    /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted first.
     disks: BTreeMap<NodeName, Disk>,
     _block: Arc<Block>,
     _temporary: Option<tempfile::TempDir>,
@@ -127,11 +127,11 @@ impl Cluster {
                 .map_err(|source| FilesError::Write { path: std::env::temp_dir(), source })?;
             (made.path().to_owned(), Some(made))
         };
-        // Absolute, because each process may look at it from elsewhere.
+        // The path must be absolute, because processes may have different working directories.
         let root = std::path::absolute(&root).map_err(|source| FilesError::Write { path: root, source })?;
         let files = Files::new(root);
         if options.shape.https {
-            // Where the working directory cannot be told, the nodes say what is wrong with the path.
+            // If the working directory is unknown, keep the path; the nodes report any problem with it.
             let root = std::path::absolute(files.root());
             layout.https = Some(root.unwrap_or_else(|_| files.root().to_owned()));
         }
@@ -172,12 +172,12 @@ impl Cluster {
             self.start_process(&process)?;
         }
         let logs = self.files.root().to_owned();
-        // What ends in its first minute has a reason, which is in its log.
+        // An exit during startup is an error, whose cause is in the process's log.
         let mut none_has_ended = || self.children.ended().map_or(Ok(()), Err);
         readiness::wait(&self.layout, &logs, READY_PATIENCE, &mut none_has_ended, progress).await
     }
 
-    /// Everything that belongs to the cluster, in the order of starting: what others need comes first.
+    /// Returns all processes of the cluster in start order, dependencies first.
     pub fn processes(&self) -> Vec<ProcessName> {
         let redis = (self.layout.store == Store::OwnRedis).then_some(ProcessName::Redis);
         let instances = self.layout.instances.iter().map(|one| ProcessName::Instance(one.name.clone()));
@@ -191,7 +191,7 @@ impl Cluster {
         redis.into_iter().chain(managed).chain(endpoints).chain(instances).chain(nodes).collect()
     }
 
-    /// Who lives where.
+    /// Returns the placement and addresses of the cluster's parts.
     pub fn layout(&self) -> &Layout {
         &self.layout
     }
@@ -209,7 +209,7 @@ impl Cluster {
             ProcessName::Node(_) => home.join("node.log"),
             ProcessName::Guardian(_) => home.join("guardian.log"),
             ProcessName::Instance(_) => home.join("instance.log"),
-            // Beside its folder, which is emptied with its data.
+            // Next to the Redis folder, because that is emptied together with the data.
             ProcessName::Redis => home.with_extension("log"),
             ProcessName::ManagedRedis(_) => home.join("redis.log"),
             ProcessName::Endpoint(_) => home.join("endpoint.log"),
@@ -221,12 +221,13 @@ impl Cluster {
         &self.wan
     }
 
-    /// The numbers of the running processes.
+    /// Returns the PIDs of the running processes.
     pub fn pids(&self) -> &PidTable {
         self.children.pids()
     }
 
-    /// The kernels of the hosts of a lab of which one holds the floating address. One that a provider routes is on all of them.
+    /// Returns the kernels of the lab hosts that may hold the floating address. Empty with a provider,
+    /// because a routed address is on all hosts.
     pub fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
         lab.map_or(Ok(Vec::new()), |lab| holding::of_owners(&self.layout, lab.hosts()))
@@ -242,22 +243,23 @@ impl Cluster {
         self.children.runs(process)
     }
 
-    /// Begins to ask every host whether it answers for the floating address; none outside of a lab, and where every host does,
-    /// because a provider decides who is asked.
+    /// Starts probing every host for the floating address. Returns `None` outside a lab, and with a provider,
+    /// because every host would answer then.
     pub fn prober(&self) -> Result<Option<Prober>, ProcessError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
         Ok(lab.map(|lab| lab.prober(&self.layout)).transpose()?)
     }
 
-    /// Waits until everything that is visible from outside is healthy, and starts what has ended by itself.
+    /// Waits until everything visible from outside is healthy. Restarts processes that exit meanwhile.
     pub async fn wait_healthy(&mut self, patience: Duration) -> Result<(), ProcessError> {
         let (layout, logs) = (self.layout.clone(), self.files.root().to_owned());
         readiness::wait(&layout, &logs, patience, &mut || self.tend().map(drop), &mut |_| ()).await
     }
 
-    /// Starts what has ended by itself, like the node that its guardian had to end, as the units in `deploy/systemd` do:
-    /// a second later, and never what must not be restarted. What was ended on purpose stays so, and what ended for its full
-    /// disk, which would end it again each second; and full disks stay full. Says what was started.
+    /// Restarts processes that exited on their own, such as a node that its guardian killed, and returns
+    /// them. Like the units in `deploy/systemd`, it waits a second and honours the exit status that prevents
+    /// a restart. Processes stopped on purpose stay down. So do nodes with a full disk, which would exit
+    /// again every second. Full disks are kept full.
     pub fn tend(&mut self) -> Result<Vec<Restarted>, ProcessError> {
         for node in self.disks.iter().filter(|(_, disk)| disk.is_full()).map(|(node, _)| node) {
             self.set_disk_full(node, true)?;
@@ -281,7 +283,7 @@ impl Cluster {
         self.disks.get(name).is_some_and(Disk::is_full)
     }
 
-    /// The ends of what the nodes and guardians have written. What cannot be read is left out.
+    /// Returns the last log output of the nodes and guardians. Unreadable logs are skipped.
     pub fn logs(&self) -> Vec<Log> {
         let own = |process: &ProcessName| {
             matches!(process, ProcessName::Node(_) | ProcessName::Guardian(_) | ProcessName::Endpoint(_))
@@ -298,7 +300,7 @@ impl Cluster {
         if self.children.runs(process) {
             return Ok(());
         }
-        // Whoever starts it: it ends anew, if ever.
+        // Forget the earlier exit, so that the next one gets its own restart delay.
         self.ended.remove(process);
         if let ProcessName::Node(name) = process {
             self.released.remove(name);
@@ -354,7 +356,7 @@ impl Cluster {
         lab::on_host(shared.map_or_else(|| process.host(), NodeName::as_str), &command)
     }
 
-    /// What a direction between two sites does to bytes.
+    /// Returns the traffic shaping of one direction between two sites.
     pub fn link(&self, from: &SiteName, to: &SiteName) -> wan::Shape {
         match &self.lab {
             None => self.wan.shape_of(from, to),
@@ -362,7 +364,7 @@ impl Cluster {
         }
     }
 
-    /// Changes what a direction between two sites does to bytes.
+    /// Sets the traffic shaping of one direction between two sites.
     pub fn set_link(&self, from: &SiteName, to: &SiteName, shape: wan::Shape) -> Result<(), ProcessError> {
         match &self.lab {
             None => Ok(self.wan.shape(from, to, shape)?),
@@ -370,7 +372,7 @@ impl Cluster {
         }
     }
 
-    /// Makes all links whole, those of hosts too.
+    /// Restores all links, including those of hosts.
     pub fn heal_links(&self) -> Result<(), ProcessError> {
         self.wan.heal()?;
         let pairs =
@@ -384,7 +386,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Mends all that is no process: links, disks, the provider, and what instances were told.
+    /// Repairs everything except processes: links, disks, the provider and the instances' response modes.
     pub fn mend(&mut self) -> Result<(), ProcessError> {
         self.heal_links()?;
         self.mend_hosts()?;
@@ -400,7 +402,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Lets nothing pass to and from a node's host any more; nobody there is told.
+    /// Silently drops all traffic to and from a node's host.
     pub fn cut_host(&self, node: &NodeName) -> Result<(), ProcessError> {
         Ok(self.in_lab("cut-host")?.cut_host(node.as_str())?)
     }
@@ -415,14 +417,14 @@ impl Cluster {
         self.lab.as_deref().ok_or(ProcessError::NoLab(fault))
     }
 
-    /// Leaves no room for a node's data, or makes room again.
+    /// Fills a node's data disk, or frees the space again.
     pub fn set_disk_full(&self, node: &NodeName, full: bool) -> Result<(), ProcessError> {
         let disk = self.disks.get(node).ok_or_else(|| ProcessError::NoDisk(node.clone()))?;
         let done = if full { disk.fill() } else { disk.free() };
         done.map_err(|source| ProcessError::Disk { node: node.clone(), source })
     }
 
-    /// How an instance answers from now on.
+    /// Sets how an instance responds from now on.
     pub fn set_answers(&self, instance: &UpstreamName, answers: Answers) -> Result<(), ProcessError> {
         Ok(self.files.tell_answers(instance, answers)?)
     }
@@ -439,12 +441,12 @@ impl Cluster {
         if self.layout.store == Store::OwnRedis { Ok(()) } else { Err(ProcessError::NotOurRedis) }
     }
 
-    /// kill -9, and waits until the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub async fn kill(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
         self.children.kill(process).await
     }
 
-    /// kill -9 of several at once: all signals are sent before the first wait, in this order.
+    /// Sends SIGKILL to all of these processes in order, and only then waits for them.
     pub async fn kill_all(&mut self, processes: &[ProcessName]) -> Result<(), ProcessError> {
         for process in processes {
             if self.children.runs(process) {
@@ -457,7 +459,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Asks a process to end, as an orderly stop does, and waits for it.
+    /// Sends SIGTERM to a process and waits for it to exit.
     pub async fn terminate(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
         let status = self.children.end(process, Signal::TERM, END_PATIENCE).await?;
         if let ProcessName::Node(name) = process
@@ -468,12 +470,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Stops a process in its tracks; it does not notice.
+    /// Freezes a process with SIGSTOP, which it cannot catch.
     pub fn freeze(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
         self.children.signal(process, Signal::STOP)
     }
 
-    /// Lets a frozen process go on, if it still lives.
+    /// Resumes a frozen process, if it still exists.
     pub fn thaw(&mut self, process: &ProcessName) -> Result<(), ProcessError> {
         if self.children.runs(process) { self.children.signal(process, Signal::CONT) } else { Ok(()) }
     }
@@ -483,12 +485,12 @@ impl Cluster {
         self.tell_redis(&redis::cmd("FLUSHALL")).await
     }
 
-    /// Makes the cluster's own Redis the replica of nobody, which answers what it knows and refuses to write; or lets it
-    /// write again.
+    /// Makes the cluster's own Redis a replica without a reachable primary, or makes it writable again. A
+    /// replica serves reads and rejects writes.
     pub async fn set_redis_replica(&self, replica: bool) -> Result<(), ProcessError> {
         let mut command = redis::cmd("REPLICAOF");
         if replica {
-            // Of its own host's first port, where nobody listens.
+            // Replicate from port 1 of its own host, which has no listener.
             command.arg(self.layout.redis().ip().to_string()).arg(1);
         } else {
             command.arg("NO").arg("ONE");
@@ -504,7 +506,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Runs the offline recovery on a stopped survivor and returns what it said.
+    /// Runs the offline recovery on a stopped survivor and returns its output.
     pub async fn recover(
         &mut self,
         survivor: &NodeName,
@@ -528,7 +530,7 @@ impl Cluster {
         }
     }
 
-    /// Ends everything, forgets all data, and starts anew at the same addresses.
+    /// Kills all processes, deletes all data and starts a new cluster at the same addresses.
     pub async fn rebuild(&mut self, progress: &mut (dyn FnMut(Progress) + Send)) -> Result<(), ProcessError> {
         let all = self.processes();
         self.kill_all(&all).await?;
@@ -537,7 +539,7 @@ impl Cluster {
         self.bring_up(progress).await
     }
 
-    /// Ends everything and removes the temporary folder.
+    /// Kills all processes and removes the temporary folder.
     pub async fn stop(mut self) {
         self.children.end_all().await;
     }
@@ -574,7 +576,7 @@ fn holder(layout: &Layout, pids: PidTable) -> Holder {
     })
 }
 
-/// The end of a log, from the beginning of a line if it is long.
+/// Reads the end of a log. A shortened log starts at the beginning of a line.
 fn end_of(log: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::open(log)?;
     let length = file.metadata()?.len();

@@ -3,7 +3,7 @@
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 use twinsite_certificates::{CertificateError, Identity};
 
-/// Makes a certificate for a host that ended years ago, with its key.
+/// Creates a certificate for `host` that expired years ago, with its key.
 pub(super) fn make(host: &str) -> Result<Identity, CertificateError> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let mut params = CertificateParams::new([host.to_owned()])?;

@@ -21,29 +21,29 @@ pub enum FilesError {
     /// A file or folder cannot be written.
     #[error("{}: {source}; check the space and the permissions there", path.display())]
     Write {
-        /// Which.
+        /// The affected path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The folder holds something already.
+    /// The folder is not empty.
     #[error("{}: not empty; name a new or empty folder, so that no old data is taken for this cluster's", path.display())]
     NotEmpty {
-        /// Which.
+        /// The folder.
         path: PathBuf,
     },
     /// A certificate cannot be made.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// A name is none; a defect of this program.
+    /// A name is invalid, which is a bug in this program.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// A configuration cannot be put into words; a defect of this program.
+    /// A configuration cannot be serialised, which is a bug in this program.
     #[error("cannot write {what} as TOML: {source}")]
     Toml {
-        /// Which.
+        /// The file's name.
         what: &'static str,
-        /// Why.
+        /// The underlying error.
         source: toml::ser::Error,
     },
 }
@@ -90,7 +90,7 @@ struct LabFile {
     exit_with_stdin: bool,
 }
 
-/// Where everything of a cluster lies.
+/// The paths of a cluster's files.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     root: PathBuf,
@@ -113,7 +113,7 @@ impl Files {
         self.of(node.as_str()).join("node.toml")
     }
 
-    /// One file per instance, written by every node of its site: whichever of them lives keeps it right.
+    /// One file per instance. Every node of its site writes it, so any surviving node keeps it up to date.
     pub(super) fn announced(&self, instance: &UpstreamName) -> PathBuf {
         self.root.join("announced").join(instance.as_str())
     }
@@ -127,7 +127,7 @@ impl Files {
         self.of(instance.as_str()).join("answers")
     }
 
-    /// Tells an instance how to answer; never half a word.
+    /// Writes an instance's response mode atomically.
     pub(super) fn tell_answers(&self, instance: &UpstreamName, answers: Answers) -> Result<(), FilesError> {
         let path = self.answers(instance);
         let new = path.with_extension("new");
@@ -139,12 +139,12 @@ impl Files {
         self.of("redis")
     }
 
-    /// The data of the Redis beside a node.
+    /// The data folder of the managed Redis on a node's host.
     pub(super) fn managed_redis(&self, node: &NodeName) -> PathBuf {
         self.of(node.as_str()).join("redis")
     }
 
-    /// Writes everything a new cluster needs to start, with the way to the provider of its floating address if it has one.
+    /// Writes all files that a new cluster needs, including the provider's credentials if there is a provider.
     pub(super) fn write(&self, layout: &Layout, provider: Option<&Access>) -> Result<(), FilesError> {
         folder(&self.root)?;
         let mut entries = fs::read_dir(&self.root)
@@ -222,7 +222,7 @@ impl Files {
         write_identity(&self.of(node.as_str()), "ended", &ended_certificate::make("localhost")?)
     }
 
-    /// Forgets everything that the cluster has written, so that it can begin anew.
+    /// Deletes all data that the cluster has written, so that it can start from scratch.
     pub(super) fn wipe(&self, layout: &Layout) -> Result<(), FilesError> {
         let data = layout.nodes.iter().map(|node| self.data(&node.name));
         let managed = layout.nodes.iter().map(|node| self.managed_redis(&node.name));
@@ -239,7 +239,7 @@ fn folder(path: &Path) -> Result<(), FilesError> {
     made.map_err(|source| FilesError::Write { path: path.to_owned(), source })
 }
 
-/// Removes what is in a folder, which stays: something may be mounted there.
+/// Removes a folder's contents. Keeps the folder, because it may be a mount point.
 fn empty(path: &Path) -> io::Result<()> {
     for entry in fs::read_dir(path)? {
         let entry = entry?;

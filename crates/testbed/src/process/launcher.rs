@@ -81,7 +81,7 @@ impl Launcher {
         command
     }
 
-    /// A Redis that keeps its data over restarts, as a real one would, in `folder`.
+    /// Returns the command for a Redis that persists its data in `folder`, as a real one would.
     pub fn redis(&self, listen: SocketAddr, folder: &Path) -> Command {
         let mut command = Command::new(&self.redis_server);
         command.arg("--bind").arg(listen.ip().to_string());
@@ -92,7 +92,7 @@ impl Launcher {
         command
     }
 
-    /// The same for one that the cluster manages: it begins as the replica of nobody.
+    /// Returns the command for a managed Redis. It starts as a replica without a reachable primary.
     pub(super) fn managed_redis(&self, listen: SocketAddr, folder: &Path) -> Command {
         let mut command = self.redis(listen, folder);
         command.args(["--replicaof", "127.0.0.1 1", "--repl-diskless-sync-delay", "0"]);

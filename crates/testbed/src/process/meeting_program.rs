@@ -1,4 +1,4 @@
-//! Which program the meeting instances of a cluster are.
+//! Selects the program that runs as the meeting instances.
 
 use std::path::PathBuf;
 
@@ -8,30 +8,31 @@ pub enum MeetingProgram {
     /// The sample, `twinsite meeting-instance`.
     #[default]
     Sample,
-    /// Another one, which takes the sample's options: `--exit-with-stdin --listen ADDRESS:PORT --name NAME
-    /// --announced-file FILE --answers-file FILE`, and `--redis ADDRESS:PORT` if the cluster manages one, come after its own words. It answers `GET /health` with 200.
+    /// Another program, which must answer `GET /health` with 200. The sample's options are appended to its
+    /// arguments: `--exit-with-stdin --listen ADDRESS:PORT --name NAME --announced-file FILE --answers-file
+    /// FILE`, and `--redis ADDRESS:PORT` if the cluster manages one.
     Other {
         /// The program and its arguments.
         words: Words,
-        /// The folder in which it is started, so that files can be named as the person sees them.
+        /// The working directory, so that relative paths mean what the user expects.
         folder: PathBuf,
     },
 }
 
-/// A program and its arguments, as a shell would part them.
+/// A program and its arguments, split as a shell would split them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Words {
     first: String,
     rest: Vec<String>,
 }
 
-/// Why a line is no command.
+/// A line is not a valid command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WordsError {
-    /// There is nothing in it.
+    /// The line is empty.
     #[error("name a program, as in 'node server.js'")]
     Empty,
-    /// A quote does not end.
+    /// A quote is not closed.
     #[error("a quote or a backslash at its end leaves it open")]
     Open,
 }
@@ -42,7 +43,7 @@ impl Words {
         &self.first
     }
 
-    /// Its arguments.
+    /// The program's arguments.
     pub fn rest(&self) -> &[String] {
         &self.rest
     }
@@ -51,7 +52,7 @@ impl Words {
 impl std::str::FromStr for Words {
     type Err = WordsError;
 
-    /// Parts a line at its blanks; quotes and backslashes keep them together. Nothing else is special: no variables, no pipes.
+    /// Splits a line at blanks, except those that are quoted or escaped. Variables and pipes are not interpreted.
     fn from_str(line: &str) -> Result<Self, WordsError> {
         let mut words = shlex::split(line).ok_or(WordsError::Open)?.into_iter();
         let first = words.next().filter(|first| !first.is_empty()).ok_or(WordsError::Empty)?;

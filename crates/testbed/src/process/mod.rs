@@ -1,8 +1,8 @@
 //! The process backend: a whole cluster as processes of this machine, on loopback addresses or in a lab.
 //!
-//! Nothing outlives the runner. All processes are in one group whose leader, the reaper, ends the group when its
-//! standard input closes, which the kernel does however the runner dies; so it works for kill -9 of the runner, and
-//! for frozen children too.
+//! No process outlives the runner. All processes are in one group, whose leader is the reaper. The reaper
+//! kills the group when its standard input closes, which happens however the runner dies. This also covers
+//! kill -9 of the runner, and frozen children.
 
 mod block;
 mod children;
@@ -32,7 +32,7 @@ pub enum ProcessError {
     /// No free block of loopback addresses.
     #[error(transparent)]
     NoBlock(#[from] NoBlock),
-    /// Its files cannot be written.
+    /// The cluster's files cannot be written.
     #[error(transparent)]
     Files(#[from] FilesError),
     /// The WAN relay cannot be set up.
@@ -41,18 +41,18 @@ pub enum ProcessError {
     /// The lab's network cannot be changed.
     #[error(transparent)]
     Lab(#[from] crate::lab::LabError),
-    /// A fault was asked for that only a lab has.
+    /// The requested fault is possible only in a lab.
     #[error("{0} is possible in a lab only; run the drill with --lab, as root")]
     NoLab(&'static str),
-    /// A fault was asked for that needs a disk of the node's own.
+    /// The requested fault needs a node with its own disk.
     #[error("{0} has no disk of its own; set topology.disk_mib in the scenario")]
     NoDisk(twinsite_model::NodeName),
     /// A disk cannot be filled or emptied.
     #[error("the disk of {node}: {source}")]
     Disk {
-        /// Whose.
+        /// The disk's node.
         node: twinsite_model::NodeName,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The provider of the floating address cannot be simulated.
@@ -61,34 +61,34 @@ pub enum ProcessError {
     /// A program cannot be started.
     #[error("cannot start {process} ({program}): {source}; check that the program exists and may be run")]
     Spawn {
-        /// Which process.
+        /// The affected process.
         process: ProcessName,
         /// The program.
         program: String,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The process that ends all others with the runner cannot be started.
+    /// The reaper process cannot be started.
     #[error("cannot start /bin/sh, which ends the cluster's processes when this one dies: {0}")]
     Reaper(io::Error),
-    /// A process that should run has ended.
-    #[error("{process} ended ({status}) while the cluster was starting; its last words are in {}:\n{tail}", log.display())]
+    /// A process exited unexpectedly.
+    #[error("{process} ended ({status}) while the cluster was starting; its last output, from {}:\n{tail}", log.display())]
     Ended {
-        /// Which process.
+        /// The affected process.
         process: ProcessName,
-        /// How.
+        /// The exit status.
         status: String,
-        /// Its output.
+        /// The process's log file.
         log: PathBuf,
-        /// The last lines of it.
+        /// The last lines of the log.
         tail: String,
     },
-    /// Something did not become ready in time.
+    /// The cluster did not become ready in time.
     #[error("not ready after {}: {waiting_for}; see the logs below {}", humantime::format_duration(*after), logs.display())]
     NotReady {
-        /// How long was waited.
+        /// The timeout.
         after: Duration,
-        /// For what.
+        /// The checks that still failed.
         waiting_for: String,
         /// Where the logs are.
         logs: PathBuf,
@@ -96,18 +96,18 @@ pub enum ProcessError {
     /// A signal could not be sent or a process could not be waited for.
     #[error("{process}: {source}")]
     Signal {
-        /// Which process.
+        /// The affected process.
         process: ProcessName,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// There is no such process in this cluster.
     #[error("there is no {0} in this cluster")]
     Unknown(ProcessName),
-    /// A fault was asked of a Redis that is not the cluster's own.
+    /// The requested fault needs a Redis that belongs to the cluster.
     #[error("this cluster does not run a Redis of its own; run the drill without --redis and --embedded")]
     NotOurRedis,
-    /// Redis refused.
+    /// A Redis command failed.
     #[error("redis: {0}")]
     Redis(#[from] redis::RedisError),
     /// The offline recovery failed.
@@ -115,9 +115,9 @@ pub enum ProcessError {
     Recover {
         /// The survivor.
         node: twinsite_model::NodeName,
-        /// How it ended.
+        /// The exit status.
         status: String,
-        /// What it said.
+        /// The command's output.
         output: String,
     },
 }

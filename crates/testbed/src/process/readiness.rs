@@ -10,24 +10,24 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// One step of a wait that a person may watch.
+/// A progress update while waiting for a cluster to become ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Progress {
-    /// What is waited for, in a few words.
+    /// A short name of the current stage.
     pub stage: &'static str,
-    /// How many of them are ready.
+    /// Number of this stage's checks that have passed.
     pub done: usize,
-    /// How many there are.
+    /// Total number of this stage's checks.
     pub of: usize,
 }
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(700);
 const POLL: Duration = Duration::from_millis(25);
 
-/// The signs of a healthy cluster, in the order in which they come.
+/// A check of a cluster's readiness.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Sign {
-    /// Something listens there.
+    /// The address accepts connections.
     Listens(SocketAddr),
     /// The path is answered with 200 through this address.
     Answers(SocketAddr, &'static str),
@@ -57,7 +57,7 @@ fn signs(layout: &Layout) -> Vec<(&'static str, Vec<Sign>)> {
     ]
 }
 
-/// Waits until all signs are there. Fails as soon as a look at the processes does, or after `patience`.
+/// Waits until all checks pass. Fails as soon as `look` reports a process error, or after `patience`.
 pub(super) async fn wait(
     layout: &Layout,
     logs: &Path,

@@ -72,7 +72,7 @@ async fn when_the_runner_dies_everything_dies_frozen_ones_too() {
         children.spawn(&node(name), sleeper(), &folder.path().join(name), false).unwrap();
     }
     children.signal(&node("gra-2"), Signal::STOP).unwrap();
-    // What the kernel does at the death of the runner.
+    // The kernel does this when the runner dies.
     children.close_reaper_input();
     let pids: Vec<_> = children.pids().all().into_iter().map(|(_, pid)| pid).collect();
     until("all dead", || pids.iter().all(|pid| matches!(state(*pid), None | Some('Z')))).await;

@@ -1,4 +1,4 @@
-//! What one direction between two sites does to bytes at the moment.
+//! The current traffic shaping of one direction between two sites.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -7,15 +7,15 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// What a link with a limited rate holds back before it drops.
+/// Maximum queueing time on a rate-limited link. Beyond it, packets are dropped.
 const BUFFER: Duration = Duration::from_millis(500);
 
-/// So many of a hundred.
+/// A percentage from 0 to 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Percent(u8);
 
-/// More than all.
+/// A percentage is above 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} is more than 100 percent")]
 pub struct TooMuch(u8);
@@ -41,27 +41,27 @@ impl fmt::Display for Percent {
 }
 
 impl Percent {
-    /// Nothing.
+    /// Zero percent.
     pub const ZERO: Self = Self(0);
 
-    /// Whether the next of so many is among them.
+    /// Returns true with this probability.
     fn hits(self) -> bool {
         self.0 > 0 && fastrand::u8(..100) < self.0
     }
 }
 
-/// The properties of one direction. The default lets everything pass at once.
+/// The traffic shaping of one direction. The default passes all traffic without delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Shape {
-    /// Nothing passes.
+    /// Whether all traffic is dropped.
     pub cut: bool,
-    /// How long each byte is on its way.
+    /// The one-way delay.
     pub delay: Duration,
-    /// Up to so much is added to the delay, drawn anew for each piece; the order is kept.
+    /// Maximum additional delay, drawn for each chunk. The order is preserved.
     pub jitter: Duration,
     /// Bytes per second, all connections together; none for no limit.
     pub rate: Option<u64>,
-    /// So many packets are lost; only where there are packets, in a lab.
+    /// Packet loss. Lab only, because the TCP relay handles streams.
     pub loss: Percent,
 }
 
@@ -87,7 +87,7 @@ impl fmt::Display for Shape {
 #[derive(Debug)]
 pub(crate) struct Direction {
     shape: watch::Sender<Shape>,
-    /// When the last byte that was let through has left a link with a limited rate.
+    /// Time at which the last accepted byte has left a rate-limited link.
     busy_until: Mutex<Option<Instant>>,
 }
 
@@ -101,7 +101,7 @@ impl Direction {
     pub(crate) fn set(&self, shape: Shape) {
         let before = self.shape.send_replace(shape);
         if before.rate != shape.rate {
-            // What was held back by the former rate is not owed to the new one.
+            // The backlog of the old rate does not carry over to the new one.
             *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }
@@ -114,7 +114,7 @@ impl Direction {
         self.shape.subscribe()
     }
 
-    /// When a packet that is sent now arrives, if it does.
+    /// Returns the arrival time of a packet that is sent now, or `None` if it is dropped.
     pub(crate) fn packet(&self, now: Instant, bytes: usize) -> Option<Instant> {
         let shape = self.shape();
         let busy_until = *self.busy_until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -123,7 +123,7 @@ impl Direction {
         (!is_lost).then(|| self.arrival(&shape, now, bytes))
     }
 
-    /// When a piece that is sent now arrives at the other end.
+    /// Returns the arrival time of a chunk that is sent now.
     pub(crate) fn arrival(&self, shape: &Shape, now: Instant, bytes: usize) -> Instant {
         let sent = match shape.rate {
             None => now,

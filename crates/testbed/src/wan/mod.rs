@@ -1,18 +1,18 @@
 //! The WAN between sites, in user space: a TCP relay for each ordered pair of sites.
 //!
-//! A node of site `a` that dials an agreed address of site `b` is led (by its dial map) to a relay of the pair
-//! `(a, b)`, which forwards to the real address. So links can be cut, slowed and narrowed, per direction, without
-//! a line of test code in the product and without privileges.
+//! When a node of site `a` dials an address of site `b`, its dial map redirects it to the relay of the pair
+//! `(a, b)`. The relay forwards to the real address. Each direction can thus be cut, delayed and
+//! rate-limited, without test code in the product and without privileges.
 //!
-//! What a cut looks like from the ends:
-//! * bytes in the cut direction vanish; the connection stays open, as over a dead path;
-//! * a connection attempt that needs the cut direction (its SYN or the answer to it) gets no answer, because a
-//!   packet filter on the relay's listening socket drops what arrives;
-//! * an end that closes is not heard by the other while that direction is cut;
-//! * when the direction heals, connections that lost bytes are reset; the others go on as if nothing had been.
+//! The endpoints see a cut as follows:
+//! * Bytes in the cut direction are dropped. The connection stays open, as over a dead path.
+//! * A connection attempt gets no reply if its SYN or the reply needs the cut direction. A packet filter on
+//!   the relay's listening socket drops the SYN.
+//! * A close does not reach the other end while that direction is cut.
+//! * When the direction heals, connections that lost bytes are reset. The others continue unaffected.
 //!
-//! The floating address is dialled through relays too; its link is that to the site which holds it when a connection
-//! comes in, and a cut is felt there after the handshake.
+//! The floating address is dialled through relays too. A connection uses the link to the site that holds the
+//! address when it is accepted, so a cut takes effect only after the handshake.
 //!
 //! Known difference from a real path: a target that refuses is seen as "connected, then reset".
 
@@ -32,7 +32,7 @@ use tokio::task::JoinSet;
 use twinsite_machine::raise_thread_priority;
 use twinsite_model::SiteName;
 
-/// One relayed address: what nodes of `from` dial at `via` arrives at `target` in site `to`.
+/// One relayed address. Connections from nodes of `from` to `via` are forwarded to `target` in site `to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Passage {
     /// The site that dials.
@@ -45,8 +45,8 @@ pub struct Passage {
     pub target: SocketAddr,
 }
 
-/// A relayed address that moves from site to site: what nodes of `from` dial at `via` arrives at `target`, over the
-/// link to the site that holds it at that moment.
+/// A relayed address that moves between sites. Connections from nodes of `from` to `via` are forwarded to
+/// `target`, over the link to the site that currently holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FloatingPassage {
     /// The site that dials.
@@ -57,7 +57,7 @@ pub struct FloatingPassage {
     pub target: SocketAddr,
 }
 
-/// Says which site holds the floating address now. May read files.
+/// Returns the site that currently holds the floating address. May read files.
 pub type Holder = Arc<dyn Fn() -> Option<SiteName> + Send + Sync>;
 
 /// Why the WAN cannot be set up or changed.
@@ -68,7 +68,7 @@ pub enum WanError {
     Listen {
         /// The address.
         via: SocketAddr,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
     /// The relays' thread cannot be started.
@@ -81,11 +81,11 @@ pub enum WanError {
         from: SiteName,
         /// The site of the target.
         to: SiteName,
-        /// Why.
+        /// The underlying error.
         source: io::Error,
     },
-    /// Streams lose nothing.
-    #[error("packets are lost only where there are packets: in a lab (--lab)")]
+    /// Packet loss was requested, but the relay handles streams.
+    #[error("packet loss can be simulated only in a lab; run with --lab")]
     NoPackets,
     /// There is no relay between these sites.
     #[error("there is no link {from} -> {to}")]
@@ -99,7 +99,7 @@ pub enum WanError {
 
 type Pair = (SiteName, SiteName);
 
-/// The running relays, and the handle to change them. Dropping it ends them.
+/// The running relays, and the handle to change them. They stop on drop.
 #[derive(Debug)]
 pub struct Wan {
     directions: Arc<BTreeMap<Pair, Arc<Direction>>>,
@@ -118,8 +118,8 @@ impl Drop for Wan {
 }
 
 impl Wan {
-    /// Starts a relay for each passage. Needs a tokio runtime. What is `held` is let go when the last relay has
-    /// let go of its address, which is a moment after the end of this value.
+    /// Starts a relay for each relayed address. Needs a tokio runtime. `held` is released when the last relay
+    /// has closed its address, shortly after this value is dropped.
     pub fn start(
         passages: &[Passage],
         floating: &[FloatingPassage],
@@ -146,7 +146,8 @@ impl Wan {
             let relay = wan.relay(&urgent, passage.via, passage.target, Route::Fixed(there, back), held)?;
             wan.listeners.entry((passage.from.clone(), passage.to.clone())).or_default().push(relay);
         }
-        // Not among the listeners: whether an attempt crosses a cut is only known when the holder is.
+        // These relays are not added to `listeners`, because only the current holder determines whether a
+        // connection crosses a cut.
         for passage in floating {
             let route = Route::ToHolder {
                 from: passage.from.clone(),
@@ -182,7 +183,7 @@ impl Wan {
         direction.map(Arc::clone).ok_or_else(|| WanError::NoLink { from: from.clone(), to: to.clone() })
     }
 
-    /// Changes what one direction does to bytes, from now on.
+    /// Sets the traffic shaping of one direction.
     pub fn shape(&self, from: &SiteName, to: &SiteName, shape: Shape) -> Result<(), WanError> {
         if shape.loss != Percent::ZERO {
             return Err(WanError::NoPackets);
@@ -204,13 +205,13 @@ impl Wan {
         Ok(())
     }
 
-    /// Cuts one direction, and leaves its other properties.
+    /// Cuts one direction and keeps its other settings.
     pub fn cut(&self, from: &SiteName, to: &SiteName) -> Result<(), WanError> {
         let shape = self.shape_of(from, to);
         self.shape(from, to, Shape { cut: true, ..shape })
     }
 
-    /// Makes every direction whole, without delay or limit.
+    /// Restores every direction, without delay or rate limit.
     pub fn heal(&self) -> Result<(), WanError> {
         for (from, to) in self.directions.keys() {
             self.shape(from, to, Shape::default())?;
@@ -218,7 +219,7 @@ impl Wan {
         Ok(())
     }
 
-    /// What a direction does at present.
+    /// Returns the current traffic shaping of one direction.
     pub fn shape_of(&self, from: &SiteName, to: &SiteName) -> Shape {
         let direction = self.directions.get(&(from.clone(), to.clone()));
         direction.map(|direction| direction.shape()).unwrap_or_default()

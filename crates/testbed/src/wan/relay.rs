@@ -19,9 +19,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 use twinsite_model::SiteName;
 
-/// Connections through one relayed address at once; further ones wait in the kernel's queue.
+/// Maximum number of concurrent connections per relayed address. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Bytes on their way in one direction of one connection; a sender with more waits, as for a full window.
+/// Maximum bytes in flight in one direction of a connection. Beyond that the sender waits, as with a full window.
 const IN_FLIGHT_MAX: usize = 256 * 1024;
 const READ_SIZE: usize = 16 * 1024;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -30,17 +30,17 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// attempts without any answer.
 const DROP_ALL: [SockFilter; 1] = [SockFilter::new(0x06, 0, 0, 0)];
 
-/// Over which directions a connection goes, there and back.
+/// Selects the two directions that a connection uses.
 pub(super) enum Route {
-    /// Always the same.
+    /// Fixed outbound and return directions.
     Fixed(Arc<Direction>, Arc<Direction>),
-    /// To whatever site holds the address at that moment.
+    /// The directions to and from the site that currently holds the address.
     ToHolder {
         /// The site that dials.
         from: SiteName,
         /// All directions.
         directions: Arc<BTreeMap<Pair, Arc<Direction>>>,
-        /// Who holds it.
+        /// Finds the site that holds the address.
         holder: Holder,
     },
 }
@@ -51,13 +51,13 @@ impl Route {
             Self::Fixed(there, back) => (Arc::clone(there), Arc::clone(back)),
             Self::ToHolder { from, directions, holder } => {
                 let holder = Arc::clone(holder);
-                // It reads files of the kernel, and the runtime has clients to serve meanwhile.
+                // The lookup reads kernel files, which must not block the runtime that serves the clients.
                 let to = tokio::task::spawn_blocking(move || holder()).await.ok().flatten();
                 let between = |from: &SiteName, to: &SiteName| {
                     directions.get(&(from.clone(), to.clone())).map(Arc::clone)
                 };
                 let found = to.and_then(|to| Some((between(from, &to)?, between(&to, from)?)));
-                // Within a site, and to nobody, there is no link to cut.
+                // Within a site, or without a holder, there is no link to cut.
                 found.unwrap_or_default()
             }
         }
@@ -96,7 +96,7 @@ impl Relay {
         self.listener.local_addr()
     }
 
-    /// Lets connection attempts go unanswered, or answers them again.
+    /// Starts or stops dropping connection attempts.
     pub(super) fn set_dark(&self, dark: bool) -> io::Result<()> {
         if self.dark.swap(dark, Ordering::AcqRel) == dark {
             return Ok(());
@@ -156,7 +156,7 @@ fn reset(stream: &TcpStream) {
     SockRef::from(stream).set_linger(Some(Duration::ZERO)).ok();
 }
 
-/// The connection cannot go on: an end is gone, or it lost bytes and the path works again.
+/// The connection must be reset: one end is gone, or it lost bytes and the path has healed.
 struct Broken;
 
 impl From<io::Error> for Broken {
@@ -165,7 +165,7 @@ impl From<io::Error> for Broken {
     }
 }
 
-/// Carries the bytes of one direction of one connection until they end in order.
+/// Forwards one direction of a connection until the sender closes it.
 async fn pump(
     mut from: ReadHalf<'_>,
     mut to: WriteHalf<'_>,
@@ -201,7 +201,7 @@ async fn pump(
                 }
             }
             read = from.read_buf(&mut buffer), if !ended && in_flight < IN_FLIGHT_MAX => {
-                // Bytes and errors that come in while the path is cut say nothing to the other end.
+                // Bytes and errors that arrive while the path is cut do not reach the other end.
                 let shape = *changes.borrow();
                 let read = match read {
                     Ok(read) => read,
@@ -238,12 +238,12 @@ fn arrival_in_order(
     on_the_way.back().map_or(due, |(last, _)| due.max(*last))
 }
 
-/// Writes a piece that has arrived. A receiver that takes nothing holds up its own connection only.
+/// Writes a chunk that has arrived. A stalled receiver blocks only its own connection.
 async fn deliver(to: &mut WriteHalf<'_>, piece: &Bytes, opposite: &Direction) -> Result<(), Broken> {
     if to.write_all(piece).await.is_ok() {
         return Ok(());
     }
-    // The receiver is gone. That news travels the other way, and waits while that way is cut.
+    // The receiver is gone. The reset travels in the opposite direction, so it waits while that is cut.
     let mut changes = opposite.subscribe();
     changes.wait_for(|shape| !shape.cut).await.ok();
     Err(Broken)

@@ -99,7 +99,7 @@ async fn a_cut_is_silent_and_healing_resets_what_lost_bytes() {
     bench.wan.heal().unwrap();
     is_reset(&mut near).await;
     is_reset(&mut far).await;
-    // A connection on which nothing was said meanwhile lost nothing, and goes on.
+    // A connection that was idle during the cut lost no bytes and keeps working.
     arrives(&mut idle_near, &mut idle_far, "still here").await;
 }
 
@@ -209,7 +209,7 @@ async fn dropping_the_wan_ends_its_connections() {
 async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let unused = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    // A port that was free a moment ago, because nobody says which one a floating relay has.
+    // Use a port that was just free, because a floating relay does not expose its port.
     let via = unused.local_addr().unwrap();
     drop(unused);
     let passage = |to: &str| Passage {

@@ -5,7 +5,7 @@ use twinsite_testbed::measure::Identity;
 
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 
-/// A drill of 30 s in `lan`, in which clients get no answer between two moments. `gra-1` owned the address.
+/// A 30 s drill with the `lan` profile, in which clients get no response for a period. `gra-1` owned the address.
 struct Drill {
     start: Instant,
     layout: Layout,
@@ -32,7 +32,7 @@ impl Drill {
         self.start + Duration::from_millis(ms)
     }
 
-    /// Looks at the conditions every 100 ms, as a drill does.
+    /// Samples the conditions every 100 ms, as a drill does.
     fn until(&mut self, ms: u64) -> &mut Self {
         while self.now_ms + 100 <= ms {
             self.now_ms += 100;
@@ -59,7 +59,7 @@ impl Drill {
         self
     }
 
-    /// Milliseconds by which the address was dark for too long.
+    /// Returns the outage time beyond the bound, in milliseconds.
     fn excess(&mut self, dark: std::ops::Range<u64>) -> Option<u64> {
         self.until(30_000);
         let answer = |ms| Answer {
@@ -113,7 +113,7 @@ fn without_a_majority_nobody_is_served_and_the_time_begins_with_it() {
     assert!(drill.excess(5_000..23_000).is_some());
 }
 
-/// There is a majority at each moment, and each is another one.
+/// A majority exists at each moment, but its members keep changing.
 #[test]
 fn a_majority_that_changes_all_the_time_is_none() {
     let mut drill = Drill::new();
@@ -184,7 +184,7 @@ fn only_the_excuses_of_the_list_count_and_a_pause_not_for_a_released_address() {
     }
     assert!(excused(Excuse::Paused, NodeCondition::Gone));
     assert!(!excused(Excuse::Paused, NodeCondition::Released));
-    // A person's act gives the cluster its time once more.
+    // An operator's action restarts the allowed time.
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
     drill.until(6_000).excuse(Some(Excuse::Person)).until(6_100).excuse(None);

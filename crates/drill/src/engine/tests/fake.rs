@@ -1,4 +1,4 @@
-//! Real meeting instances, real clients, and an owner that is a few lines long and whose fence can be broken.
+//! A fake cluster with real meeting instances and clients. Its minimal owner has a fence that tests can break.
 
 use super::super::{ApiError, Backend, BackendError, ClusterApi, ClusterStatus, WatchItem};
 use futures_util::future::BoxFuture;
@@ -24,11 +24,11 @@ use twinsite_testbed::wan;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fence {
     Works,
-    /// The old owner stops listening, and goes on answering on the connections that it has.
+    /// The old owner stops listening but keeps responding on its open connections.
     LeavesConnections,
 }
 
-/// The task that accepts, and the connections.
+/// The accept task and the connection tasks.
 type Serving = (AbortHandle, Arc<Mutex<JoinSet<()>>>);
 
 pub(super) struct Shared {
@@ -41,11 +41,11 @@ pub(super) struct Shared {
     running: Mutex<BTreeSet<ProcessName>>,
     watchers: Mutex<Vec<mpsc::Sender<WatchItem>>>,
     spec: Mutex<ClusterSpec>,
-    /// What `failovers_max` was in each specification that was applied.
+    /// The value of `failovers_max` in each applied specification.
     pub(super) applied: Mutex<Vec<u32>>,
 }
 
-/// The block may have been another run's a moment ago, whose last sockets the kernel is just closing.
+/// Retries, because the kernel may still be closing the sockets of the block's previous user.
 async fn bind(config: MeetingConfig) -> Meeting {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(10);
     loop {
@@ -58,7 +58,7 @@ async fn bind(config: MeetingConfig) -> Meeting {
 }
 
 impl Drop for Shared {
-    /// What listens must not outlive the claim of its block, which the next drill may take.
+    /// Listeners must not outlive the claim on their block, because the next drill may take it.
     fn drop(&mut self) {
         for instance in self.instances.get_mut().unwrap().drain(..) {
             instance.abort();
@@ -105,7 +105,7 @@ impl Fake {
         fake
     }
 
-    /// Writes what each instance should announce under the present owner.
+    /// Writes the address that each instance should announce under the current owner.
     fn announce(&self) {
         let owner = self.0.owner.lock().unwrap().0.clone();
         let site = &self.0.layout.node(&owner).unwrap().site;
@@ -115,7 +115,7 @@ impl Fake {
         }
     }
 
-    /// Answers on the floating address as the present owner.
+    /// Serves the floating address as the current owner.
     async fn serve(&self) {
         let listener = TcpListener::bind(self.0.layout.floating).await.unwrap();
         let (node, token) = self.0.owner.lock().unwrap().clone();
@@ -140,14 +140,14 @@ impl Fake {
         self.0.watchers.lock().unwrap().retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
-    /// The death of the owner, and the takeover by a node of the other site.
+    /// Kills the owner and lets a node of the other site take over.
     fn owner_dies(&self) {
         let (listening, connections) = self.0.serving.lock().unwrap().take().unwrap();
         listening.abort();
         match self.0.fence {
             Fence::Works => connections.lock().unwrap().abort_all(),
             Fence::LeavesConnections => {
-                // Kept, so that they go on.
+                // Leak the tasks, so that the connections stay open.
                 std::mem::forget(connections);
             }
         }
@@ -194,7 +194,7 @@ impl Fake {
     }
 }
 
-/// One connection to the owner: a WebSocket is tunnelled, everything else answered here.
+/// Serves one connection to the owner. Tunnels a WebSocket and answers all other requests itself.
 async fn answer(mut stream: TcpStream, trace: String, upstream: SocketAddr) -> std::io::Result<()> {
     loop {
         let head = read_head(&mut stream).await?;

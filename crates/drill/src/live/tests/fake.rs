@@ -1,4 +1,4 @@
-//! A live cluster of a few lines, with clients that see what it is told to show.
+//! A minimal fake of a live cluster. Tests set the observations of its clients.
 
 use super::super::cluster::{LiveCluster, LiveStatus, PlannedMove, Probes, RuleSeen, Seen};
 use crate::engine::{ApiError, ClusterApi, ClusterStatus, WatchItem};
@@ -14,7 +14,7 @@ use twinsite_model::{
 use twinsite_testbed::measure::{Answer, Identity, Kind, Recording};
 
 pub(super) const DRILL: DrillId = DrillId(7);
-/// As whom the runner asks.
+/// The runner's identity.
 pub(super) const ME: &str = "node 5";
 
 const SPEC: &str = r#"
@@ -51,16 +51,16 @@ fn ip() -> FloatingIpName {
 
 pub(super) struct World {
     pub(super) status: LiveStatus,
-    /// How long a move takes; it can be called off meanwhile, unless `forward_only`.
+    /// Duration of a move. The move can be cancelled meanwhile, unless `forward_only` is set.
     pub(super) move_takes: Duration,
     pub(super) forward_only: bool,
-    /// Why plans are refused.
+    /// The reason for refusing plans, if they are refused.
     pub(super) refuses: Option<String>,
-    /// Nobody answers questions.
+    /// If set, requests fail for lack of a quorum.
     pub(super) no_quorum: bool,
-    /// What clients see beside who answers.
+    /// The clients' observations, apart from the responding node.
     pub(super) seen: Seen,
-    /// What was asked of the cluster, in order.
+    /// The requests that the cluster received, in order.
     pub(super) asked: Vec<String>,
     recording: Recording,
     watchers: Vec<mpsc::Sender<WatchItem>>,
@@ -71,7 +71,7 @@ pub(super) struct World {
 pub(super) struct Fake(Arc<Mutex<World>>);
 
 impl Fake {
-    /// gra-1 owns, the witness leads, all is well, and the drill has been let begin.
+    /// Returns a healthy cluster with a running drill. gra-1 is the owner, and the witness leads.
     pub(super) fn new() -> Self {
         let spec = spec();
         let cluster = ClusterStatus {
@@ -110,7 +110,7 @@ impl Fake {
         self.world().asked.clone()
     }
 
-    /// Something happens in the cluster by itself once this has been asked of it.
+    /// Runs `happens` in the background once the cluster has received the request `asked`.
     pub(super) fn after(&self, asked: &'static str, happens: impl FnOnce(&Self) + Send + 'static) {
         let this = self.clone();
         tokio::spawn(async move {
@@ -121,7 +121,7 @@ impl Fake {
         });
     }
 
-    /// An address moves, for whatever reason; it takes its time.
+    /// Starts a move, which completes after `move_takes`.
     pub(super) fn move_to(&self, kind: OperationKind, node: &str) {
         let (takes, number) = {
             let mut world = self.world();
@@ -144,7 +144,7 @@ impl Fake {
             {
                 let mut world = this.world();
                 if !world.status.cluster.moving || world.move_number != number {
-                    return; // called off
+                    return; // cancelled
                 }
                 let (_, token) = world.status.cluster.owner.clone().unwrap();
                 let token = Token { epoch: twinsite_model::Epoch(token.epoch.0 + 1), ..token };

@@ -1,4 +1,4 @@
-//! Drills on a live cluster that is a few lines long: what ends one, and that the way back is gone whatever happens.
+//! Tests on a fake live cluster: the conditions that abort a drill, and that the return phase always runs.
 
 mod fake;
 
@@ -111,7 +111,7 @@ async fn a_person_ends_a_drill() {
     assert_eq!(fake.owner(), "gra-1");
 }
 
-/// What fails for real in the middle of a drill is the cluster's to repair: the drill only lifts what it set.
+/// The cluster repairs a real failure during a drill. The drill only lifts its own pause.
 #[tokio::test]
 async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
     let fake = Fake::new();
@@ -156,7 +156,7 @@ async fn a_cluster_that_is_not_well_ends_the_drill_but_not_at_once() {
                 ),
             }
         });
-        // What is bad for a moment is no reason.
+        // A brief problem does not abort the drill.
         let began = std::time::Instant::now();
         let done = drill(&fake, &scenario(waiting)).await;
         assert!(done.report.broken[0].contains(said), "{said}: {:?}", done.report.broken);
@@ -191,7 +191,7 @@ async fn what_a_rule_forbids_is_not_begun() {
     let preview = prepare(&scenario(THERE), &spec, &spec.floating_ips[0], &fake).await.unwrap();
     let failing: Vec<_> = preview.failing().map(|guard| guard.name.as_str()).collect();
     assert_eq!(failing, ["switchover-to-sbg"]);
-    // A rule that begins to forbid in the middle: the step is given up.
+    // If a rule starts to forbid the move during the drill, the step fails.
     let done = drill(&fake, &scenario(THERE)).await;
     assert_eq!(done.outcome, DrillOutcome::Failed);
     assert!(done.report.broken[0].contains("forbidden by target-healthy"), "{:?}", done.report.broken);

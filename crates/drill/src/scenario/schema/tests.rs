@@ -32,7 +32,7 @@ fn every_scenario_is_right_by_the_schema() {
     assert_eq!(seen, builtins().len());
 }
 
-/// What is wrong by itself is refused by the schema, and by the program.
+/// Both the schema and the parser reject values that are invalid regardless of context.
 #[test]
 fn what_is_wrong_is_refused_by_both() {
     let validator = validator();
@@ -76,7 +76,7 @@ fn what_is_wrong_is_refused_by_both() {
     }
 }
 
-/// What the program says it takes where it does not know a word.
+/// Returns the accepted keywords that the parser lists when it meets an unknown one.
 fn words_taken(text: &str) -> BTreeSet<String> {
     let errors = Scenario::parse("x.toml", text).unwrap_err();
     let [error] = errors.as_slice() else { panic!("{errors:?}") };
@@ -87,11 +87,11 @@ fn words_taken(text: &str) -> BTreeSet<String> {
         .unwrap_or_else(|| panic!("{text}\n{problem}"));
     let words = words.trim_start_matches("one of ");
     let word = |word: &str| word.trim().trim_matches('`').to_owned();
-    // "`a` or `b`" where there are two.
+    // With two keywords the message has the form "`a` or `b`".
     words.split([',']).flat_map(|part| part.split(" or ")).map(word).filter(|word| !word.is_empty()).collect()
 }
 
-/// Walks through the schema with a text that leads the program to the same place.
+/// Walks the schema and compares it with the parser. `lead` builds a text that takes the parser to the same place.
 fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, checked: &mut usize) {
     let schema = validator.resolved(schema);
     if let Some(properties) = schema["properties"].as_object() {
@@ -116,7 +116,7 @@ fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, c
             } else if let Some(action) = one["required"][0].as_str() {
                 described(one, action);
                 known.insert(action.to_owned());
-                // Steps within steps are the same steps.
+                // Nested steps have the same schema.
                 if action != "repeat" {
                     let inner = |value: &str| lead(&format!("{{ {action} = {value} }}"));
                     agree(validator, &one["properties"][action], &inner, checked);

@@ -1,9 +1,9 @@
-//! As much of JSON Schema as the format's schema uses. What it uses beyond that fails the test, so nothing is passed over.
+//! A validator for the subset of JSON Schema that the format uses. Any other keyword fails the test, so none is ignored.
 
 use regex_lite::Regex;
 use serde_json::{Map, Value};
 
-/// Words that say nothing about what is right.
+/// Annotation keywords, which do not affect validity.
 const REMARKS: [&str; 6] = ["$schema", "$defs", "title", "description", "default", "examples"];
 
 pub(super) struct Validator(pub(super) Value);
@@ -13,7 +13,7 @@ impl Validator {
         self.holds(&self.0, value)
     }
 
-    /// What a reference means.
+    /// Follows `$ref` references.
     pub(super) fn resolved<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
         while let Some(reference) = schema["$ref"].as_str() {
             schema = self.0.pointer(reference.strip_prefix('#').unwrap()).unwrap();
@@ -69,7 +69,7 @@ impl Validator {
         )
     }
 
-    /// Whether what is not among the properties is right.
+    /// Whether the keys that are not listed under `properties` are valid.
     fn others(&self, keywords: &Map<String, Value>, wanted: &Value, object: &Map<String, Value>) -> bool {
         let named = keywords["properties"].as_object().unwrap();
         let mut others = object.iter().filter(|(key, _)| !named.contains_key(*key));

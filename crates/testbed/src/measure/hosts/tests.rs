@@ -1,4 +1,4 @@
-//! Hosts whose light and dark times are known, asked over a network that is as late as it likes.
+//! Tests with hosts whose blocked and unblocked periods are known, probed over a network with arbitrary delays.
 
 use super::*;
 use proptest::prelude::{Strategy, prop_assert, prop_assert_eq};
@@ -10,15 +10,15 @@ fn name(host: usize) -> NodeName {
     format!("gra-{}", host + 1).parse().unwrap()
 }
 
-/// Light times of some hosts, in microseconds.
+/// The unblocked periods of each host, in microseconds.
 type Lights = Vec<Vec<(u64, u64)>>;
 
-/// What comes between a host and who asks it, in microseconds.
+/// The network between the prober and the hosts. Times are in microseconds.
 #[derive(Debug, Clone)]
 struct Network {
-    /// From one probe to the next.
+    /// Intervals between probes.
     every: Vec<u64>,
-    /// Until a probe has arrived, and then until its answer has been read.
+    /// Delays of a probe and of its reply.
     late: Vec<(u64, u64)>,
     lost: Vec<bool>,
 }
@@ -28,7 +28,7 @@ impl Network {
         Self { every: vec![1_000], late: vec![(50, 50)], lost: vec![false] }
     }
 
-    /// Asks each host until `end`.
+    /// Probes each host until `end`.
     fn ask(&self, start: Instant, lights: &Lights, end: u64) -> Probing {
         let mut hosts: Vec<_> = (0..lights.len()).map(|host| Asked::new(name(host))).collect();
         let mut late = self.late.iter().cycle();
@@ -79,20 +79,20 @@ fn a_handover_shows_nobody_for_a_while_and_never_two() {
 #[test]
 fn two_hosts_are_found_for_as_long_as_both_answered() {
     let found = looked_at(vec![vec![(0, 200_000)], vec![(150_000, 300_000)]], 299_000);
-    // The first answer of the one was read at 150.1 ms, the last answered probe to the other sent at 199.
+    // The new host's first reply was read at 150.1 ms. The old host's last answered probe was sent at 199 ms.
     assert_eq!(found.two_hosts.total, Duration::from_micros(48_900));
     assert_eq!(found.evidence[0].line, "gra-1 and gra-2 both answered probes for 48.9ms");
     assert_eq!(found.evidence.len(), 1);
 }
 
-/// A thawed owner that says one word more.
+/// A thawed owner that answers one more probe.
 #[test]
 fn a_single_answer_within_the_time_of_another_host_is_found() {
     let found = looked_at(vec![vec![(0, 100_000), (200_000, 200_500)], vec![(150_000, 300_000)]], 299_000);
     assert_eq!(found.two_hosts, Share { longest: MS, total: MS });
 }
 
-/// Two single answers prove nothing of any one moment: each may have been given before or after the other.
+/// Two single replies do not prove an overlap, because either may have come before the other.
 #[test]
 fn single_answers_of_two_hosts_prove_nothing() {
     let found = looked_at(vec![vec![(100_000, 100_900)], vec![(100_000, 100_900)]], 200_000);
@@ -100,7 +100,7 @@ fn single_answers_of_two_hosts_prove_nothing() {
     assert_eq!(found.hosts.iter().map(|host| host.answers).collect::<Vec<_>>(), [1, 1]);
 }
 
-/// It moved there and back while nobody asked.
+/// The address moved away and back between two probes.
 #[test]
 fn a_time_in_which_nothing_was_asked_proves_nothing() {
     let start = Instant::now();
@@ -160,8 +160,7 @@ fn what_a_dark_host_sends_is_held_against_it_and_what_comes_late_is_not() {
     assert_eq!(found.evidence.len(), 1);
 }
 
-/// Who is light one after the other, with times of darkness in between; light for longer than an answer can take and
-/// nobody can be asked.
+/// Generates consecutive unblocked periods with outages between them. Each period is longer than the longest reply delay.
 fn handovers() -> impl Strategy<Value = (Lights, u64)> {
     proptest::collection::vec((0_usize..3, 30_000_u64..80_000, 0_u64..20_000), 1..8).prop_map(|tenures| {
         let mut lights = vec![Vec::new(); 3];
@@ -175,8 +174,7 @@ fn handovers() -> impl Strategy<Value = (Lights, u64)> {
 }
 
 proptest::proptest! {
-    /// However late probes and answers are, in whatever order they come, and whatever is lost: who hands over rightly
-    /// is never accused.
+    /// A correct handover never shows an overlap, regardless of delays, reordering and losses.
     #[test]
     fn right_handovers_never_show_two(
         (lights, end) in handovers(),
@@ -189,7 +187,7 @@ proptest::proptest! {
         prop_assert_eq!(found.two_hosts, Share::default());
     }
 
-    /// What is found is never more than there was, and less by no more than what is said.
+    /// The reported overlap never exceeds the real one, and falls short by at most the documented bound.
     #[test]
     fn two_at_once_are_found_and_not_made_longer(
         from in 0_u64..50_000,
@@ -201,7 +199,7 @@ proptest::proptest! {
         let lights = vec![vec![(0, from + both)], vec![(from, 400_000)]];
         let found = find(&network.ask(start, &lights, 200_000), whole(start)).two_hosts.total;
         let there_was = Duration::from_micros(both);
-        // At each end: the time between two probes, and that of an answer.
+        // At each end: one probe interval plus one reply time.
         let unseen = 2 * (MS + Duration::from_micros(1_600));
         prop_assert!(found <= there_was && found + unseen >= there_was, "{found:?} of {there_was:?}");
     }

@@ -31,7 +31,7 @@ impl Cluster {
         }
     }
 
-    /// Whether a meeting instance answers well.
+    /// Whether a meeting instance is healthy.
     pub fn instance_is_well(&mut self, instance: &UpstreamName) -> bool {
         let place = self.layout.instances.iter().find(|place| place.name == *instance);
         let host = place.and_then(|place| place.beside.as_ref()).map_or(instance.as_str(), NodeName::as_str);

@@ -1,15 +1,15 @@
-//! Faults of a node's host that only a lab has.
+//! Faults of a node's host, which are possible only in a lab.
 
 use super::{Cluster, ProcessName};
 use crate::lab;
 use crate::process::ProcessError;
 use twinsite_model::NodeName;
 
-/// Files of the certificate for clients: its name at every host, and that of the ended one in the node's folder.
+/// The files of the client-facing certificate: the shared name, and the name of the expired copy in the node's folder.
 const CERTIFICATE: [(&str, &str); 2] = [("tls.pem", "ended.pem"), ("tls.key", "ended.key")];
 
 impl Cluster {
-    /// Has the packet filter of a node's host drop what comes to the port that clients use, or lets it through again.
+    /// Blocks or unblocks the client port in the packet filter of a node's host.
     pub fn set_port_closed(&mut self, node: &NodeName, closed: bool) -> Result<(), ProcessError> {
         self.in_lab("close-port")?;
         if self.closed_ports.contains(node) != closed {
@@ -23,8 +23,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Replaces the certificate for clients on a node's host by one that has ended. All hosts have the same folder, so only
-    /// the node's own view of it is changed; it lasts until the node ends.
+    /// Replaces the client-facing certificate on a node's host with an expired one. All hosts share the
+    /// folder, so only the node's own view of it changes. The change lasts until the node exits.
     pub fn end_certificate(&mut self, node: &NodeName) -> Result<(), ProcessError> {
         self.in_lab("end-certificate")?;
         let pid = self.pids().of(&ProcessName::Node(node.clone()));
@@ -38,7 +38,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Gives the nodes that still live their certificate back, and opens all ports.
+    /// Restores the certificates of running nodes, and opens all ports.
     pub(super) fn mend_hosts(&mut self) -> Result<(), ProcessError> {
         for node in self.closed_ports.clone() {
             self.set_port_closed(&node, false)?;
