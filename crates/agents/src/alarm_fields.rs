@@ -1,4 +1,4 @@
-//! The fields that an alarm has in the log.
+//! Structured log fields for alarms.
 
 use twinsite_controller::{Alarm, Drift, Obstacle};
 use twinsite_model::{FloatingIpName, NodeId};
@@ -8,14 +8,14 @@ use twinsite_model::{FloatingIpName, NodeId};
 pub(crate) struct AlarmFields<'a> {
     /// The floating IP.
     pub(crate) ip: Option<&'a str>,
-    /// The node, or the nodes that are missing.
+    /// The affected node, or the list of missing nodes.
     pub(crate) node: Option<String>,
-    /// More of it, in words.
+    /// Further details as free text.
     pub(crate) detail: Option<String>,
 }
 
 impl<'a> AlarmFields<'a> {
-    /// The fields of this alarm.
+    /// Builds the log fields for an alarm.
     pub(crate) fn of(alarm: &'a Alarm) -> Self {
         match alarm {
             Alarm::RedundancyLost { missing, tolerated } => {
@@ -78,7 +78,7 @@ impl<'a> AlarmFields<'a> {
     }
 }
 
-/// Why no node is given the address.
+/// Describes why the address is not assigned to any node.
 fn cause(obstacle: Obstacle) -> String {
     match obstacle {
         Obstacle::Paused => "automatic moves are paused".to_owned(),

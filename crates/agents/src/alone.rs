@@ -1,4 +1,4 @@
-//! A cluster of one node that leads, for tests of what runs beside the consensus.
+//! Single-node cluster for testing the tasks that run on top of Raft.
 
 use crate::peers::{Heard, Noted, Peers};
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use twinsite_model::{
     Proposal, Refusal, Step, StepResult, Timing, WallTime,
 };
 
-/// Within which everything comes true, or never.
+/// Timeout for every wait in these tests.
 pub(crate) const WITHIN: Duration = Duration::from_secs(10);
 
 pub(crate) type Raft = Consensus<TokioRuntime>;
 
-/// There is no other node.
+/// Peer client of a cluster without other nodes.
 #[derive(Clone)]
 pub(crate) struct Nobody;
 
@@ -58,7 +58,7 @@ impl Peers for Nobody {
     }
 }
 
-/// The node, with the example's specification.
+/// A single node that is the leader and uses the example specification.
 pub(crate) struct Lead {
     pub(crate) raft: Raft,
     pub(crate) spec: ClusterSpec,
@@ -66,7 +66,7 @@ pub(crate) struct Lead {
 }
 
 impl Lead {
-    /// It leads, and nothing is agreed yet.
+    /// Starts the node and waits until it is the leader. No command is committed yet.
     pub(crate) async fn start(incarnation: Incarnation, change: impl FnOnce(&mut ClusterSpec)) -> Self {
         let text = include_str!("../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
@@ -83,13 +83,13 @@ impl Lead {
         Self { raft, spec, incarnation }
     }
 
-    /// The specification and this life are agreed on.
+    /// Commits the specification and this node's incarnation.
     pub(crate) async fn agree_on_spec(&self) {
         self.agree(Command::ApplySpec { spec: Arc::new(self.spec.clone()) }).await;
         self.lives(self.spec.nodes[0].id).await;
     }
 
-    /// A node lives this life.
+    /// Commits the test's incarnation for `node`.
     pub(crate) async fn lives(&self, node: NodeId) {
         self.agree(Command::RecordLife {
             node,
@@ -100,12 +100,12 @@ impl Lead {
         .await;
     }
 
-    /// The first address.
+    /// Returns the name of the first floating IP.
     pub(crate) fn ip(&self) -> FloatingIpName {
         self.spec.floating_ips[0].name.clone()
     }
 
-    /// Brings a move of the address to its end: whatever of it is not done yet; what is done is refused.
+    /// Completes a move by proposing all of its final steps. Steps that are already done are rejected, which is harmless.
     pub(crate) async fn finish(&self, operation: OperationId) {
         let ip = self.ip();
         for step in [Step::Observe, Step::Announce, Step::Verify] {

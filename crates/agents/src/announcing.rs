@@ -1,5 +1,5 @@
-//! Keeps the `announcedIp` of this site's meeting instances right, from what is observed and never from what is
-//! intended.
+//! Keeps the `announcedIp` of this site's meeting instances up to date. The value follows the observed
+//! location of an address, never the intended one.
 
 use crate::appoint::AllHands;
 use crate::errands::Errands;
@@ -20,54 +20,54 @@ use twinsite_model::{
     ClusterName, ClusterSpec, Fault, Faults, FloatingIpName, NodeId, SiteName, State, Token, UpstreamName,
 };
 
-/// How often what is announced is compared with what should be, if nothing happens.
+/// Interval between comparisons of the announced and the desired address when no event triggers one.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
-/// The way to the meeting instances of this node's site.
+/// Client for the meeting instances of this node's site.
 pub trait Instances: Send + 'static {
-    /// Compares what each of them is told with what it should be, and writes what differs. `None`: it is over with this
-    /// process.
+    /// Compares each instance's announcement with `wanted` and writes the differences. Returns `None` if the
+    /// process is shutting down.
     fn deliver(&mut self, wanted: Announcement) -> impl Future<Output = Option<Vec<Reconciled>>> + Send;
 
-    /// What they announce has changed, by whichever node of the site: it is worth reading back at once.
+    /// Requests an immediate read-back, because this node or another node of the site has changed the announcement.
     fn read_soon(&self);
 }
 
-/// What floating IPs answer to whoever asks from outside.
+/// Probes of the floating IPs from outside.
 pub trait Outside: Send + 'static {
-    /// What each answered last, as it counts for this cluster.
+    /// Returns the latest probe result of each address, interpreted for this cluster.
     fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView>;
 
-    /// Ends when one answers otherwise.
+    /// Completes when a probe result changes.
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
 }
 
-/// The delivery of announced addresses.
+/// Task that delivers the announced address to the meeting instances.
 pub struct Announcing<M: Machine, I: Instances, O: Outside> {
     /// This node.
     pub me: NodeId,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
-    /// What is known of a quorum.
+    /// Time of the last known quorum.
     pub quorum: QuorumWatch,
-    /// What this node holds itself.
+    /// Drivers of the floating IPs that this node may hold.
     pub hands: AllHands,
-    /// Where providers route what they route, as this node sees it.
+    /// Provider routing as observed by this node.
     pub errands: Errands,
-    /// The same as the leader tells it, for where this node sees nothing.
+    /// Provider routing as reported by the leader. Used when this node has no observation of its own.
     pub routes: Routes,
-    /// To whom it is delivered.
+    /// The instances that receive the announcement.
     pub instances: I,
-    /// What is seen of the addresses.
+    /// External probes of the addresses.
     pub outside: O,
     /// The token of the last announcement, for reports.
     pub under: Arc<Mutex<Token>>,
-    /// Told when something changed that an announcement may follow from.
+    /// Notified when a change may affect the announcement.
     pub again: Arc<Notify>,
 }
 
 impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
-    /// Delivers until cancelled.
+    /// Delivers announcements until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut told = self.routes.changes();
         let mut failures = BTreeMap::new();
@@ -87,7 +87,8 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
         }
     }
 
-    /// `failures`: the error of each instance that has one. It is logged once, not at every comparison.
+    /// Records and logs the result of a delivery. `failures` holds the current error of each instance, so
+    /// that an error is logged only once.
     fn note(
         &self,
         wanted: &Announcement,
@@ -114,7 +115,7 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
             }
         }
         if changed {
-            tracing::info!(address = %wanted.address, token = %wanted.token, "announcedIp is to be");
+            tracing::info!(address = %wanted.address, token = %wanted.token, "announcing new media address");
             self.instances.read_soon();
         }
     }
@@ -135,18 +136,19 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
     }
 }
 
-/// What this node sees of the addresses.
+/// This node's observations of the floating IPs.
 struct Sight<H, R> {
-    /// The token under which it answers for an address itself.
+    /// Returns the token under which this node serves an address.
     held: H,
     outside: BTreeMap<FloatingIpName, OutsideView>,
-    /// The node to which its provider routes an address.
+    /// Returns the node to which the provider routes an address.
     routed_to: R,
-    /// Whether no quorum was heard of for a whole lease.
+    /// Whether the last known quorum is more than a lease old.
     cut_off: bool,
 }
 
-/// What the instances of a node's site should announce, by what is observed now. `None`: nothing can be told.
+/// Returns the announcement for the instances of a node's site, based on current observations. Returns `None`
+/// if the observations are inconclusive.
 fn wanted(
     state: &State,
     me: NodeId,
@@ -162,7 +164,8 @@ fn wanted(
     Some(Announcement { address, token: state.session_token() })
 }
 
-/// Where an address is. An answer under an older token than the agreed one is on its way out, and tells nothing.
+/// Returns the observed location of an address. Ignores a response under a token older than the committed
+/// one, because that owner is about to stop.
 fn seen(
     state: &State,
     spec: &ClusterSpec,
@@ -182,15 +185,15 @@ fn seen(
     }
     let nowhere = Seen::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
     if is_routed {
-        // Every candidate has the address, so who holds it, or reaches itself there, says nothing: packets go where
-        // the provider sends them.
+        // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
+        // Packets go where the provider routes them.
         return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node)));
     }
     match ((sight.held)(ip), sight.outside.get(ip)) {
         (Some(token), _) if is_newest(token) => Seen::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => at(is_at(*node)),
-        // Whoever holds it renews through a quorum. Nobody answers here, and no quorum was heard of for a whole lease:
-        // this site is cut off, and whether or not another one holds it by now, this one does not.
+        // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
+        // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
         (None, Some(OutsideView::Silent { .. })) if sight.cut_off => Seen::Elsewhere,
         _ => nowhere,
     }
@@ -205,7 +208,7 @@ mod tests {
     use twinsite_model::state::FloatingIpState;
     use twinsite_model::{Epoch, Incarnation, WallTime};
 
-    /// Two addresses, `public` and `second`, which sites announce where they are.
+    /// Returns a specification with two addresses, `public` and `second`. Each site announces the address that it holds.
     fn spec() -> ClusterSpec {
         let text = include_str!("../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
@@ -248,7 +251,7 @@ mod tests {
         OutsideView::Silent { port: None, detail: String::new() }
     }
 
-    /// A node here and one at another site.
+    /// Returns a local node and a node at another site.
     fn here_and_far(spec: &ClusterSpec) -> (NodeId, NodeId) {
         let here = &spec.nodes[0];
         let may = |far: &&twinsite_model::spec::NodeSpec| far.site != here.site && far.kind.may_own();
@@ -287,7 +290,7 @@ mod tests {
         assert_eq!(at(elsewhere, None, Some(silent()), false), Seen::Nowhere { expected_here: false });
     }
 
-    /// The owner may hold it long before its provider routes it there.
+    /// The owner may hold the address long before the provider routes it there.
     #[test]
     fn a_routed_address_is_where_its_provider_says() {
         let mut spec = spec();
@@ -307,7 +310,7 @@ mod tests {
         assert_eq!(of(None), Seen::Nowhere { expected_here: true });
     }
 
-    /// The tokens of two addresses cannot be compared: one that moved seldom must not wait for one that moved often.
+    /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for one that moved often.
     #[test]
     fn the_announcement_of_one_address_is_newer_than_that_of_another_before_it() {
         let spec = spec();

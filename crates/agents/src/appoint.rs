@@ -1,4 +1,4 @@
-//! Appoints a holder for each floating IP that this node may own, and withdraws it when it may not any more.
+//! Starts a lease task for each floating IP that this node may own, and withdraws its driver when the node no longer may.
 
 use crate::brain::Brain;
 use crate::hands::{FloatingHands, ServedPorts, Tools};
@@ -15,60 +15,61 @@ use twinsite_consensus::Consensus;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, Incarnation, InterfaceName, NodeId};
 
-/// The hands for all floating IPs that this node may hold. Clones share them.
+/// Driver handles of all floating IPs that this node may hold. Clones share the map.
 #[derive(Clone, Default)]
 pub struct AllHands(Arc<Mutex<BTreeMap<FloatingIpName, Arc<FloatingHands>>>>);
 
 impl AllHands {
-    /// As they are now.
+    /// Locks and returns the current map.
     pub fn now(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, Arc<FloatingHands>>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Those for one address.
+    /// Returns the handle for one address.
     pub fn of(&self, ip: &FloatingIpName) -> Option<Arc<FloatingHands>> {
         self.now().get(ip).cloned()
     }
 }
 
-/// What holders need of their node.
+/// Node-wide dependencies of the per-address tasks.
 pub struct Employer<M: Machine, P: Peers> {
     /// This node.
     pub me: NodeId,
-    /// This life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
-    /// This node's own controller, when it leads.
+    /// The local controller, used while this node is the leader.
     pub brain: Brain,
-    /// The way to whoever else leads.
+    /// Peer client, used while another node is the leader.
     pub peers: P,
-    /// What watches over the tasks.
+    /// Supervisor of the tasks.
     pub supervisor: Supervisor,
-    /// The hands, for whoever looks at what they hold.
+    /// Driver handles, shared with the tasks that read which addresses are held.
     pub hands: AllHands,
-    /// Told when something should be reported at once.
+    /// Notified to trigger an immediate report.
     pub report_soon: Arc<Notify>,
 }
 
-/// The holders of floating IPs. Once appointed they stay for this life of the process.
+/// Manages the lease tasks of the floating IPs. A started task runs until this incarnation ends.
 pub(crate) struct Appointments<M: Machine> {
     appointed: BTreeMap<FloatingIpName, Appointment>,
-    /// Their tasks.
+    /// Join handles of the lease tasks.
     holding: Vec<M::JoinHandle<()>>,
-    /// They end where they are when nobody is left to tell them to let go.
+    /// Aborts the lease tasks, without a release, when this supervisor is dropped.
     orphaned: CancellationToken,
     _orphans: DropGuard,
 }
 
-/// The ports of an address. None has to be free for a routed address, which every candidate serves all the time.
+/// Returns the ports of an address. The ports of a routed address need not be free, because every candidate
+/// serves it all the time.
 fn served_ports(ip: &FloatingIpSpec) -> ServedPorts {
     let exclusive = ip.ports.iter().filter(|_| !ip.provider.is_routed());
     let to_be_free = exclusive.map(|port| SocketAddr::new(ip.address, *port)).collect();
     ServedPorts { ports: ip.ports.clone(), to_be_free }
 }
 
-/// Where and how an address is held: what begins anew when the specification changes it.
+/// Settings that define where and how an address is held. Changing one of them restarts the driver.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Place {
     provider: ProviderKind,
@@ -90,16 +91,16 @@ struct Holds {
     hands: Arc<FloatingHands>,
 }
 
-/// The holder of one floating IP, as this node's specification wants it.
+/// Control handle for the lease task of one floating IP.
 struct Appointment {
     charge: watch::Sender<Charge>,
-    /// What it holds, and with what; none while this node shall not hold it.
+    /// Address settings and driver; `None` while this node must not hold the address.
     holds: Option<Holds>,
     stop: CancellationToken,
 }
 
 impl Appointment {
-    /// Lets go, until there are hands again.
+    /// Releases the address until a driver is assigned again.
     fn withdraw(&mut self) {
         if self.holds.take().is_some() {
             self.charge.send_replace(None);
@@ -116,7 +117,7 @@ impl<M: Machine> Default for Appointments<M> {
 }
 
 impl<M: Machine> Appointments<M> {
-    /// One holder for each floating IP that this node may own and has the tools for.
+    /// Ensures one lease task for each floating IP that this node may own and has driver dependencies for.
     pub(crate) fn follow<P: Peers>(
         &mut self,
         spec: &ClusterSpec,
@@ -146,8 +147,8 @@ impl<M: Machine> Appointments<M> {
         }
     }
 
-    /// Has each address served at the ports that the specification names, while it stays where it is. To be called when whoever
-    /// serves there knows of them: a port that speaks TLS must not be taken for another.
+    /// Applies port changes from the specification without moving the address. Call this only after the proxy
+    /// knows the new ports, so that a TLS port is not mistaken for a plain one.
     pub(crate) fn follow_ports(&mut self, spec: &ClusterSpec) {
         for ip in &spec.floating_ips {
             let holds = self.appointed.get_mut(&ip.name).and_then(|agent| agent.holds.as_mut());
@@ -196,7 +197,7 @@ impl<M: Machine> Appointments<M> {
         agent.holds = Some(Holds { place: Place::of(ip), ports: served_ports(ip), hands });
     }
 
-    /// Lets every floating IP go in good order.
+    /// Releases every floating IP gracefully.
     pub(crate) async fn end(mut self) {
         for agent in self.appointed.values() {
             agent.stop.cancel();

@@ -1,7 +1,7 @@
-//! Drives the controller: gives it what this node hears and the clock says, and does what it decides.
+//! Task that runs the controller: feeds it messages and clock ticks, and executes its effects.
 //!
-//! The controller is pure and sits on every node; it acts only while its node leads. Leadership itself is a hint:
-//! what the controller wants takes effect only through the log and through fresh quorum rounds.
+//! The controller is pure and runs on every node, but acts only while its node is the leader. Leadership is
+//! only a hint: decisions take effect through the log and through fresh quorum rounds.
 
 use crate::machine::Machine;
 use crate::notices;
@@ -18,14 +18,14 @@ use twinsite_controller::{
 };
 use twinsite_model::{FloatingIpName, NodeId, Proposal};
 
-/// Inputs of each kind that may wait. Reports and renewals beyond it are refused, and come again.
+/// Capacity of each input queue. Reports and renewals are rejected when it is full, and their senders retry.
 const INPUTS_MAX: usize = 1_024;
-/// Notices that wait for a slow listener.
+/// Number of notices buffered for a slow subscriber.
 const NOTICES_MAX: usize = 64;
-/// The longest wait for this node's own state to catch up with a quorum round.
+/// Timeout for the local state to catch up with a quorum round.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
-/// What others send to the brain.
+/// A message to the controller task.
 enum Message {
     Input(Input),
     Renew(Renewal, oneshot::Sender<RenewalAnswer>),
@@ -33,22 +33,22 @@ enum Message {
     View(Box<dyn FnOnce(&Controller) + Send>),
 }
 
-/// A handle to the brain.
+/// Handle to the controller task.
 #[derive(Clone)]
 pub struct Brain {
-    /// Renewals and releases. They wait for no report and for no person, however many there are.
+    /// Queue for renewals and releases, so that they never wait behind reports or operator requests.
     urgent: mpsc::Sender<Message>,
     messages: mpsc::Sender<Message>,
     notices: broadcast::Sender<Notice>,
 }
 
-/// The brain is busy or gone.
+/// The controller task is overloaded or has stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the controller is busy")]
 pub struct Busy;
 
 impl Brain {
-    /// Starts it.
+    /// Starts the controller task.
     pub fn start<M: Machine>(
         me: NodeId,
         raft: Consensus<M>,
@@ -75,29 +75,30 @@ impl Brain {
         Self { urgent, messages, notices }
     }
 
-    /// What the controller says from now on, while this node leads. Who is slow misses the oldest.
+    /// Subscribes to the notices that the controller emits while this node is the leader. A slow subscriber
+    /// misses the oldest ones.
     pub fn notices(&self) -> broadcast::Receiver<Notice> {
         self.notices.subscribe()
     }
 
-    /// What a node observed.
+    /// Submits a node's report.
     pub fn report(&self, report: NodeReport) -> Result<(), Busy> {
         self.messages.try_send(Message::Input(Input::Report(report))).map_err(|_| Busy)
     }
 
-    /// A holder, or its guardian, has let go for good.
+    /// Submits the final release of a token by an owner or its guardian.
     pub async fn released(&self, release: Release) -> Result<(), Busy> {
         self.urgent.send(Message::Input(Input::Released(release))).await.map_err(|_| Busy)
     }
 
-    /// An owner asks for more time.
+    /// Submits an owner's lease renewal.
     pub async fn renew(&self, renewal: Renewal) -> Result<RenewalAnswer, Busy> {
         let (answer, answered) = oneshot::channel();
         self.urgent.try_send(Message::Renew(renewal, answer)).map_err(|_| Busy)?;
         answered.await.map_err(|_| Busy)
     }
 
-    /// A person asks for something.
+    /// Submits an operator request.
     pub async fn operator(
         &self,
         request: OperatorRequest,
@@ -107,7 +108,8 @@ impl Brain {
         answered.await.map_err(|_| Busy)
     }
 
-    /// The nodes to which providers route addresses, by all who have looked; none while another node leads.
+    /// Returns the node to which each routed address points, according to all reports. Empty while another
+    /// node is the leader.
     pub async fn routes<M: Machine>(
         &self,
         raft: &Consensus<M>,
@@ -120,7 +122,7 @@ impl Brain {
         self.look(move |controller| controller.routes(M::boot_now(), M::wall_now(), &state)).await
     }
 
-    /// Looks at the controller, for `explain` and `plan`.
+    /// Runs a read-only closure on the controller, for `explain` and `plan`.
     pub async fn look<T: Send + 'static>(
         &self,
         look: impl FnOnce(&Controller) -> T + Send + 'static,
@@ -146,7 +148,7 @@ struct Driver<M: Machine> {
     renewals: BTreeMap<CallId, oneshot::Sender<RenewalAnswer>>,
     operators: BTreeMap<CallId, oneshot::Sender<Result<OperatorAnswer, OperatorRefusal>>>,
     calls: u64,
-    /// The term in which this node leads, as far as it knows.
+    /// The term in which this node believes it is the leader.
     term: Option<u64>,
 }
 
@@ -160,7 +162,7 @@ impl<M: Machine> Driver<M> {
     ) {
         let mut status = self.raft.status();
         let (_, mut changes) = self.raft.subscribe();
-        // A receiver has seen what is there when it is made: this node may lead already.
+        // A new receiver treats the current value as seen, and this node may already be the leader.
         self.lead(self.leading(&mut status), &results);
         loop {
             let now = M::boot_now();
@@ -198,8 +200,8 @@ impl<M: Machine> Driver<M> {
         }
     }
 
-    /// The term in which this node leads, if it does. After a forced recovery not before the new generation is agreed
-    /// on: what was decided until then would carry tokens of the old one.
+    /// Returns the term in which this node is the leader, if any. After a forced recovery it returns `None`
+    /// until the new generation is committed, because earlier decisions would carry old tokens.
     fn leading(&self, status: &mut watch::Receiver<RaftStatus>) -> Option<u64> {
         let (leads, term) = {
             let status = status.borrow_and_update();
@@ -218,7 +220,7 @@ impl<M: Machine> Driver<M> {
         }
         self.term = term;
         if let Some(term) = term {
-            tracing::info!(term, "this node leads");
+            tracing::info!(term, "this node became leader");
             self.step(Input::BecameLeader { term }, results);
         }
     }
@@ -278,21 +280,21 @@ impl<M: Machine> Driver<M> {
                 let raft = self.raft.clone();
                 drop(M::spawn(async move {
                     match raft.transfer_leadership(to).await {
-                        Ok(()) => tracing::info!(%to, "leadership handed over"),
-                        Err(error) => tracing::info!(%to, %error, "leadership not handed over"),
+                        Ok(()) => tracing::info!(%to, "leadership transferred"),
+                        Err(error) => tracing::info!(%to, %error, "leadership transfer failed"),
                     }
                 }));
             }
             Effect::Notice(notice) => {
                 notices::log(&notice);
-                // It is an error if nobody listens, and nobody has to.
+                // Sending fails without subscribers, which is fine.
                 drop(self.notices.send(notice));
             }
         }
     }
 
-    /// Proposes the commands of one decision in their order. One task begins all of them: tasks of their own would race to the
-    /// log, and a move could be called off before its fence was complete.
+    /// Proposes the commands of one decision in order, from a single task. Separate tasks would race to the
+    /// log, and a move could be aborted before its fence was complete.
     fn propose(&self, proposals: Vec<(Ticket, u64, Proposal)>, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
         drop(M::spawn(self.supervisor.passing("a proposal", async move {
@@ -313,7 +315,7 @@ impl<M: Machine> Driver<M> {
         })));
     }
 
-    /// A quorum round that begins now, and then the state as of it.
+    /// Starts a new quorum round, then waits until the local state has caught up with it.
     fn start_round(&self, round: RoundId, results: mpsc::Sender<Input>) {
         let raft = self.raft.clone();
         drop(M::spawn(self.supervisor.passing("a quorum round", async move {

@@ -1,14 +1,14 @@
-//! Which connections each floating IP has, known on every node that may hold it next.
+//! Replicates the client connections of each floating IP to every node that may hold it next.
 //!
-//! An owner that dies without a word leaves clients that wait for it. Whoever takes the address over resets their
-//! connections, and for that must know them: so the holder keeps a roll of its connections for each address and token, and
-//! tells the changes to the other nodes as they come, node to node, whatever becomes of Redis or a quorum. Each of them is
-//! told at its own pace, one message at a time, and answers how far it has the roll (`connections/roll.rs`).
+//! When an owner crashes, its clients keep waiting. The next owner resets their connections, so it must know
+//! them. The owner therefore keeps a connection log per address and token, and sends changes directly to its
+//! peers, independently of Redis and the quorum. Each peer is updated at its own pace, one message at a time,
+//! and acknowledges its position in the log (`connections/roll.rs`).
 //!
-//! All connections to a floating IP are kept, not only tunnels: an idle keep-alive connection would find out by itself
-//! with its next request, but a request that waits for its answer (a long poll, a download) would not, and which of them
-//! waits is known only to the request path, which is to do nothing for this. Those that last less than a look at the proxy
-//! are never told.
+//! All connections to a floating IP are tracked, not only tunnels. An idle keep-alive connection would notice
+//! the failure on its next request, but a pending request (a long poll, a download) would not. Only the
+//! request path knows which is which, and it must do no extra work for this. Connections that open and close
+//! between two polls of the proxy are never replicated.
 
 mod roll;
 #[cfg(test)]
@@ -27,52 +27,52 @@ use twinsite_model::{BootTime, FloatingIpName, NodeId, Token};
 
 pub use roll::{PIECE_MAX, Piece};
 
-/// How often the proxy is asked what has changed: so far may the others be behind.
+/// Interval at which the proxy is polled for changes. Peers may lag by this much.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How often a roll that does not change is told, so that what was lost is found.
+/// Interval between messages for an unchanged log, so that a lost replica is detected.
 const SAY_AGAIN: Duration = Duration::from_secs(5);
-/// How soon a node that did not answer is told again.
+/// Retry delay after a peer failed to respond.
 const TRY_AGAIN: Duration = Duration::from_millis(500);
-/// How long one message to one node may take.
+/// Timeout for one message to one peer.
 const TELL_WITHIN: Duration = Duration::from_millis(500);
-/// How long a roll is kept of which nothing is heard any more. Clients of a silent owner have found out by themselves
-/// long before (Socket.IO: within 45 s).
+/// Retention of a log that is no longer updated. Clients of a failed owner time out long before that
+/// (Socket.IO: within 45 s).
 const KEPT: Duration = Duration::from_secs(120);
-/// Rolls of one address that are kept of other nodes: the newest ones. More moves than that within the time that rolls
-/// are kept leave the oldest connections to themselves.
+/// Number of replicas kept per address; the newest tokens win. After more moves within the retention time,
+/// the oldest connections are not reset.
 const TOKENS_MAX: usize = 4;
 
-/// One message about one roll.
+/// One replication message for one connection log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RollCall {
     /// The address.
     pub ip: FloatingIpName,
-    /// The token under which its holder has these connections.
+    /// The token under which the owner accepted these connections.
     pub token: Token,
-    /// What is said.
+    /// The payload.
     pub piece: Piece,
 }
 
-/// Why a message about a roll was not taken.
+/// Reason for rejecting a replication message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RollRefused {
-    /// The token is an older one than those that are kept.
+    /// The token is older than all retained ones.
     #[error("newer tokens are known for this address")]
     Old,
-    /// Another node has spoken of connections under this token.
+    /// Another node has already sent connections under this token.
     #[error("the token is another node's")]
     NotTheHolder,
-    /// It is too long.
+    /// The replica would exceed its size limit.
     #[error(transparent)]
     TooMany(#[from] TooMany),
 }
 
-/// The way to the other nodes for this.
+/// Transport for connection replication.
 pub trait TellRolls: Clone + Send + Sync + 'static {
-    /// Why a call came to nothing.
+    /// Error of a failed call.
     type Error: fmt::Display + Send;
 
-    /// Tells a node, and hears up to which change it has the roll now.
+    /// Sends a message to a peer. Returns the number of the last change that the peer has.
     fn tell(
         &self,
         to: NodeId,
@@ -81,7 +81,7 @@ pub trait TellRolls: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<u64, Self::Error>> + Send;
 }
 
-/// What became of connections to one address under one token since the last look.
+/// Connections opened or closed since the last poll, for one address and token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangedConnections {
     /// The address.
@@ -92,32 +92,32 @@ pub struct ChangedConnections {
     pub connections: Vec<(Connection, bool)>,
 }
 
-/// Where the connections are.
+/// Source of the open connections on this node.
 pub trait OpenConnections: Send + 'static {
-    /// What became of them since the last look.
+    /// Returns the changes since the last poll.
     fn changed(&self) -> Vec<ChangedConnections>;
 
-    /// The addresses that have some, and the token under which they are served now.
+    /// Returns the addresses that have connections, each with its current token.
     fn served(&self) -> Vec<(FloatingIpName, Token)>;
 }
 
-/// Who is to be told of the connections of an address.
+/// Selects the peers that receive the connections of an address.
 pub trait Listeners: Send + 'static {
-    /// The other nodes that may hold it next.
+    /// Returns the other nodes that may hold the address next.
     fn of(&self, ip: &FloatingIpName) -> Vec<NodeId>;
 }
 
 type Key = (FloatingIpName, Token);
 
-/// What is known of connections, on this node and on others. Clones share it.
+/// Connection logs of this node and replicas of its peers' logs. Clones share them.
 #[derive(Clone, Default)]
 pub struct Connections(Arc<Mutex<Known>>);
 
 #[derive(Default)]
 struct Known {
-    /// Of this node.
+    /// This node's logs.
     rolls: BTreeMap<Key, Own>,
-    /// Of other nodes.
+    /// Replicas of other nodes' logs.
     copies: BTreeMap<Key, Theirs>,
 }
 
@@ -128,12 +128,12 @@ struct Own {
     served_at: BootTime,
 }
 
-/// Another node that is told of a roll.
+/// Replication state of one peer for one log.
 #[derive(Default)]
 struct Listener {
     told: Told,
     said_at: BootTime,
-    /// It did not answer, or not what it should.
+    /// The peer did not respond, or responded with an unexpected position.
     silent: bool,
 }
 
@@ -159,7 +159,7 @@ impl Connections {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The connections that were open at an address under older tokens than this one, on any node, as far as is known here.
+    /// Returns all known connections, on any node, that were open at an address under tokens older than `token`.
     pub fn before(&self, ip: &FloatingIpName, token: Token) -> Vec<Connection> {
         let known = self.known();
         let older = (ip.clone(), Token::default())..(ip.clone(), token);
@@ -172,7 +172,7 @@ impl Connections {
         all
     }
 
-    /// Another node tells of its connections. Answers up to which change this node has the roll.
+    /// Applies a peer's replication message. Returns the number of the last change in the replica.
     pub fn receive(&self, from: NodeId, call: RollCall, now: BootTime) -> Result<u64, RollRefused> {
         let mut known = self.known();
         let key = (call.ip, call.token);
@@ -188,7 +188,7 @@ impl Connections {
         Ok(theirs.copy.take(call.piece)?)
     }
 
-    /// Notes what became of connections here.
+    /// Records changes to local connections.
     fn note(&self, changed: ChangedConnections, now: BootTime) {
         let mut known = self.known();
         let own = known.rolls.entry((changed.ip, changed.token)).or_default();
@@ -209,7 +209,7 @@ impl Connections {
         }
     }
 
-    /// Forgets what nobody has spoken of for a long time.
+    /// Drops logs and replicas that are past their retention time.
     fn forget(&self, now: BootTime) {
         let mut known = self.known();
         known.rolls.retain(|_, own| now.since(own.served_at) < KEPT);
@@ -221,7 +221,7 @@ impl Connections {
         metrics::gauge!("twinsite_connections_noted", "of" => "other_nodes").set(theirs as f64);
     }
 
-    /// The addresses of which this node has rolls.
+    /// Returns the addresses for which this node has logs.
     fn addresses(&self) -> Vec<FloatingIpName> {
         let known = self.known();
         let mut all: Vec<_> = known.rolls.keys().map(|(ip, _)| ip.clone()).collect();
@@ -229,8 +229,8 @@ impl Connections {
         all
     }
 
-    /// What is to be said next to a node, of the addresses that it may hold: of the roll that was told least lately, so
-    /// that one that never rests takes nothing from the others.
+    /// Returns the next update for a peer, for one of the addresses that it may hold. Picks the log that was
+    /// sent longest ago, so that a busy one cannot starve the others.
     fn next(&self, to: NodeId, of: &[FloatingIpName], now: BootTime) -> Option<RollCall> {
         let mut known = self.known();
         let rolls = known.rolls.iter_mut().filter(|((ip, _), _)| of.contains(ip));
@@ -243,7 +243,7 @@ impl Connections {
         Some(RollCall { ip: ip.clone(), token: *token, piece: listener.told.next(roll) })
     }
 
-    /// What a node answered; none: nothing.
+    /// Records a peer's response; `has` is `None` if there was none.
     fn answered(&self, by: NodeId, call: &RollCall, has: Option<u64>) {
         let mut known = self.known();
         let own = known.rolls.get_mut(&(call.ip.clone(), call.token));
@@ -259,7 +259,7 @@ impl Connections {
 }
 
 impl Known {
-    /// Makes room for a copy of a roll that was not known, unless it is older than all that there is room for.
+    /// Makes room for a new replica. Fails if all slots are taken by newer tokens.
     fn make_room(&mut self, key: &Key) -> Result<(), RollRefused> {
         let of_ip = |(ip, _): &&Key| *ip == key.0;
         let tokens: Vec<_> = self.copies.keys().filter(of_ip).cloned().collect();
@@ -272,22 +272,22 @@ impl Known {
     }
 }
 
-/// Tells the other nodes of the connections here.
+/// Task that replicates this node's connections to its peers.
 pub struct Spreading<S: OpenConnections, L: Listeners, W: TellRolls> {
-    /// What is known.
+    /// Logs and replicas.
     pub connections: Connections,
-    /// Where they are.
+    /// Source of the local connections.
     pub source: S,
-    /// Who is to be told.
+    /// Selects the receiving peers.
     pub listeners: L,
-    /// The way to them.
+    /// Transport to the peers.
     pub way: W,
 }
 
 impl<S: OpenConnections, L: Listeners, W: TellRolls> Spreading<S, L, W> {
-    /// Looks and tells until cancelled.
+    /// Polls and replicates until cancelled.
     pub async fn run<M: Machine>(self, stop: CancellationToken) {
-        // The nodes that are being told: each slowly or fast, and one message at a time.
+        // Peers with a running sender. Each peer gets one message at a time, at its own pace.
         let busy = Arc::new(Mutex::new(BTreeSet::new()));
         loop {
             let now = M::boot_now();
@@ -325,7 +325,7 @@ impl<S: OpenConnections, L: Listeners, W: TellRolls> Spreading<S, L, W> {
     }
 }
 
-/// Tells a node all that there is to tell now.
+/// Sends all pending updates to one peer.
 async fn tell<M: Machine, W: TellRolls>(
     connections: &Connections,
     way: &W,
@@ -335,7 +335,7 @@ async fn tell<M: Machine, W: TellRolls>(
     while let Some(call) = connections.next(node, ips, M::boot_now()) {
         let has = way.tell(node, call.clone(), TELL_WITHIN).await;
         if let Err(error) = &has {
-            tracing::debug!(%node, %error, "a node was not told of connections");
+            tracing::debug!(%node, %error, "connection replication to a node failed");
         }
         connections.answered(node, &call, has.ok());
     }

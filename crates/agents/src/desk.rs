@@ -1,4 +1,4 @@
-//! What a node answers to its peers, once it is known who asks.
+//! Handles requests from authenticated peers.
 
 use crate::brain::{Brain, Busy};
 use crate::machine::Machine;
@@ -11,18 +11,18 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::{NodeReport, Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
 use twinsite_model::{NodeId, Profile, Timing};
 
-/// How long the leader may take to hear of a release that is passed on. The guardian repeats it.
+/// Timeout for forwarding a release to the leader. The guardian retries it.
 const PASS_ON_WITHIN: Duration = Duration::from_millis(500);
 
-/// The answering side of [`Peers`].
+/// The server side of [`Peers`].
 pub struct Desk<M: Machine, P: Peers> {
     /// This node.
     pub me: NodeId,
-    /// The other nodes.
+    /// Client for the other nodes.
     pub peers: P,
     /// The controller.
     pub brain: Brain,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
 }
 
@@ -33,7 +33,7 @@ impl<M: Machine, P: Peers> Clone for Desk<M, P> {
 }
 
 impl<M: Machine, P: Peers> Desk<M, P> {
-    /// A node gives its observations.
+    /// Handles a node's report.
     pub async fn report(&self, report: NodeReport) -> Result<Heard, Busy> {
         self.brain.report(report)?;
         let leads = self.leads();
@@ -43,7 +43,7 @@ impl<M: Machine, P: Peers> Desk<M, P> {
         Ok(Heard { leads, has_quorum, routes })
     }
 
-    /// An owner asks for more time.
+    /// Handles an owner's lease renewal.
     pub async fn renew(&self, renewal: Renewal) -> RenewalAnswer {
         let busy = RenewalAnswer::Refused { seq: renewal.seq, why: RenewalRefusal::Busy };
         self.brain.renew(renewal).await.unwrap_or(busy)
@@ -54,7 +54,7 @@ impl<M: Machine, P: Peers> Desk<M, P> {
         redis::grant(&self.raft, &self.peers, self.me, node).await
     }
 
-    /// A token has ended.
+    /// Handles the release of a token.
     pub async fn release(&self, release: Release) -> Result<Noted, Busy> {
         self.pass_on(release.clone());
         let current = self.raft.state().owner(&release.ip).map(|owner| owner.token);
@@ -62,7 +62,8 @@ impl<M: Machine, P: Peers> Desk<M, P> {
         Ok(Noted { leads: self.leads(), current })
     }
 
-    /// A guardian knows only the nodes of its file. Its own node, alive again, knows who leads.
+    /// Forwards a release from this node's guardian to the leader. The guardian knows only the nodes in its
+    /// file, but its restarted node knows the leader.
     fn pass_on(&self, release: Release) {
         let leader = self.raft.status().borrow().leader.filter(|leader| *leader != self.me);
         if let Some(leader) = leader

@@ -1,9 +1,9 @@
-//! Looks at the provider of a routed address, and goes on the errands that the leader sends this node on.
+//! Polls the provider of a routed address, and makes the provider calls that the leader assigns to this node.
 //!
-//! An errand is one call. Before it is made, a quorum confirms that the errand still stands: this node may have been
-//! cut off or stood still, and its own copy of the state be old. After [`Errand::within`], counted from before the
-//! question, no call is begun and one that is under way is given up, so that whoever recalls the errand and waits
-//! knows that there is none.
+//! Before each call, a quorum confirms that the call is still wanted. This node may have been partitioned or
+//! stalled, so its state may be stale. [`Errand::within`] counts from before that check. After it, no call
+//! starts and a running one is abandoned. A leader that cancels the call and waits that long therefore knows
+//! that none is in flight.
 
 use crate::machine::Machine;
 use crate::peers::Peers;
@@ -24,39 +24,39 @@ use twinsite_model::{
 #[cfg(test)]
 mod tests;
 
-/// How often a provider is looked at when nothing is expected of it, as a share of the time that a call may take.
+/// Idle polling interval, as a divisor of the provider call timeout.
 const LOOK_SHARE: u32 = 2;
-/// The same while it is expected to change something.
+/// Polling interval while a routing change is expected, as a divisor of the provider call timeout.
 const LOOK_SOON_SHARE: u32 = 8;
 
-/// What this node can say of its errands and of what it saw. Clones share it.
+/// This node's provider call results and routing observations, by address. Clones share them.
 #[derive(Clone, Default)]
 pub struct Errands(Arc<Mutex<BTreeMap<FloatingIpName, Said>>>);
 
-/// What is said of one address.
+/// Provider status of one address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Said {
-    /// What its provider said last, if it answered.
+    /// Routing returned by the last query, if it succeeded.
     pub routing: Option<RoutingView>,
     /// End of the validity of `routing`. A running node has queried the provider again by then; a suspended one has not.
     routing_expires: BootTime,
-    /// The last errand that ended, and how.
+    /// The last finished provider call and its outcome.
     pub errand: Option<(ErrandId, ErrandEnd)>,
-    /// Why the provider did not answer the last question.
+    /// Error of the last routing query.
     unseen: Option<String>,
-    /// Why the last errand came to nothing, until the address is where it should be.
+    /// Error of the last provider call. Cleared once the address is routed to its owner.
     undone: Option<String>,
-    /// What an examination found: why the next errand would come to nothing.
+    /// Findings of the preflight check: reasons why the next call would fail.
     found: Vec<String>,
 }
 
 impl Said {
-    /// A copy without expired routing.
+    /// Returns a copy without expired routing.
     fn at(&self, now: BootTime) -> Self {
         Self { routing: self.routing.clone().filter(|_| now < self.routing_expires), ..self.clone() }
     }
 
-    /// Whether this node could move the address, as far as it knows.
+    /// Returns whether this node expects to be able to move the address.
     pub fn provider(&self) -> ProviderView {
         let why: Vec<_> =
             self.unseen.iter().chain(&self.undone).chain(&self.found).map(String::as_str).collect();
@@ -69,22 +69,22 @@ impl Errands {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is said of an address.
+    /// Returns the status of one address.
     pub fn of<M: Machine>(&self, ip: &FloatingIpName) -> Said {
         self.all().get(ip).map(|said| said.at(M::boot_now())).unwrap_or_default()
     }
 
-    /// What is said of every address that this node has a way to the provider of.
+    /// Returns the status of every address for which this node has a provider client.
     pub fn each<M: Machine>(&self) -> BTreeMap<FloatingIpName, Said> {
         self.all().iter().map(|(ip, said)| (ip.clone(), said.at(M::boot_now()))).collect()
     }
 
-    /// An examination of the way to the provider found this; nothing if it is empty.
+    /// Stores the findings of a preflight check; an empty list means that it passed. Returns whether the status changed.
     pub fn found(&self, ip: &FloatingIpName, findings: Vec<String>) -> bool {
         self.say(ip, |said| said.found = findings)
     }
 
-    /// There is no way to the provider any more. That errands have ended is still known.
+    /// Clears the status of an address whose provider client was removed. Keeps the outcome of the last call.
     pub fn forget(&self, ip: &FloatingIpName) {
         if let Some(said) = self.all().get_mut(ip) {
             *said = Said { errand: said.errand, ..Said::default() };
@@ -100,28 +100,28 @@ impl Errands {
     }
 }
 
-/// Goes on errands for one address, in one life of a node.
+/// Makes the provider calls for one address during one incarnation of a node.
 pub struct Runner<M: Machine, P: Peers> {
     /// The address.
     pub ip: FloatingIpName,
     /// This node.
     pub me: NodeId,
-    /// This life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
-    /// The way to whoever leads.
+    /// Peer client, used to reach the leader.
     pub peers: P,
-    /// The way to the provider.
+    /// Client for the provider's API.
     pub api: Arc<dyn RoutedApi>,
-    /// Where what is to be reported is put down.
+    /// Stores the status for this node's reports.
     pub errands: Errands,
-    /// Told when there is something new to report.
+    /// Notified when the status changes.
     pub changed: Arc<Notify>,
 }
 
 impl<M: Machine, P: Peers> Runner<M, P> {
-    /// Looks and goes until cancelled.
+    /// Polls the provider and makes assigned calls until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
         loop {
@@ -132,7 +132,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
                 self.say(|said| said.errand = Some((errand.id, end)));
                 continue;
             }
-            // Before anything is agreed nothing follows from a look, and how long one may take is not known either.
+            // Without a committed specification, a query has no use and its timeout is unknown.
             let is_agreed = state.spec.is_some();
             let call = timing(&self.raft).provider_call;
             if is_agreed {
@@ -141,7 +141,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
             let awaited = self.is_awaited(&state);
             let again = call / if awaited { LOOK_SOON_SHARE } else { LOOK_SHARE };
             let again = again.max(self.api.pause(awaited));
-            // Only what concerns the errands of this address brings the next look forward.
+            // Only a change that affects the provider calls of this address triggers an early poll.
             let is_as_before =
                 |now: &State| now.spec.is_some() == is_agreed && self.standing(now) == self.standing(&state);
             tokio::select! {
@@ -159,7 +159,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         }
     }
 
-    /// The errand that this life is to go on, and has not gone on yet.
+    /// Returns the call that is assigned to this incarnation and has not been made yet.
     fn sent_on(&self, state: &State) -> Option<Errand> {
         let errand = state.floating_ips.get(&self.ip)?.errand.as_ref()?;
         let mine = (errand.by, errand.incarnation) == (self.me, self.incarnation);
@@ -167,7 +167,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         (mine && !gone).then(|| errand.clone())
     }
 
-    /// How the errands of the address stand.
+    /// Returns the latest call ID, the pending call and the owner of the address.
     fn standing(&self, state: &State) -> (ErrandId, Option<ErrandId>, Option<NodeId>) {
         let entry = state.floating_ips.get(&self.ip);
         let errand = entry.and_then(|entry| entry.errand.as_ref()).map(|errand| errand.id);
@@ -175,7 +175,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         (entry.map_or(ErrandId(0), |entry| entry.errands), errand, owner)
     }
 
-    /// Whether the provider is about to change something, or to be asked to.
+    /// Whether a routing change is in progress or about to be requested.
     fn is_awaited(&self, state: &State) -> bool {
         let Some(entry) = state.floating_ips.get(&self.ip) else { return false };
         let owner = entry.owner.as_ref().map(|owner| owner.node);
@@ -185,7 +185,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
 
     async fn look(&self, state: &State, within: Duration) {
         let (errands, under_way, owner) = self.standing(state);
-        // What is seen during an errand says nothing about what comes of it.
+        // Routing observed during a call does not show the result of that call.
         let after = if under_way.is_some() { ErrandId(errands.0.saturating_sub(1)) } else { errands };
         // Time for this query, the pause, a call and the next query.
         let expires = M::boot_now() + (3 * within + self.api.pause(false).max(within / LOOK_SHARE));
@@ -195,7 +195,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
             Err(_) => Err(format!("the provider did not answer within {} ms", within.as_millis())),
         };
         self.say(|said| {
-            // Said once: the words may change from one time to the next.
+            // Log only the first failure, because the error text may differ each time.
             if let Some(why) = seen.as_ref().err().filter(|_| said.unseen.is_none()) {
                 tracing::warn!(ip = %self.ip, %why, "the provider of a floating IP was not seen");
             }
@@ -209,7 +209,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         });
     }
 
-    /// One call, if the errand still stands.
+    /// Makes one provider call, if it is still wanted.
     async fn go(&self, errand: &Errand) -> ErrandEnd {
         let until = M::boot_now() + errand.within;
         if !Faults::here().has(Fault::ErrandWithoutRecheck) && !self.still_stands(errand, until).await {
@@ -234,7 +234,7 @@ impl<M: Machine, P: Peers> Runner<M, P> {
         }
     }
 
-    /// Whether, through a quorum that is asked now, the errand stands and the owner is whom it is for.
+    /// Checks through a fresh quorum round that the call is not cancelled and that its token is still the owner's.
     async fn still_stands(&self, errand: &Errand, until: BootTime) -> bool {
         let within = until.since(M::boot_now());
         let Some(state) = confirmed(&self.raft, &self.peers, self.me, within).await else { return false };

@@ -1,4 +1,4 @@
-//! Brings a node in line with the replicated state, revision by revision.
+//! Reconciles the running node with the replicated state, revision by revision.
 
 use crate::appoint::{Appointments, Employer};
 use crate::hands::{FloatingHands, Tools};
@@ -16,45 +16,46 @@ use twinsite_controller::election_order;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, Revision, State, Step, Token};
 
-/// What else follows the state on this machine, with what it holds addresses, and how it runs empty.
+/// Callbacks through which the node follows the state, provides driver dependencies and drains addresses.
 pub trait Surroundings: Send + 'static {
-    /// It begins with this state, or begins again: what changed on the way to it cannot be told.
+    /// Starts or restarts from this state. The changes that led to it are unknown.
     fn begin(&mut self, state: &Arc<State>);
 
-    /// One revision has been applied. Comes before what follows from it is done.
+    /// Called for each applied revision, before the node acts on it.
     fn publish(&mut self, change: &Change);
 
-    /// There is another specification.
+    /// Called when the specification has changed.
     fn configure(&mut self, spec: &ClusterSpec);
 
-    /// Something that is no room's has changed: `events`, and what cannot be told. Comes after [`Self::configure`].
+    /// Called for changes that are not limited to rooms. `events` is empty if the changes are unknown. Runs
+    /// after [`Self::configure`].
     fn follow(&mut self, state: &State, events: &[Event]);
 
-    /// With what an address is held. None: this machine cannot.
+    /// Returns the driver dependencies for an address, or `None` if this machine cannot hold it.
     fn tools(&mut self, ip: &FloatingIpSpec) -> Option<Tools>;
 
-    /// Sees to it that what is in flight at an address becomes less, within `limit` if it can. Done when nothing is left.
+    /// Drains the traffic in flight at an address, within `limit` if possible. Completes when none is left.
     fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()>;
 
-    /// The address is served as before.
+    /// Ends a drain and serves the address normally again.
     fn undrain(&mut self, ip: &FloatingIpName);
 }
 
-/// What follows the state on a node.
+/// Task that applies the replicated state to the running node.
 pub struct Follower<M: Machine, P: Peers, S: Surroundings> {
     employer: Employer<M, P>,
-    /// What is known of a quorum.
+    /// Time of the last known quorum.
     quorum: QuorumWatch,
     surroundings: S,
     appointments: Appointments<M>,
-    /// The specification that everything was configured by.
+    /// Revision of the specification that was last applied.
     configured: Option<Revision>,
-    /// Drains under way.
+    /// Running drains.
     draining: BTreeMap<FloatingIpName, (Token, CancellationToken)>,
 }
 
 impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
-    /// Follows nothing yet.
+    /// Creates the task without starting it.
     pub fn new(employer: Employer<M, P>, quorum: QuorumWatch, surroundings: S) -> Self {
         Self {
             employer,
@@ -66,7 +67,7 @@ impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
         }
     }
 
-    /// Follows until cancelled; then lets every floating IP go in good order.
+    /// Applies state changes until cancelled, then releases every floating IP gracefully.
     pub async fn run(mut self, stop: CancellationToken) {
         let raft = self.employer.raft.clone();
         let (state, mut changes) = raft.subscribe();
@@ -104,7 +105,7 @@ impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
         self.bring_in_line(&change.state, Some(&change.events));
     }
 
-    /// `events` is what changed; `None` if it cannot be told.
+    /// Applies a state. `events` lists the changes, or is `None` if they are unknown.
     fn bring_in_line(&mut self, state: &Arc<State>, events: Option<&[Event]>) {
         self.quorum.applied(state);
         if events.is_some_and(|events| events.iter().all(concerns_rooms_only)) {
@@ -124,7 +125,7 @@ impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
         self.follow_drains(state);
     }
 
-    /// A planned move begins with the owner running empty.
+    /// Starts and cancels drains. A planned move begins by draining the owner.
     fn follow_drains(&mut self, state: &State) {
         let me = (self.employer.me, self.employer.incarnation);
         let hands = &self.employer.hands;
@@ -153,8 +154,8 @@ impl<M: Machine, P: Peers, S: Surroundings> Follower<M, P, S> {
     }
 }
 
-/// The token of an address that this life of a node owns and is to run empty: from the first step of draining until the
-/// address is somebody else's, or the move is called off.
+/// Returns the token of an address that this incarnation owns and must drain. Draining lasts from the drain
+/// step until the owner changes or the move is aborted.
 fn drains(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Option<Token> {
     let entry = state.floating_ips.get(ip)?;
     let owner = entry.owner.as_ref().filter(|owner| (owner.node, owner.incarnation) == me)?;
@@ -163,7 +164,7 @@ fn drains(state: &State, ip: &FloatingIpName, me: (NodeId, Incarnation)) -> Opti
     (operation.kind.drains() && began).then_some(owner.token)
 }
 
-/// Says so when nothing of an address is in flight any more.
+/// Waits until the address is drained, then triggers a report.
 async fn drain(
     ip: FloatingIpName,
     token: Token,

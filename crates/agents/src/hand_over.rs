@@ -1,4 +1,4 @@
-//! Hand-overs before a node stops: the leadership and the primary Redis.
+//! Transfers the leadership and the primary Redis before a node stops.
 
 use crate::machine::Machine;
 use crate::quorum::differs;
@@ -11,7 +11,7 @@ use twinsite_model::{NodeId, RedisMode, State};
 /// Time that two Redis servers need to swap roles after the fence. A replica acknowledges at least once a second.
 const ROLE_SWAP: Duration = Duration::from_millis(1_500);
 
-/// A leader that just ended would leave the cluster without one for an election.
+/// Transfers the leadership to another voter, so that the cluster is not leaderless during an election.
 pub async fn hand_leadership_over<M: Machine>(me: NodeId, raft: &Consensus<M>) {
     let status = raft.status().borrow().clone();
     if !status.is_leader {

@@ -1,8 +1,7 @@
-//! What really holds a floating IP here: the guardian is told first, then the provider listens, and the proxy serves
-//! what arrives; letting go runs the other way round.
+//! Driver that holds a floating IP on this node. It first notifies the guardian, then has the provider
+//! listen, and the proxy serves the connections. A release runs in reverse order.
 //!
-//! Everything about one address is done by one task, one thing after the other, so that a late grant can never
-//! overtake a stop.
+//! One task performs all operations on an address in sequence, so that a late grant can never overtake a stop.
 
 use crate::leases::Hands;
 use crate::machine::Machine;
@@ -17,38 +16,39 @@ use twinsite_floating_ip::guardian::{GuardianError, Holding};
 use twinsite_floating_ip::{Observation, Provider, ProviderError, Work};
 use twinsite_model::{BootTime, Fault, Faults, FloatingIpName, InterfaceName, Timing, Token};
 
-/// How soon letting go is tried again when something of the address is still there.
+/// Retry delay after an incomplete release.
 const RELEASE_AGAIN: Duration = Duration::from_millis(20);
 
-/// Whoever ends this process if it hangs while it holds an address.
+/// Client for the guardian, which kills this process if it hangs while holding an address.
 pub trait Guarded: Send + Sync {
-    /// Hears that an address is held until then. What it has not heard of must not be held.
+    /// Registers that an address is held until `until`. An address must not be held without this registration.
     fn holding(&self, holding: Holding, until: BootTime, slack: Duration) -> Result<(), GuardianError>;
 
-    /// Hears that an address was let go.
+    /// Registers that an address was released.
     fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError>;
 }
 
-/// What serves the connections that come in at an address.
+/// Serves the connections that arrive at an address.
 pub trait DataPlane: Send + Sync {
-    /// Closes them all; what has not ended in good order within this time is broken off. Done when no socket is left.
+    /// Closes all connections of an address. Aborts those that do not end gracefully within `within`.
+    /// Completes when no socket is left.
     fn close<'a>(&'a self, ip: &'a FloatingIpName, why: StopReason, within: Duration) -> Work<'a, ()>;
 }
 
-/// With what one address is held.
+/// Dependencies of the driver of one address.
 #[derive(Clone)]
 pub struct Tools {
-    /// How the address itself is held.
+    /// Acquires and releases the address itself.
     pub provider: Arc<dyn Provider>,
-    /// Who serves there.
+    /// Serves the connections to the address.
     pub data_plane: Arc<dyn DataPlane>,
-    /// Who watches.
+    /// Client for the guardian.
     pub guard: Arc<dyn Guarded>,
-    /// The interface that the address is put on, if it is: whoever watches clears it away there.
+    /// Interface that the address is assigned to, if any. The guardian removes it from there.
     pub interface: Option<InterfaceName>,
 }
 
-/// The holder of one address on this node.
+/// Handle to the driver task of one address.
 pub struct FloatingHands {
     orders: Arc<Orders>,
     provider: Arc<dyn Provider>,
@@ -60,14 +60,14 @@ pub struct FloatingHands {
 /// Ports at which an address is served.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ServedPorts {
-    /// All of them.
+    /// All served ports.
     pub ports: Vec<u16>,
     /// Socket addresses that must be free before a guardian reports the address as free.
     pub to_be_free: Vec<SocketAddr>,
 }
 
-/// What is to be done, newest first in importance: of several grants only the last one counts, and a stop makes those
-/// before it void. So nothing piles up, however busy the worker is.
+/// Pending commands for the worker. Only the latest grant is kept, and a stop cancels earlier grants. The
+/// queue therefore stays bounded however busy the worker is.
 #[derive(Default)]
 struct Orders {
     waiting: Mutex<Waiting>,
@@ -77,11 +77,11 @@ struct Orders {
 #[derive(Default)]
 struct Waiting {
     stop: Option<Stop>,
-    /// Other ports to serve at.
+    /// New ports to serve.
     ports: Option<ServedPorts>,
-    /// Given after the stop.
+    /// The latest grant, received after any pending stop.
     hold: Option<(Token, BootTime)>,
-    /// Stops at any price so far: whoever was busy with a grant meanwhile has been overtaken.
+    /// Number of involuntary stops so far. A grant in progress is void if this has increased since it was taken.
     void: u64,
     over: bool,
 }
@@ -155,7 +155,7 @@ impl Orders {
 }
 
 impl FloatingHands {
-    /// Holds nothing yet. `changed` is told whenever what is held may have changed.
+    /// Starts the driver without holding the address. `changed` is notified whenever the held state may have changed.
     pub fn start<M: Machine>(
         ip: FloatingIpName,
         ports: ServedPorts,
@@ -183,27 +183,27 @@ impl FloatingHands {
         Arc::new(Self { orders, provider, drained: Mutex::default(), timing, failed })
     }
 
-    /// Uses other timings from the next grant on.
+    /// Sets the timing, effective from the next grant.
     pub fn set_timing(&self, timing: Timing) {
         self.timing.send_replace(timing);
     }
 
-    /// Serves at other ports from now on. An address that is held stays so, and its other ports are served as before.
+    /// Changes the served ports. A held address stays held, and unchanged ports are not interrupted.
     pub fn serve(&self, ports: ServedPorts) {
         self.orders.serve(ports);
     }
 
-    /// What is really there, read back.
+    /// Reads the actual state back from the provider.
     pub fn observe(&self) -> Observation {
         self.provider.observe()
     }
 
-    /// The token under which everything has been drained.
+    /// Returns the token for which the drain has completed.
     pub fn drained(&self) -> Option<Token> {
         *self.drained.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Notes that everything is drained, or is not any more.
+    /// Marks the drain of a token as complete, or clears the mark.
     pub fn set_drained(&self, token: Option<Token>) {
         *self.drained.lock().unwrap_or_else(PoisonError::into_inner) = token;
     }
@@ -225,7 +225,7 @@ impl Hands for FloatingHands {
         let (done, stopped) = oneshot::channel();
         self.orders.stop(token, why, done);
         if why == StopReason::Involuntary {
-            // Nothing more is said from here on, whatever the worker is busy with.
+            // Stop responding immediately, even if the worker is busy.
             self.provider.end(token);
         }
         if Faults::here().has(Fault::StopNotWaitedFor) {
@@ -233,7 +233,7 @@ impl Hands for FloatingHands {
         }
         Box::pin(async move {
             if stopped.await.is_err() {
-                std::future::pending::<()>().await; // never say that something is gone that may not be
+                std::future::pending::<()>().await; // Never report a release that may not have happened.
             }
         })
     }
@@ -251,7 +251,7 @@ struct Worker {
     changed: Arc<Notify>,
     held: Option<Token>,
     orders: Arc<Orders>,
-    /// Since when a token could not be held though it was granted.
+    /// The granted token that cannot be held, and the time of the first failure.
     failing_since: Option<(Token, BootTime)>,
     failing: watch::Sender<Option<Token>>,
 }
@@ -265,7 +265,7 @@ impl Worker {
                     self.note(M::boot_now(), token, held);
                 }
                 Order::Serve { ports, void } => {
-                    tracing::info!(ip = %self.ip, ports = ?ports.ports, "serving a floating IP at other ports");
+                    tracing::info!(ip = %self.ip, ports = ?ports.ports, "floating IP ports changed");
                     self.tools.provider.set_ports(&ports.ports);
                     self.ports = ports;
                     // Repeats the current hold, as a grant does, so that the guardian learns the ports before they open.
@@ -287,7 +287,8 @@ impl Worker {
         }
     }
 
-    /// The guardian hears of it before anything can answer: a hung holder that nobody watches could answer for ever.
+    /// Holds the address. The guardian is notified first, because an unwatched owner that hangs could keep
+    /// responding indefinitely.
     async fn hold(&mut self, token: Token, until: BootTime, void: u64) -> Result<(), HoldError> {
         let overtaken = || self.orders.waiting().void > void;
         if overtaken() {
@@ -320,9 +321,9 @@ impl Worker {
         self.tools.guard.holding(holding, until, slack)
     }
 
-    /// Granted and not held: the address is dark here, or will be, and nobody else may take it. A moment of that is
-    /// waited out (a guardian that restarts, an earlier holder that is just being ended); then the token is given up
-    /// while there is still something left of the lease.
+    /// Handles the result of a hold. After a failure the address is or will be unreachable, and no other node
+    /// may take it. Brief failures are tolerated, such as a restarting guardian or a previous holder being
+    /// killed. After that the token is given up while part of the lease remains.
     fn note(&mut self, now: BootTime, token: Token, held: Result<(), HoldError>) {
         let Err(error) = held else {
             self.failing_since = None;
@@ -331,7 +332,7 @@ impl Worker {
         let since = match self.failing_since {
             Some((failing, since)) if failing == token => since,
             _ => {
-                // It is tried again at every renewal, many times a second: said once.
+                // Log only once, because every renewal retries, many times a second.
                 tracing::warn!(
                     ip = %self.ip, %token, %error,
                     "cannot hold a floating IP: end whatever else listens there, and it is held at the next try"
@@ -341,7 +342,7 @@ impl Worker {
         };
         self.failing_since = Some((token, since));
         if now.since(since) >= self.timing.borrow().lease / 2 {
-            tracing::error!(ip = %self.ip, %token, %error, "giving a floating IP up that cannot be held here");
+            tracing::error!(ip = %self.ip, %token, %error, "giving up a floating IP that cannot be held");
             self.failing_since = None;
             self.failing.send_replace(Some(token));
         }
@@ -353,28 +354,28 @@ impl Worker {
         self.tools.data_plane.close(&self.ip, why, self.goodbye(M::boot_now(), token)).await;
         tracing::debug!(ip = %self.ip, "connections are closed");
         while let Err(error) = self.tools.provider.release().await {
-            tracing::error!(ip = %self.ip, %token, %error, "letting go again");
+            tracing::error!(ip = %self.ip, %token, %error, "floating IP release failed; retrying");
             M::sleep(RELEASE_AGAIN).await;
         }
         self.held = None;
         if let Err(error) = self.tools.guard.released(&self.ip, token) {
-            // It reads the kernel's own list when this process ends, and says the same.
-            tracing::debug!(%error, "the guardian was not told of a release");
+            // Harmless: the guardian checks the kernel's list when this process exits and reaches the same result.
+            tracing::debug!(%error, "guardian release notification failed");
         }
     }
 
-    /// How long connections may take to end in good order: half of what is left before the guardian would act, so that
-    /// breaking off the others and letting go still fit in.
+    /// Returns the grace period for closing connections. It is half of the time left before the guardian
+    /// would act, which leaves time to abort the rest and release the address.
     fn goodbye(&self, now: BootTime, token: Token) -> Duration {
         let rest = self.tools.provider.until(token).map_or(Duration::ZERO, |until| until.since(now));
         rest.saturating_sub(self.timing.borrow().slack) / 2
     }
 }
 
-/// Why an address that was granted is not held.
+/// Reason why a granted address is not held.
 #[derive(Debug, thiserror::Error)]
 enum HoldError {
-    #[error("no guardian watches: {0}")]
+    #[error("the guardian is unavailable: {0}")]
     Unguarded(#[from] GuardianError),
     #[error(transparent)]
     Provider(#[from] ProviderError),
@@ -392,7 +393,7 @@ mod tests {
         BootTime(Duration::from_millis(millis))
     }
 
-    /// However many grants come while the worker is busy, one waits, and a stop voids it.
+    /// Only the latest grant is queued while the worker is busy, and a stop cancels it.
     #[test]
     fn the_newest_order_counts_and_nothing_piles_up() {
         let orders = Orders::default();

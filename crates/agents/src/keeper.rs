@@ -1,5 +1,5 @@
-//! What the leading node keeps in order beside what the controller decides: the first specification, the generation
-//! after a forced recovery, and the membership.
+//! Leader duties outside the controller: the initial specification, the generation after a forced recovery,
+//! and the Raft membership.
 
 mod membership;
 mod recovery;
@@ -15,35 +15,35 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus, Subscription, SubscriptionEnd};
 use twinsite_model::{ClusterSpec, Command, Event, NodeId, NodeName, Proposal};
 
-/// How often the membership is compared with the specification.
+/// Interval between comparisons of the membership with the specification.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// How soon after an election it is first looked at.
+/// Delay before the first comparison after an election.
 const SOON: Duration = Duration::from_millis(10);
 
-/// What the first start of a cluster, or of a survivor, brings along.
+/// Input for the first start of a cluster, or of the survivor of a forced recovery.
 pub struct Luggage {
-    /// The specification with which a cluster begins.
+    /// The initial specification of the cluster.
     pub spec: ClusterSpec,
-    /// What a forced recovery left.
+    /// The record of a forced recovery, if there was one.
     pub recovery: Option<RecoveryNote>,
 }
 
-/// Keeps a cluster in order while its node leads.
+/// Task that bootstraps the cluster and reconciles the membership while this node is the leader.
 pub struct Keeper<M: Machine> {
     /// This node.
     pub me: NodeId,
-    /// Its name.
+    /// This node's name.
     pub name: NodeName,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
     /// The controller.
     pub brain: Brain,
-    /// What the first start brought along.
+    /// Initial specification and recovery record.
     pub luggage: Luggage,
 }
 
 impl<M: Machine> Keeper<M> {
-    /// Looks after all of it until cancelled.
+    /// Reconciles until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let mut complaints = BTreeSet::new();
         let mut status = self.raft.status();
@@ -51,7 +51,7 @@ impl<M: Machine> Keeper<M> {
         loop {
             let leads = status.borrow_and_update().is_leader;
             if leads && let Err(why) = self.look_after(&mut complaints).await {
-                tracing::debug!(%why, "the cluster could not be brought in order yet");
+                tracing::debug!(%why, "cluster reconciliation failed; retrying");
             }
             tokio::select! {
                 biased;
@@ -63,7 +63,8 @@ impl<M: Machine> Keeper<M> {
         }
     }
 
-    /// Waits until the specification's nodes change. A caller that removes a node waits for the consensus to follow.
+    /// Waits until the nodes in the specification change, because a caller that removes a node waits for the
+    /// Raft membership to follow.
     async fn members_change(&self, changes: &mut Subscription) {
         loop {
             match changes.next().await {
@@ -79,7 +80,7 @@ impl<M: Machine> Keeper<M> {
     }
 
     async fn look_after(&self, complaints: &mut BTreeSet<NodeId>) -> Result<(), String> {
-        // A new leader first applies everything that was ever agreed.
+        // A new leader first applies all committed entries.
         let index = self.raft.read_index().await.map_err(|error| error.to_string())?;
         self.raft.wait_applied(index, COMPARE_EVERY).await.map_err(|error| error.to_string())?;
         let state = self.raft.state();
@@ -109,13 +110,13 @@ impl<M: Machine> Keeper<M> {
     }
 }
 
-/// Whether the members may have to follow.
+/// Whether an event may require a membership change.
 fn names_nodes(event: &Event) -> bool {
     matches!(event, Event::SpecApplied | Event::NodePut(_) | Event::NodeRetired(_))
 }
 
 async fn leadership_changes(status: &mut watch::Receiver<RaftStatus>, leads: bool) {
     if status.wait_for(|status| status.is_leader != leads).await.is_err() {
-        std::future::pending::<()>().await; // the consensus has ended, and so will this task
+        std::future::pending::<()>().await; // Raft has stopped, and this task will be cancelled.
     }
 }

@@ -1,5 +1,5 @@
-//! The owner's side, for one floating IP: asks the leader for time, acts while there is some, lets go when there is
-//! none. What to do is decided by the pure [`Holder`]; here is only the doing.
+//! Lease task of one floating IP. It renews the lease with the leader, holds the address while the lease is
+//! valid, and releases it on expiry. The pure [`Holder`] makes the decisions; this module executes them.
 
 use crate::brain::Brain;
 use crate::machine::Machine;
@@ -17,50 +17,52 @@ use twinsite_model::{BootTime, FloatingIpName, Incarnation, NodeId, Timing, Toke
 #[cfg(test)]
 mod tests;
 
-/// Results that may wait for the holder.
+/// Capacity of the lease client's input queue.
 const INPUTS_MAX: usize = 256;
 
-/// What really holds the address: provider, guardian, proxy.
+/// Driver that holds an address, using the provider, the guardian and the proxy.
 pub trait Hands: Send + Sync + 'static {
-    /// Answer for the address under this token, until then at most. Called again with every grant.
+    /// Serves the address under this token, no longer than `until`. Called again for every grant.
     fn hold(&self, token: Token, until: BootTime);
-    /// Stop, in whatever time the reason allows. Done when every socket of the token is closed and read back absent.
+    /// Stops serving, as quickly as the reason requires. Completes when every socket of the token is closed
+    /// and verified to be gone.
     fn stop(&self, token: Token, why: StopReason) -> BoxFuture<'static, ()>;
-    /// The last token that was granted and cannot be held.
+    /// Watches the last granted token that could not be held.
     fn failed(&self) -> watch::Receiver<Option<Token>>;
 }
 
-/// With what an agent holds its address; with nothing while this node shall not hold it.
+/// The driver to use; `None` while this node must not hold the address.
 pub type Charge = Option<Arc<dyn Hands>>;
 
-/// What the holder needs to know of its node.
+/// Identifies a lease: the address, the node and its incarnation.
 #[derive(Clone)]
 pub struct Identity {
     /// The address.
     pub ip: FloatingIpName,
     /// This node.
     pub node: NodeId,
-    /// This life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
 }
 
-/// Runs one address's holder until the node is told to stop and everything is let go. One for each name and life, even
-/// when the address is taken away and comes back: what this life has given up it must never ask for again.
+/// Runs the lease client of one address until the node stops and the address is released. There is one task
+/// per name and incarnation, even if the address is removed and added again. An incarnation must never renew
+/// a token that it has given up.
 pub struct Agent<M: Machine, P: Peers> {
     identity: Identity,
     raft: Consensus<M>,
     brain: Brain,
     peers: P,
     charge: watch::Receiver<Charge>,
-    /// What the holder works with now. It follows `charge` as soon as nothing is left under the old one.
+    /// The current driver. It is replaced by `charge` once the old driver has released everything.
     hands: Charge,
-    /// Where it is said that they cannot hold.
+    /// Watches the tokens that the current driver could not hold.
     failed: Option<watch::Receiver<Option<Token>>>,
     timing: Timing,
 }
 
 impl<M: Machine, P: Peers> Agent<M, P> {
-    /// An agent that holds nothing yet.
+    /// Creates a task that does not hold the address yet.
     pub fn new(
         identity: Identity,
         raft: Consensus<M>,
@@ -72,7 +74,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
         Self { identity, raft, brain, peers, charge, hands: None, failed: None, timing }
     }
 
-    /// Runs until `stop`, then lets go in good order.
+    /// Runs until `stop`, then releases the address gracefully.
     pub async fn run(mut self, stop: CancellationToken) {
         let Identity { ip, node, incarnation } = self.identity.clone();
         let mut holder = Holder::new(ip.clone(), node, incarnation, self.timing);
@@ -139,7 +141,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
             }
             stopping = self.step(&mut holder, input, &results).or(stopping);
             if changing || self.hands.is_none() {
-                // Whatever is given to this node meanwhile, it cannot take.
+                // Without a usable driver, any token assigned meanwhile must be given up.
                 stopping = self.step(&mut holder, HolderInput::LetGo, &results).or(stopping);
             }
             if changing && stopping.is_none() {
@@ -157,8 +159,8 @@ impl<M: Machine, P: Peers> Agent<M, P> {
         self.failed = self.hands.as_ref().map(|hands| hands.failed());
     }
 
-    /// Whether the cluster has given the address to somebody else, or had its time to. Until then the holder repeats
-    /// that it has let go.
+    /// Whether the cluster has reassigned the address, or has had enough time to. Until then the lease client
+    /// repeats its release.
     fn is_known_to_have_let_go(&self, shutdown_at: BootTime) -> bool {
         let state = self.raft.state();
         let owns = state.owner(&self.identity.ip).is_some_and(|owner| {
@@ -177,7 +179,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
         }
     }
 
-    /// Does what the holder wants; says which letting go it began, if any.
+    /// Steps the lease client and executes its actions. Returns the number of the stop that it started, if any.
     fn step(
         &self,
         holder: &mut Holder,
@@ -195,8 +197,8 @@ impl<M: Machine, P: Peers> Agent<M, P> {
                 }
                 HolderOutput::Stop { token, number, why } => {
                     stop = Some(number);
-                    tracing::info!(ip = %self.identity.ip, %token, ?why, "letting a floating IP go");
-                    // Without hands nothing was held, and everything that hands before them held was read back absent.
+                    tracing::info!(ip = %self.identity.ip, %token, ?why, "releasing a floating IP");
+                    // Without a driver the address was not held, and earlier drivers have verified their release.
                     let stopped = self.hands.as_ref().map(|hands| hands.stop(token, why));
                     let results = results.clone();
                     drop(M::spawn(async move {
@@ -212,7 +214,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
         stop
     }
 
-    /// Asks whoever leads. An answer that is late is worth nothing: the next renewal is on its way.
+    /// Sends a renewal to the leader. A late response is dropped, because the next renewal is already in flight.
     fn renew(&self, renewal: Renewal, results: mpsc::Sender<HolderInput>) {
         let (brain, peers) = (self.brain.clone(), self.peers.clone());
         let leader = self.leader();
@@ -228,7 +230,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
                 Some(leader) => match peers.renew(leader, renewal, within).await {
                     Ok(answer) => answer,
                     Err(error) => {
-                        tracing::debug!(%error, "a renewal was not answered");
+                        tracing::debug!(%error, "lease renewal failed");
                         return;
                     }
                 },
@@ -237,7 +239,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
                 RenewalAnswer::Granted { lease, .. } => HolderInput::Granted { token, seq, lease },
                 RenewalAnswer::Refused { why, .. } => {
                     if why != RenewalRefusal::NotLeader {
-                        tracing::debug!(%token, %why, "a renewal was refused");
+                        tracing::debug!(%token, %why, "lease renewal rejected");
                     }
                     HolderInput::Refused { token, seq, why }
                 }
@@ -246,7 +248,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
         }));
     }
 
-    /// Tells the leader that a token has ended; the holder repeats it until the state shows another owner.
+    /// Sends a release to the leader. The lease client repeats it until the state shows another owner.
     fn release(&self, release: Release) {
         let (brain, peers) = (self.brain.clone(), self.peers.clone());
         let (me, leader, within) = (self.identity.node, self.leader(), self.timing.lease);
@@ -255,7 +257,7 @@ impl<M: Machine, P: Peers> Agent<M, P> {
                 Some(leader) if leader == me => drop(brain.released(release).await),
                 Some(leader) => {
                     if let Err(error) = peers.release(leader, &release, within).await {
-                        tracing::debug!(%error, "a release was not taken");
+                        tracing::debug!(%error, "release notice failed");
                     }
                 }
                 None => {}
@@ -268,12 +270,12 @@ impl<M: Machine, P: Peers> Agent<M, P> {
     }
 }
 
-/// The next token that was granted and cannot be held.
+/// Waits for the next granted token that cannot be held.
 async fn cannot_hold(failed: &mut Option<watch::Receiver<Option<Token>>>) -> Token {
     let Some(failed) = failed else { return std::future::pending().await };
     loop {
         if failed.changed().await.is_err() {
-            std::future::pending::<()>().await; // its worker has ended, and so will the node
+            std::future::pending::<()>().await; // The driver task has ended, and the node will stop.
         }
         if let Some(token) = *failed.borrow_and_update() {
             return token;

@@ -1,10 +1,10 @@
-//! What a node does around the consensus: it drives the controller, holds leases, reports, and keeps the membership in
-//! order. Nothing here opens a socket or a file or reads a clock: runtime and clocks are [`Machine`], the other nodes
-//! [`Peers`], what holds an address [`Tools`], what is seen [`Observations`]. So the same code runs in the simulation.
-//! See `OVERVIEW.md`.
+//! The tasks that a node runs on top of Raft: controller, leases, reports and membership. This crate opens no
+//! socket or file and reads no clock. It gets the runtime and clocks from [`Machine`], other nodes from
+//! [`Peers`], address drivers from [`Tools`] and probe results from [`Observations`]. The same code therefore
+//! runs in the simulation. See `OVERVIEW.md`.
 //!
-//! Rules: no clock or task except through [`Machine`]; no unordered maps; every `select!` is `biased`, so that it draws
-//! no lots.
+//! Rules: use clocks and spawn tasks only through [`Machine`]; use no unordered maps; make every `select!`
+//! `biased`, so that it is deterministic.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests live by the real clock"))]
 

@@ -1,4 +1,4 @@
-//! The machine that agents run on: its runtime, and its clocks.
+//! Abstraction of the runtime and the clocks that the tasks use.
 
 use futures_util::FutureExt;
 use std::future::Future;
@@ -7,15 +7,16 @@ use tokio::runtime::Handle;
 use twinsite_consensus::{AsyncRuntime, TokioRuntime};
 use twinsite_model::{BootTime, WallTime};
 
-/// A runtime, with the clocks of the machine below it.
+/// An async runtime with the clocks of its machine.
 pub trait Machine: AsyncRuntime {
-    /// The clock of leases, which counts through suspend.
+    /// Reads the lease clock, which keeps counting during suspend.
     fn boot_now() -> BootTime;
 
-    /// The wall clock. For people and expiries; never for safety.
+    /// Reads the wall clock. Used for display and expiry, never for safety.
     fn wall_now() -> WallTime;
 
-    /// Spawns a task on which a lease depends. Where a machine has threads for such tasks, they wait for no others.
+    /// Spawns a task on which a lease depends. If the machine has dedicated threads for such tasks, other
+    /// tasks cannot delay them.
     fn spawn_urgent<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + Send + 'static,
@@ -28,12 +29,12 @@ pub trait Machine: AsyncRuntime {
 /// Runtime for urgent tasks, in a process that has one.
 static URGENT: OnceLock<Handle> = OnceLock::new();
 
-/// Has the urgent tasks of this process run on this runtime, from here on and for good.
+/// Sets the runtime for this process's urgent tasks. Only the first call has an effect.
 pub fn set_urgent_runtime(runtime: &Handle) {
     URGENT.get_or_init(|| runtime.clone());
 }
 
-/// Runtime for urgent tasks; the present one in a process that has none for them.
+/// Returns the runtime for urgent tasks, or the current runtime if none was set.
 pub fn urgent_runtime() -> Handle {
     URGENT.get().cloned().unwrap_or_else(Handle::current)
 }

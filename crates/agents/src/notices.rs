@@ -1,10 +1,10 @@
-//! What the controller says, as log lines and metrics.
+//! Turns controller notices into log lines and metrics.
 
 use crate::alarm_fields::AlarmFields;
 use twinsite_controller::{Alarm, Decision, Notice};
 use twinsite_model::OperationKind;
 
-/// What Prometheus is to know before anything has happened: it sees no rise in a number that was not there.
+/// Registers the metrics at zero, because Prometheus cannot see an increase in a series that did not exist before.
 pub(crate) fn begin() {
     quiet();
     near_failovers().increment(0);
@@ -19,7 +19,7 @@ pub(crate) fn begin() {
     }
 }
 
-/// A node that does not lead raises no alarm; whoever leads now raises its own.
+/// Clears the alarm gauges after the leadership is lost. The new leader raises its own alarms.
 pub(crate) fn quiet() {
     for name in Alarm::NAMES {
         alarm(name).set(0.0);
@@ -62,10 +62,10 @@ pub(crate) fn log(notice: &Notice) {
         Notice::NearlyMoved { ip, owner, token, silent_for, lease } => {
             near_failovers().increment(1);
             tracing::warn!(
-                %ip, %owner, %token, ?silent_for, ?lease, "the owner of a floating IP was silent, and is back in time"
+                %ip, %owner, %token, ?silent_for, ?lease, "the owner of a floating IP was silent but renewed in time"
             );
         }
-        Notice::LeadershipMoves { to, why } => tracing::info!(%to, %why, "handing leadership over"),
+        Notice::LeadershipMoves { to, why } => tracing::info!(%to, %why, "transferring leadership"),
         Notice::AlarmRaised(raised) => {
             alarm(raised.as_str()).increment(1.0);
             let AlarmFields { ip, node, detail } = AlarmFields::of(raised);

@@ -1,4 +1,4 @@
-//! The other nodes, as agents ask them.
+//! Client interface to the other nodes.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -7,38 +7,38 @@ use twinsite_consensus::LogIndex;
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::{FloatingIpName, NodeId, Token};
 
-/// What a node said to a report.
+/// A node's response to a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heard {
-    /// Whether it leads.
+    /// Whether the node is the leader.
     pub leads: bool,
-    /// Whether it leads and a quorum confirmed so a moment ago.
+    /// Whether the node is the leader and a quorum confirmed that recently.
     pub has_quorum: bool,
-    /// If it leads, the nodes to which providers route addresses, by all who have looked.
+    /// The node to which each routed address points, according to all reports. Filled only by the leader.
     pub routes: BTreeMap<FloatingIpName, NodeId>,
 }
 
-/// What a node said to a release.
+/// A node's response to a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Noted {
-    /// Whether it leads, and so acts on it.
+    /// Whether the node is the leader and therefore acts on the release.
     pub leads: bool,
-    /// The newest token of the address that it knows.
+    /// The newest token of the address that the node knows.
     pub current: Option<Token>,
 }
 
-/// The way to the other nodes. Every call ends within the time it is given; an answer may be lost.
+/// Client for the other nodes. Every call ends within its timeout; a response may be lost.
 pub trait Peers: Clone + Send + Sync + 'static {
-    /// Why a call came to nothing.
+    /// Error of a failed call.
     type Error: std::error::Error + Send + Sync + 'static;
 
-    /// Every other node.
+    /// Returns all other nodes.
     fn others(&self) -> Vec<NodeId>;
 
-    /// Every node, this one too.
+    /// Returns all nodes, including this one.
     fn everybody(&self) -> Vec<NodeId>;
 
-    /// Gives a node this node's observations.
+    /// Sends this node's report to a node.
     fn report(
         &self,
         to: NodeId,
@@ -46,10 +46,10 @@ pub trait Peers: Clone + Send + Sync + 'static {
         within: Duration,
     ) -> impl Future<Output = Result<Heard, Self::Error>> + Send;
 
-    /// Shows whether a node answers.
+    /// Checks whether a node responds.
     fn ping(&self, to: NodeId, within: Duration) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
-    /// Asks a node for more time.
+    /// Sends a lease renewal to a node.
     fn renew(
         &self,
         to: NodeId,
@@ -57,15 +57,15 @@ pub trait Peers: Clone + Send + Sync + 'static {
         within: Duration,
     ) -> impl Future<Output = Result<RenewalAnswer, Self::Error>> + Send;
 
-    /// Has a node that leads make sure of it through a quorum: whoever then has applied the log up to the answer sees
-    /// everything that was acknowledged before the question.
+    /// Requests a quorum-confirmed read index from the leader. A node that has applied the log up to it sees
+    /// every write acknowledged before the request.
     fn read_index(
         &self,
         to: NodeId,
         within: Duration,
     ) -> impl Future<Output = Result<LogIndex, Self::Error>> + Send;
 
-    /// Tells a node that a token has ended.
+    /// Notifies a node that a token was released.
     fn release(
         &self,
         to: NodeId,

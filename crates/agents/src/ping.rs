@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_model::NodeId;
 
-/// Pings every other node, so that everybody knows whom it could lead.
+/// Pings all other nodes periodically, so that each node knows which peers it could reach as leader.
 pub async fn listen_to_peers<M: Machine, P: Peers>(
     raft: Consensus<M>,
     peers: P,

@@ -1,4 +1,5 @@
-//! Whether a quorum is known to exist: this node's own, somebody else's, or nobody can tell (design section 5).
+//! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the leader. See
+//! `docs/how-it-works.md`.
 
 use crate::machine::Machine;
 use crate::peers::Peers;
@@ -10,26 +11,26 @@ use twinsite_consensus::{Consensus, Subscription};
 use twinsite_model::{BootTime, NodeId, State, Timing};
 use twinsite_sessions::{ClusterView, Quorum};
 
-/// What is known of a quorum. Clones share it.
+/// Tracks the time of the last known quorum. Clones share it.
 #[derive(Clone, Default)]
 pub struct QuorumWatch {
-    /// When a leader last said that a quorum confirmed it; milliseconds of the boot clock, 0 for never.
+    /// Time at which a leader last reported a quorum, in milliseconds of the boot clock; 0 for never.
     heard: Arc<AtomicU64>,
     view: watch::Sender<ClusterView>,
 }
 
 impl QuorumWatch {
-    /// For session placement.
+    /// Subscribes to the cluster view that session placement uses.
     pub fn view(&self) -> watch::Receiver<ClusterView> {
         self.view.subscribe()
     }
 
-    /// A leader said that a quorum confirmed it a moment ago.
+    /// Records that the leader reported a recent quorum confirmation.
     pub fn heard<M: Machine>(&self) {
         self.heard.store(millis(M::boot_now()), Ordering::Relaxed);
     }
 
-    /// How long ago a quorum was last known. `None`: never in this life.
+    /// Returns the time since a quorum was last known, or `None` if this incarnation has seen none.
     pub fn age<M: Machine>(&self) -> Option<Duration> {
         let heard = self.heard.load(Ordering::Relaxed);
         (heard > 0).then(|| Duration::from_millis(millis(M::boot_now()).saturating_sub(heard)))
@@ -40,7 +41,7 @@ impl QuorumWatch {
         self.age::<M>().is_some_and(|age| age < patience(timing))
     }
 
-    /// Looks at this node's own leadership, and at the clock.
+    /// Updates the view from this node's own leadership and the current time.
     pub fn refresh<M: Machine>(&self, raft: &Consensus<M>, timing: &Timing) {
         if raft.status().borrow().is_leader
             && let Some(age) = confirmed_ago(raft).filter(|age| *age < patience(timing))
@@ -56,7 +57,7 @@ impl QuorumWatch {
         });
     }
 
-    /// A newer state was applied here.
+    /// Updates the view from a newly applied state.
     pub fn applied(&self, state: &State) {
         let token = state.session_token();
         self.view.send_if_modified(|view| {
@@ -67,7 +68,7 @@ impl QuorumWatch {
     }
 }
 
-/// Ends when the state is otherwise than `is_as_before` finds it.
+/// Waits until `is_as_before` returns false for the state.
 pub(crate) async fn differs<M: Machine>(
     raft: &Consensus<M>,
     changes: &mut Subscription,
@@ -83,7 +84,7 @@ pub(crate) async fn differs<M: Machine>(
     }
 }
 
-/// The state as a quorum knows it, asked now. None: there was no answer in time.
+/// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or timeout.
 pub(crate) async fn confirmed<M: Machine, P: Peers>(
     raft: &Consensus<M>,
     peers: &P,
@@ -102,8 +103,8 @@ pub(crate) async fn confirmed<M: Machine, P: Peers>(
     Some(raft.state())
 }
 
-/// How long ago a quorum last confirmed this leader. One that votes alone, like the survivor of a forced recovery, is a quorum
-/// by itself: nobody else could acknowledge anything.
+/// Returns the time since a quorum last confirmed this leader. A sole voter, such as the survivor of a forced
+/// recovery, is its own quorum and receives no acknowledgements.
 pub(crate) fn confirmed_ago<M: Machine>(raft: &Consensus<M>) -> Option<Duration> {
     let alone = {
         let status = raft.status();
@@ -113,7 +114,7 @@ pub(crate) fn confirmed_ago<M: Machine>(raft: &Consensus<M>) -> Option<Duration>
     if alone { Some(Duration::ZERO) } else { raft.quorum_ack_age() }
 }
 
-/// An election in good order is no loss of the quorum.
+/// Time after which the quorum counts as lost. A normal election fits within it.
 fn patience(timing: &Timing) -> Duration {
     2 * timing.lease + timing.election_max
 }
@@ -132,7 +133,7 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn who_votes_alone_is_a_quorum_for_as_long_as_it_leads() {
         let (lead, timing) = (Lead::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
-        // Nothing is proposed meanwhile that would be acknowledged.
+        // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.
         tokio::time::sleep(patience(&timing) + Duration::from_millis(100)).await;
         let quorum = QuorumWatch::default();
         assert!(!quorum.is_known::<TokioRuntime>(&timing));

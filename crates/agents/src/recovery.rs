@@ -1,41 +1,41 @@
-//! What is left to do after a forced recovery: which generation to announce, and what was attested.
+//! Remaining steps of a forced recovery: the generation to announce, and the operator's attestation.
 
 use serde::{Deserialize, Serialize};
 use twinsite_model::{FloatingIpName, Generation, NodeId, State};
 
-/// A node that a person named as lost.
+/// A node that an operator declared lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostNode {
-    /// Its id, which never comes back. (Its name may.)
+    /// The node's ID, which is never reused. Its name may be.
     pub id: NodeId,
-    /// Its name then.
+    /// The node's name at that time.
     pub name: String,
 }
 
 /// Written by `twinsite recover`, read by every later start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveryNote {
-    /// The generation that began.
+    /// The generation that the recovery started.
     pub generation: Generation,
-    /// The voters that were named as lost.
+    /// The voters that were declared lost.
     pub lost: Vec<LostNode>,
-    /// Whether a person attested that they are powered off.
+    /// Whether an operator attested that the lost nodes are powered off.
     pub attested: bool,
 }
 
-/// What of a forced recovery is not agreed on yet. Each part may fail and be tried again.
+/// Steps of a forced recovery that are not committed yet. Each may fail and be retried.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Unfinished {
-    /// The generation to announce, and the statement for the history. Before that nothing else may be decided.
+    /// The generation to announce, and the statement for the history. It must be committed before any other decision.
     pub generation: Option<(Generation, String)>,
-    /// Addresses whose owner was attested to be off, and which are not moved yet.
+    /// Addresses that have not moved yet and whose owner was attested to be powered off.
     pub moves: Vec<FloatingIpName>,
-    /// Lost nodes that are not removed for good yet.
+    /// Lost nodes that are not retired yet.
     pub retire: Vec<NodeId>,
 }
 
 impl RecoveryNote {
-    /// The sentence for the replicated history.
+    /// Returns the statement for the replicated history.
     pub fn statement(&self) -> String {
         if self.lost.is_empty() {
             return "founded anew, after everything was lost".to_owned();
@@ -51,7 +51,7 @@ impl RecoveryNote {
     }
 }
 
-/// What is left to do of the recovery that began the generation of this node's disk.
+/// Returns the remaining steps of the recovery that started the generation on this node's disk.
 pub fn unfinished(note: Option<&RecoveryNote>, disk: Generation, state: &State) -> Unfinished {
     let note = note.filter(|note| note.generation == disk);
     let mut left = Unfinished::default();
@@ -96,12 +96,12 @@ mod tests {
             attested: true,
         };
 
-        // The recovery did not come to pass: the note says nothing.
+        // The recovery did not take effect, so the note is ignored.
         assert_eq!(unfinished(Some(&note), Generation(1), &state), Unfinished::default());
         let left = unfinished(Some(&note), Generation(2), &state);
         assert_eq!(left.generation, Some((Generation(2), note.statement())));
         assert_eq!(left.retire, [lost]);
-        // The generation was announced, and then the leader failed: the rest is still left.
+        // The generation was announced, and then the leader failed. The other steps remain.
         state.generation = Generation(2);
         let left = unfinished(Some(&note), Generation(2), &state);
         assert_eq!((left.generation, left.retire), (None, vec![lost]));
@@ -109,7 +109,7 @@ mod tests {
         without.nodes.remove(1);
         state.spec = Some(Arc::new(without));
         assert_eq!(unfinished(Some(&note), Generation(2), &state), Unfinished::default());
-        // Without the note the generation is announced all the same.
+        // The generation is announced even without the note.
         let left = unfinished(None, Generation(3), &state);
         assert!(left.generation.is_some_and(|(generation, _)| generation == Generation(3)));
         assert_eq!(left.retire, []);

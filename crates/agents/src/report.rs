@@ -1,5 +1,4 @@
-//! What this node sees, told to whoever leads: at regular times, and at once when something changed that a failover
-//! waits for.
+//! Sends this node's observations to the leader: periodically, and immediately after a change that a failover waits for.
 
 use crate::brain::Brain;
 use crate::machine::Machine;
@@ -17,47 +16,47 @@ use twinsite_controller::NodeReport;
 use twinsite_controller::report::report_interval;
 use twinsite_model::{BootTime, Fault, Faults, NodeId, State, Timing};
 
-/// A full list of opinions goes with every so many reports.
+/// Every n-th report carries the full list of upstream health votes.
 const FULL_EVERY: u64 = 10;
-/// Pause after a full list, for each opinion in it. Every change of an opinion asks for another list: without the pause the work
-/// for all of them would grow with the square of their number, here and at the leader.
+/// Pause after a full list, per health vote in it. Every changed vote triggers another list. Without the
+/// pause, the work on this node and on the leader would grow quadratically with the number of upstreams.
 const PAUSE_PER_OPINION: Duration = Duration::from_micros(50);
 
-/// Where a node's observations come from.
+/// Source of a node's observations.
 pub trait Observations: Send + 'static {
-    /// What is seen now. `full`: with all opinions of upstreams, not only what changes often.
+    /// Builds a report from the current observations. With `full`, it includes the health votes for all upstreams.
     fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport;
 
-    /// Ends when something changed that should be reported at once.
+    /// Completes when a change needs an immediate report.
     fn changed(&mut self) -> impl Future<Output = Changed> + Send;
 }
 
-/// What changed.
+/// Kind of change in the observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Changed {
-    /// An opinion of an upstream: the leader must have them all anew.
+    /// The health vote for an upstream. The leader needs the full list again.
     Opinions,
     /// Anything else.
     Rest,
 }
 
-/// Whether the leader has this node's opinions.
+/// Tracks whether the leader has this node's health votes.
 ///
-/// Every report carries them all until one was taken by the leader of this very term (a new tenure begins knowing
-/// nothing). All of them, because one that was overtaken on its way is answered and not used: then the one that overtook
-/// it has brought the same.
+/// Every report carries all votes until the leader of the current term accepts one, because each term starts
+/// without votes. A report that is overtaken in transit is acknowledged but not used. That is harmless,
+/// because the newer report carried the votes too.
 #[derive(Clone, Default)]
 struct Told(Arc<Mutex<Taken>>);
 
 #[derive(Default)]
 struct Taken {
-    /// Grows whenever an opinion changes.
+    /// Incremented whenever a health vote changes.
     version: u64,
-    /// The leader and term that took them, and in which version.
+    /// The leader and term that accepted the votes, and the accepted version.
     by: Option<((NodeId, u64), u64)>,
 }
 
-/// Opinions on their way.
+/// A list of health votes in flight.
 struct Sent {
     told: Told,
     tenure: Option<(NodeId, u64)>,
@@ -81,7 +80,7 @@ impl Told {
         tenure.is_none_or(|tenure| taken.by != Some((tenure, taken.version)))
     }
 
-    /// What to note of opinions that are gathered and sent now.
+    /// Returns a tracker for the votes that are about to be collected and sent.
     fn sending(&self, tenure: Option<(NodeId, u64)>) -> Sent {
         Sent { told: self.clone(), tenure, version: self.taken().version }
     }
@@ -91,7 +90,7 @@ impl Sent {
     fn taken(self) {
         if let Some(tenure) = self.tenure {
             let mut taken = self.told.taken();
-            // An answer of an earlier term, or to earlier opinions, may come late.
+            // An acknowledgement from an earlier term, or of an earlier version, may arrive late.
             let rank = |by: ((NodeId, u64), u64)| (by.0.1, by.1);
             let given = (tenure, self.version);
             if taken.by.is_none_or(|by| rank(by) <= rank(given)) {
@@ -101,21 +100,21 @@ impl Sent {
     }
 }
 
-/// Reports until cancelled.
+/// Task that sends this node's reports.
 pub struct Reporter<M: Machine, P: Peers, O: Observations> {
     /// This node.
     pub me: NodeId,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
-    /// This node's own controller, when it leads.
+    /// The local controller, used while this node is the leader.
     pub brain: Brain,
-    /// The way to whoever else leads.
+    /// Peer client, used while another node is the leader.
     pub peers: P,
-    /// What is known of a quorum.
+    /// Time of the last known quorum.
     pub quorum: QuorumWatch,
-    /// Where the leader's answers are put down.
+    /// Stores the provider routing from the leader's responses.
     pub routes: Routes,
-    /// Where observations come from.
+    /// Source of the observations.
     pub observations: O,
 }
 
@@ -136,7 +135,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
             let is_due = told.is_owed(tenure)
                 || (seq % FULL_EVERY == 0 && !Faults::here().has(Fault::OpinionsToldOnce));
             let full = is_due && M::boot_now() >= next_full;
-            // Noted before they are gathered: what changes in between is owed again.
+            // Take the version before collecting the votes, so that a change in between is sent again.
             let sent = full.then(|| told.sending(tenure));
             let report = self.observations.report(&self.raft.state(), seq, full);
             if let Some(opinions) = &report.upstreams {
@@ -170,7 +169,7 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
         }
     }
 
-    /// `full`: what to note when a report with all opinions was taken.
+    /// Sends a report to the leader. `full` tracks the acknowledgement if the report carries all health votes.
     fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<Sent>, timing: &Timing) {
         let Some(leader) = leader else { return };
         let (routes, requested) = (self.routes.clone(), M::boot_now());

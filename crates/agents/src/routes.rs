@@ -1,5 +1,5 @@
-//! Where providers route addresses, for nodes that cannot look themselves: the way to a provider may be open from one
-//! site alone, and what a site announces must follow from it all the same.
+//! Provider routing for nodes that cannot query the provider. The provider may be reachable from one site
+//! only, but every site's announcement depends on the routing.
 
 use crate::machine::Machine;
 use std::collections::BTreeMap;
@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{BootTime, FloatingIpName, NodeId};
 
-/// What whoever leads gathered from all who look. Clones share it.
+/// Provider routing that the leader collected from all reports. Clones share it.
 #[derive(Clone, Default)]
 pub struct Routes(watch::Sender<Told>);
 
@@ -28,13 +28,13 @@ impl Routes {
         });
     }
 
-    /// The node to which an address is routed, if that was said no longer ago than this.
+    /// Returns the node to which an address is routed, if that information is no older than `ago`.
     pub fn of<M: Machine>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
         let told = self.0.borrow();
         told.to.get(ip).copied().filter(|_| M::boot_now().since(told.at) <= ago)
     }
 
-    /// Ends when something else is said.
+    /// Subscribes to routing changes.
     pub fn changes(&self) -> watch::Receiver<impl Sized + use<>> {
         self.0.subscribe()
     }

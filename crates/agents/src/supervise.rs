@@ -1,5 +1,5 @@
-//! No task of a node may end unnoticed: a node without its brain would go on leading and answer no renewal, one
-//! without its peers' server would hold the cluster with heartbeats and hear nobody.
+//! Detects tasks that end unexpectedly. Without its controller task, a node would stay leader but grant no
+//! renewals. Without its peer server, it would keep sending heartbeats but receive no requests.
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -9,29 +9,29 @@ use std::panic::AssertUnwindSafe;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// A task ended that a node cannot be without.
+/// An essential task of the node has ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{what} {how}: the node cannot go on without it and ends; start it again")]
+#[error("{what} {how}: the node cannot continue without it and exits; restart it")]
 pub struct TaskEnded {
     what: &'static str,
     how: String,
 }
 
-/// Watches over the tasks of a node. Clones share it.
+/// Supervises the tasks of a node. Clones share the state.
 #[derive(Clone)]
 pub struct Supervisor {
-    /// From here on tasks may end.
+    /// Once this is cancelled, tasks may end.
     stop: CancellationToken,
     ended: watch::Sender<Option<TaskEnded>>,
 }
 
 impl Supervisor {
-    /// Watches until `stop`.
+    /// Creates a supervisor that is active until `stop`.
     pub fn new(stop: CancellationToken) -> Self {
         Self { stop, ended: watch::Sender::new(None) }
     }
 
-    /// A task that lives as long as the node.
+    /// Wraps a task that must run as long as the node.
     pub fn lasting<'a>(
         &self,
         what: &'static str,
@@ -47,7 +47,7 @@ impl Supervisor {
         .boxed()
     }
 
-    /// A task that ends when it is done, but not by a panic.
+    /// Wraps a task that may finish but must not panic.
     pub fn passing<'a>(
         &self,
         what: &'static str,
@@ -62,18 +62,18 @@ impl Supervisor {
         .boxed()
     }
 
-    /// Resolves when a task has ended that must not have.
+    /// Resolves when a task has ended unexpectedly.
     pub async fn failed(&self) -> TaskEnded {
         let mut ended = self.ended.subscribe();
         let first = ended.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
         match first {
             Some(first) => first,
-            None => std::future::pending().await, // never: this holds a sender
+            None => std::future::pending().await, // Unreachable, because `self` holds a sender.
         }
     }
 
     fn tell(&self, what: &'static str, how: String) {
-        tracing::error!(task = what, how, "a task ended that must not end");
+        tracing::error!(task = what, how, "essential task ended");
         self.ended.send_if_modified(|first| {
             let is_first = first.is_none();
             first.get_or_insert(TaskEnded { what, how });

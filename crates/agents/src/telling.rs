@@ -1,4 +1,4 @@
-//! How a guardian tells the cluster that a token has ended with its node's process.
+//! Broadcast with which a guardian reports that a token ended together with its node's process.
 
 use crate::machine::Machine;
 use crate::peers::Peers;
@@ -7,17 +7,18 @@ use std::time::Duration;
 use twinsite_controller::Release;
 use twinsite_model::NodeId;
 
-/// How long one node may take to hear of a release.
+/// Timeout for sending a release to one node.
 const TELL_TIMEOUT: Duration = Duration::from_millis(500);
-/// The pause before a release is told again, at first and at most.
+/// Initial and maximum delay before a release is sent again.
 const AGAIN_MIN: Duration = Duration::from_millis(10);
 const AGAIN_MAX: Duration = Duration::from_secs(1);
 
-/// Tells every node, again and again, until one of them knows a later token: only the leader acts on it, and who that
-/// is may just be changing. Its own node is told too, which may live again by then and even lead, and which passes it on
-/// to a leader that the guardian's file does not name.
+/// Sends a release to every node repeatedly, until one of them knows a later token. Only the leader acts on
+/// it, and the leader may be changing. The guardian's own node is included, because it may have restarted. It
+/// may then be the leader, or forward the release to a leader missing from the guardian's file.
 ///
-/// Each is told at its own pace: one that is silent, like the leader that died with the owner, keeps nobody waiting.
+/// Nodes are contacted concurrently. An unresponsive one, such as a leader that died with the owner, does not
+/// delay the others.
 pub async fn tell<M: Machine, P: Peers>(peers: P, release: Release) {
     let nodes = peers.everybody().into_iter();
     let mut told: FuturesUnordered<_> =
@@ -33,7 +34,7 @@ async fn tell_until_known<M: Machine, P: Peers>(peers: &P, node: NodeId, release
             return;
         }
         M::sleep(pause).await;
-        // About an eighth of the time that has passed: by so little a new leader hears of it later than it could.
+        // The delay is about an eighth of the elapsed time, which bounds how late a new leader receives the release.
         pause = (pause * 9 / 8).min(AGAIN_MAX);
     }
 }
@@ -53,7 +54,7 @@ mod tests {
     const REFUSING: NodeId = NodeId(2);
     const NEXT_LEADER: NodeId = NodeId(3);
 
-    /// One node says nothing, one cannot be reached, and one comes to lead after it was told a few times.
+    /// Three peers: one hangs, one is unreachable, and one becomes leader after a few attempts.
     #[derive(Clone, Default)]
     struct AfterALoss {
         told_next_leader: Arc<AtomicU32>,
@@ -92,7 +93,7 @@ mod tests {
                 REFUSING => Err(NobodyElse),
                 _ => {
                     let told = self.told_next_leader.fetch_add(1, Ordering::Relaxed);
-                    // It leads from the third time on, and has acted on it at the fifth.
+                    // It is the leader from the third attempt, and has acted on the release by the fifth.
                     let current = if told < 4 { release.token } else { Token::new(1, 2) };
                     Ok(Noted { leads: told >= 2, current: Some(current) })
                 }

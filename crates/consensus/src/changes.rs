@@ -1,4 +1,4 @@
-//! What subscribers see: one item for each applied revision.
+//! Subscriptions to the state: one item for each applied revision.
 
 use crate::error::StopReason;
 use crate::status::LogIndex;
@@ -13,7 +13,7 @@ use twinsite_model::{Event, NodeId, Revision, State};
 pub struct Change {
     /// The revision.
     pub revision: Revision,
-    /// What changed. Empty after a snapshot, which skips over revisions.
+    /// The events of this revision. Empty after a snapshot, which skips revisions.
     pub events: Vec<Event>,
     /// The state at this revision.
     pub state: Arc<State>,
@@ -21,38 +21,38 @@ pub struct Change {
     pub skipped: bool,
 }
 
-/// Changes from a point on. Bounded: a slow reader is told and never waited for.
+/// Stream of state changes. The buffer is bounded: a slow reader gets an error and never blocks the writer.
 #[derive(Debug)]
 pub struct Subscription {
     changes: broadcast::Receiver<Arc<Change>>,
     after: Revision,
 }
 
-/// The reader was too slow and missed changes: take [`crate::Consensus::subscribe`]'s state and begin again there.
+/// The reader was too slow and missed changes. Call [`crate::Consensus::subscribe`] again and continue from its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{missed} changes were missed: subscribe again")]
 pub struct Lagged {
-    /// How many.
+    /// Number of missed changes.
     pub missed: u64,
 }
 
-/// Why a subscription has nothing more to give.
+/// Reason why a subscription ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SubscriptionEnd {
     /// The reader was too slow.
     #[error(transparent)]
     Lagged(#[from] Lagged),
-    /// The consensus is gone.
+    /// Raft has shut down.
     #[error("the consensus is gone")]
     Closed,
 }
 
 impl Subscription {
-    /// The next change. After an error this subscription is useless.
+    /// Returns the next change. After an error the subscription must be replaced.
     pub async fn next(&mut self) -> Result<Arc<Change>, SubscriptionEnd> {
         loop {
             match self.changes.recv().await {
-                // Published between the subscription and the reading of the state that came with it.
+                // Published after subscribing but before the initial state was read, so that state already includes it.
                 Ok(change) if change.revision <= self.after => {}
                 Ok(change) => return Ok(change),
                 Err(broadcast::error::RecvError::Lagged(missed)) => return Err(Lagged { missed }.into()),
@@ -62,13 +62,13 @@ impl Subscription {
     }
 }
 
-/// What the state machine makes known to the rest of the node.
+/// Publishes the state machine's output to the rest of the node.
 pub(crate) struct Published {
     state: ArcSwap<State>,
     changes: broadcast::Sender<Arc<Change>>,
     /// One more than the index of the last applied entry; zero before the first.
     applied: watch::Sender<u64>,
-    /// Ids that were members and no longer are, and the present members.
+    /// IDs of the former members and of the current members.
     members: Mutex<(BTreeSet<u64>, BTreeSet<u64>)>,
     stopped: watch::Sender<Option<StopReason>>,
 }
@@ -88,7 +88,7 @@ impl Published {
         self.state.load_full()
     }
 
-    /// The state now and everything that follows it.
+    /// Returns the current state and a subscription to all later changes.
     pub(crate) fn subscribe(&self) -> (Arc<State>, Subscription) {
         let changes = self.changes.subscribe();
         let state = self.state();
@@ -121,18 +121,18 @@ impl Published {
         self.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the id belonged to a node that was removed, by the membership or by the specification.
+    /// Whether the ID belongs to a node that was removed from the membership or the specification.
     pub(crate) fn is_retired(&self, node: NodeId) -> bool {
         self.members().0.contains(&node.0) || self.state.load().retired_nodes.contains(&node)
     }
 
-    /// Whether messages of this node are refused. One that the specification has removed takes part until the membership
-    /// follows: its vote may be needed for that, and it may have the newest log.
+    /// Whether messages from this node are rejected. A node removed from the specification participates until
+    /// the membership follows. Its vote may be needed for that change, and it may have the newest log.
     pub(crate) fn is_shut_out(&self, node: NodeId) -> bool {
         self.is_retired(node) && !self.members().1.contains(&node.0)
     }
 
-    /// Notes why the node stops; the first reason is the one that counts.
+    /// Records why the node stops. Only the first reason is kept.
     pub(crate) fn stop(&self, reason: StopReason) {
         let is_first = self.stopped.send_if_modified(|stopped| {
             let is_first = stopped.is_none();
@@ -148,7 +148,7 @@ impl Published {
         self.stopped.borrow().clone()
     }
 
-    /// Resolves when there is a reason.
+    /// Waits until the node stops, and returns the reason.
     pub(crate) async fn until_stopped(&self) -> StopReason {
         let mut stopped = self.stopped.subscribe();
         let reason = stopped.wait_for(Option::is_some).await;

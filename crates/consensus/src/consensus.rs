@@ -1,4 +1,4 @@
-//! The handle: propose, read, follow, ask how it stands, stop.
+//! The Raft handle: proposals, reads, subscriptions, status and shutdown.
 
 use crate::changes::{Published, Subscription};
 use crate::disk::{Disk, DiskError};
@@ -30,19 +30,20 @@ use tokio::sync::{Semaphore, watch};
 use twinsite_model::encoding;
 use twinsite_model::{Applied, Generation, NodeId, Proposal, State};
 
-/// The largest encoded proposal, in bytes.
+/// Maximum size of an encoded proposal, in bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
 
 type Written<RT> = ClientWriteResponse<Types<RT>>;
 type WriteError<RT> = RaftError<Types<RT>, ClientWriteError<Types<RT>>>;
 
-/// One node's part in the consensus. Cheap to clone; the last clone's drop does not stop it, [`Self::shutdown`] does.
+/// Handle to one node's Raft instance. Cheap to clone. Dropping the last clone does not stop the instance;
+/// [`Self::shutdown`] does.
 pub struct Consensus<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) shared: Arc<Shared<RT>>,
 }
 
-/// What the handle's clones have in common.
+/// State shared by all clones of the handle.
 pub(crate) struct Shared<RT: AsyncRuntime> {
     pub(crate) options: Options,
     pub(crate) published: Arc<Published>,
@@ -51,7 +52,7 @@ pub(crate) struct Shared<RT: AsyncRuntime> {
     disk: Arc<dyn Disk>,
     status: watch::Sender<RaftStatus>,
     started: watch::Sender<bool>,
-    /// Whether everything is there that taking part needs.
+    /// Whether the node is ready to participate.
     ready: watch::Sender<bool>,
     proposals: Semaphore,
 }
@@ -63,7 +64,7 @@ impl<RT: AsyncRuntime> Clone for Consensus<RT> {
 }
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Reads the disk, restores the state, and takes part after `options.start_delay`.
+    /// Reads the disk, restores the state, and starts participating after `options.start_delay`.
     pub async fn start<T: Transport>(
         options: Options,
         disk: Arc<dyn Disk>,
@@ -74,8 +75,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         Ok(consensus)
     }
 
-    /// The same, but keeps silent until [`Self::take_part`] as well: a node that could be elected before it can do
-    /// what a leader must would keep the cluster from electing one that can.
+    /// Like `start`, but also waits for [`Self::take_part`]. A node elected before it can do a leader's work
+    /// would keep the cluster from electing one that can.
     pub async fn prepare<T: Transport>(
         options: Options,
         disk: Arc<dyn Disk>,
@@ -124,15 +125,15 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         Ok(consensus)
     }
 
-    /// Everything is there that a leader needs: takes part, not before `options.start_delay` is over.
+    /// Signals that the node is ready to lead. It starts participating once `options.start_delay` has passed.
     pub fn take_part(&self) {
         self.shared.ready.send_replace(true);
     }
 
-    /// Keeps silent until every lease is over that this node's former life may have granted, and meanwhile asks the
-    /// members whether a forced recovery has gone on without it; then takes part.
+    /// Waits until every lease granted by the previous incarnation has expired, then starts participating.
+    /// Meanwhile it asks the members whether a forced recovery has excluded this node.
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>) {
-        // Twice the lease: a peer that has not answered by then is as good as away, and is met later.
+        // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
         let patience = 2 * self.shared.options.timing.election_max;
         let greetings = join_all(peers.iter().map(|peer| peer.greet(patience)));
         join(RT::sleep(self.shared.options.start_delay), greetings).await;
@@ -154,7 +155,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 Select2::First(reason) => {
                     self.refresh_status();
                     if reason != StopReason::Shutdown {
-                        // A leader that cannot write must not hold its followers with heartbeats.
+                        // A leader that cannot write must stop sending heartbeats, so that its followers elect another.
                         self.end_raft().await;
                     }
                     return;
@@ -190,13 +191,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         });
     }
 
-    /// Has the command agreed on and applied, on the leader only. Bounded by `options.propose_timeout`.
+    /// Commits and applies a command. Works on the leader only, and times out after `options.propose_timeout`.
     pub async fn propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
         self.propose_under(None, proposal).await
     }
 
-    /// The same, but only if this node leads in exactly this term. A decision that rests on evidence of one term must
-    /// not reach the log in another: the node may have lost and regained the lead unnoticed.
+    /// Like `propose`, but only if this node is the leader in exactly this term. A decision based on one
+    /// term's evidence must not enter the log in another. The node may have lost and regained the leadership
+    /// unnoticed.
     pub async fn propose_in_term(&self, term: u64, proposal: &Proposal) -> Result<Applied, ProposeError> {
         self.propose_under(Some(term), proposal).await
     }
@@ -213,7 +215,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let write = self.write(term, Command(bytes.into()));
         match RT::timeout(self.shared.options.propose_timeout, write).await {
             Ok(Ok(written)) => {
-                // The state machine answers every command; see `StateMachine::apply_one`.
+                // The state machine returns a result for every command; see `StateMachine::apply_one`.
                 written.data.0.ok_or(ProposeError::OutcomeUnknown)
             }
             Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward)))) => {
@@ -222,7 +224,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                     _ => ProposeError::NotLeader { leader: self.other_leader(&forward) },
                 })
             }
-            // Its entry was in the log when leadership changed: it may yet be committed by the next leader.
+            // The entry was in the log when the leadership changed, so the next leader may still commit it.
             Ok(Err(RaftError::APIError(_))) | Err(_) => Err(ProposeError::OutcomeUnknown),
             Ok(Err(RaftError::Fatal(fatal))) => Err(self.stop_reason(&fatal).into()),
         }
@@ -236,11 +238,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         answer.await.map_err(|_| RaftError::Fatal(Fatal::Stopped))?.map_err(RaftError::APIError)
     }
 
-    /// A place in the log such that whoever has applied it sees everything that was acknowledged before this call.
+    /// Returns a read index. A node that has applied it sees every write acknowledged before this call.
     ///
-    /// Each call is answered by a quorum that acknowledged a heartbeat *sent after the call arrived*; an older
-    /// acknowledgement, however recent, never counts. Concurrent calls share heartbeats under that condition. On the
-    /// leader only; bounded by `options.read_timeout`. Then use [`Self::wait_applied`].
+    /// Each call needs a quorum to acknowledge a heartbeat *sent after the call arrived*. An older
+    /// acknowledgement never counts, however recent. Concurrent calls share heartbeats under that condition.
+    /// Works on the leader only, and is bounded by `options.read_timeout`. Follow it with
+    /// [`Self::wait_applied`].
     pub async fn read_index(&self) -> Result<LogIndex, ReadError> {
         if !*self.shared.started.borrow() {
             return Err(ReadError::NotLeader { leader: None });
@@ -273,45 +276,45 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Resolves when the node no longer takes part, with the reason.
+    /// Waits until the node stops participating, and returns the reason.
     pub async fn stopped(&self) -> StopReason {
         self.shared.published.until_stopped().await
     }
 
-    /// The state as applied here. Possibly old; see [`Self::read_index`].
+    /// Returns the locally applied state. It may be stale; see [`Self::read_index`].
     pub fn state(&self) -> Arc<State> {
         self.shared.published.state()
     }
 
-    /// The state now, and every change after it.
+    /// Returns the current state and a subscription to all later changes.
     pub fn subscribe(&self) -> (Arc<State>, Subscription) {
         self.shared.published.subscribe()
     }
 
-    /// The last entry that was applied here.
+    /// Returns the index of the last locally applied entry.
     pub fn applied_index(&self) -> Option<LogIndex> {
         self.shared.published.applied_index()
     }
 
-    /// How it stands, now and whenever that changes.
+    /// Subscribes to the Raft status.
     pub fn status(&self) -> watch::Receiver<RaftStatus> {
         self.shared.status.subscribe()
     }
 
-    /// How long ago the newest message was sent that a quorum acknowledged; only a leader knows. For display: the
-    /// clock may have stood still meanwhile.
+    /// Returns the time since the newest quorum-acknowledged message was sent. Available on the leader only.
+    /// Use it for display, because the clock may have been suspended meanwhile.
     pub fn quorum_ack_age(&self) -> Option<Duration> {
         let metrics = self.raft.metrics();
         let acked = metrics.borrow_watched().last_quorum_acked.map(|acked| *acked)?;
         Some(Instant::elapsed(&acked))
     }
 
-    /// How many forced recoveries this node's disk knows of, plus one.
+    /// Returns the generation on this node's disk: the number of forced recoveries, plus one.
     pub fn generation(&self) -> Generation {
         self.shared.local.generation()
     }
 
-    /// Whether this id was a member once and is none any more: it never will be again.
+    /// Whether this ID belongs to a former member. Such an ID can never join again.
     pub fn is_retired(&self, node: NodeId) -> bool {
         self.shared.published.is_retired(node)
     }
@@ -321,12 +324,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.shared.options.node
     }
 
-    /// Header with which this node speaks to a peer, for a greeting that is sent apart from the log.
+    /// Returns this node's header for a peer, for a handshake sent outside log replication.
     pub fn header(&self, to: NodeId) -> pb::Header {
         self.shared.local.header(to)
     }
 
-    /// Takes the peers' messages.
+    /// Returns the handler for messages from peers.
     pub fn inbound(&self) -> Inbound<RT> {
         Inbound {
             raft: self.raft.clone(),
@@ -338,12 +341,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Begins to take a snapshot; it appears in the status when it is done.
+    /// Starts building a snapshot. The status shows it when it is complete.
     pub async fn trigger_snapshot(&self) -> Result<(), StopReason> {
         self.raft.trigger().snapshot().await.map_err(|fatal| self.stop_reason(&fatal))
     }
 
-    /// Stops taking part and releases the disk. Bounded by `options.propose_timeout`.
+    /// Stops participating and releases the disk. Bounded by `options.propose_timeout`.
     pub async fn shutdown(&self) {
         self.shared.published.stop(StopReason::Shutdown);
         self.refresh_status();

@@ -1,16 +1,16 @@
-//! What can go wrong, by what was asked. `retryable()` says whether the same call may succeed later.
+//! Error types, one per operation. `retryable()` reports whether the same call may succeed later.
 
 use crate::disk::DiskError;
 use std::time::Duration;
 use twinsite_model::{Generation, NodeId};
 
-/// Why the node no longer takes part in the consensus. It never comes back by itself: the process must end.
+/// Reason why the node stopped participating in Raft. It never resumes automatically, so the process must exit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StopReason {
-    /// Somebody called `shutdown`.
+    /// `shutdown` was called.
     #[error("the node was shut down")]
     Shutdown,
-    /// The disk failed or is full. Nothing was acknowledged that is not on it.
+    /// The disk failed or is full. All acknowledged data is on it.
     #[error("the consensus stopped because of its disk: {0}")]
     Disk(#[source] DiskError),
     /// A committed entry cannot be read by this version.
@@ -19,30 +19,30 @@ pub enum StopReason {
          or faulty; install the newer version and start again"
     )]
     Undecodable {
-        /// Its place in the log.
+        /// Log index of the entry.
         index: u64,
-        /// What the decoder said.
+        /// The decoder's error message.
         why: String,
     },
-    /// A forced recovery went on without this node. Its log may hold what the cluster has given up, and its owners may
-    /// own what is owned elsewhere by now.
+    /// A forced recovery excluded this node. Its log may hold entries that the cluster discarded, and its
+    /// addresses may have other owners by now.
     #[error(
         "this node is of generation {ours}, and a forced recovery went on without it as generation {theirs}: move \
          its data directory away and let this machine join again under a new node id"
     )]
     Superseded {
-        /// This node's.
+        /// This node's generation.
         ours: Generation,
-        /// The cluster's.
+        /// The cluster's generation.
         theirs: Generation,
     },
-    /// Something inside failed that should not.
+    /// An unexpected internal error.
     #[error("the consensus stopped: {0}")]
     Internal(String),
 }
 
 impl StopReason {
-    /// Whether starting again can never help. A supervisor must not restart into it.
+    /// Whether the cause is permanent. A supervisor must not restart the node then.
     pub const fn is_lasting(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_lasting(),
@@ -52,7 +52,7 @@ impl StopReason {
     }
 }
 
-/// Why the node cannot start.
+/// Reason why the node cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StartError {
     /// The disk cannot be used.
@@ -67,7 +67,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Whether starting again can never help. A supervisor must not restart into it.
+    /// Whether the error is permanent. A supervisor must not restart the node then.
     pub const fn is_lasting(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_lasting(),
@@ -77,30 +77,31 @@ impl StartError {
     }
 }
 
-/// Why a proposal was not (or perhaps not) carried out.
+/// Reason why a proposal failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This node does not lead; it was certainly not carried out.
+    /// This node is not the leader. The command was not applied.
     #[error("this node is not the leader{}", hint(*.leader))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// This node leads but no quorum has confirmed it lately; certainly not carried out. Try again *here*, soon.
+    /// This node is the leader, but no quorum has confirmed it recently. The command was not applied. Retry
+    /// soon on *this* node.
     #[error("no quorum has confirmed this leader lately")]
     LeaseNotYetHeld,
-    /// Too many proposals wait already; certainly not carried out.
+    /// Too many proposals are pending. The command was not applied.
     #[error("too many proposals are waiting")]
     Busy,
-    /// Certainly not carried out: it is larger than the protocol carries.
-    #[error("the command is {bytes} bytes; the most is {max}")]
+    /// The command exceeds the protocol's size limit and was not applied.
+    #[error("the command is {bytes} bytes; the limit is {max}")]
     TooLarge {
-        /// Its size.
+        /// Size of the command, in bytes.
         bytes: usize,
-        /// The most.
+        /// The size limit, in bytes.
         max: usize,
     },
-    /// It may or may not be carried out, now or later. Repeat it with the same request id, or look at the state.
+    /// The command may or may not be applied, now or later. Retry with the same request ID, or check the state.
     #[error("it is unknown whether the command was carried out")]
     OutcomeUnknown,
     /// The node stopped.
@@ -115,22 +116,22 @@ impl ProposeError {
         !matches!(self, Self::TooLarge { .. } | Self::Stopped(_))
     }
 
-    /// Whether it is certain that nothing happened and nothing will.
+    /// Whether the command is guaranteed never to be applied.
     pub fn certainly_not_done(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown | Self::Stopped(_))
     }
 }
 
-/// Why a read cannot be answered.
+/// Reason why a read failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node is not the leader{}", hint(*.leader))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// No quorum answered in time.
+    /// No quorum responded in time.
     #[error("no quorum answered in time")]
     NoQuorum,
     /// The node stopped.
@@ -145,10 +146,10 @@ impl ReadError {
     }
 }
 
-/// Why waiting ended before what was waited for.
+/// Reason why a wait failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
-    /// Time ran out.
+    /// The wait timed out.
     #[error("it did not happen in time")]
     TimedOut,
     /// The node stopped.
@@ -156,13 +157,13 @@ pub enum WaitError {
     Stopped(#[from] StopReason),
 }
 
-/// Why the membership was not (or perhaps not) changed.
+/// Reason why a membership change failed or has an unknown outcome.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node is not the leader{}", hint(*.leader))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
     /// The cluster has members already.
@@ -177,10 +178,10 @@ pub enum MembershipError {
     /// The id belonged to a node that was removed.
     #[error("node id {0} belonged to a node that was removed: take a new one")]
     Retired(NodeId),
-    /// There is such a member already.
+    /// The node is already a member.
     #[error("node {0} is a member already")]
     AlreadyMember(NodeId),
-    /// There is no such member.
+    /// The node is not a member.
     #[error("node {0} is not a member")]
     NotMember(NodeId),
     /// The learner has not caught up.
@@ -188,13 +189,13 @@ pub enum MembershipError {
     NotCaughtUp {
         /// The node.
         node: NodeId,
-        /// How far.
+        /// Its lag, in log entries.
         behind: u64,
     },
     /// The last voter cannot be removed.
     #[error("the last voter cannot be removed")]
     LastVoter,
-    /// It may or may not have happened: look at the status.
+    /// The change may or may not have happened. Check the status.
     #[error("it is unknown whether the membership changed: look at the members")]
     OutcomeUnknown,
     /// openraft declined for a reason that the checks above should have caught.
@@ -215,38 +216,39 @@ impl MembershipError {
     }
 }
 
-/// Why leadership was not handed over.
+/// Reason why a leadership transfer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransferError {
-    /// This node does not lead.
+    /// This node is not the leader.
     #[error("this node is not the leader{}", hint(*.leader))]
     NotLeader {
-        /// Who does, if known.
+        /// The leader, if known.
         leader: Option<NodeId>,
     },
-    /// The target has no vote.
+    /// The target is not a voter.
     #[error("node {0} is not a voter")]
     NotVoter(NodeId),
-    /// The target did not answer just now. Nothing was tried.
+    /// The target did not respond. No transfer was attempted.
     #[error("node {0} does not answer")]
     Unreachable(NodeId),
-    /// The target answers, but so late that others would stand for election before it has taken over. Nothing was tried.
+    /// The target responds so slowly that other nodes would start an election before it takes over. No
+    /// transfer was attempted.
     #[error("node {node} does not answer within {} ms, and would take over too late", .within.as_millis())]
     TooSlow {
         /// The node.
         node: NodeId,
-        /// In what time it would have had to.
+        /// The required response time.
         within: Duration,
     },
-    /// The target lacks entries. Nothing was tried.
+    /// The target's log is behind. No transfer was attempted.
     #[error("node {node} is {behind} log entries behind")]
     NotCaughtUp {
         /// The node.
         node: NodeId,
-        /// How far.
+        /// Its lag, in log entries.
         behind: u64,
     },
-    /// It was tried, and the target did not take over; an election is under way.
+    /// The transfer was attempted, but the target did not take over. An election is in progress.
     #[error("node {0} did not take over")]
     Failed(NodeId),
     /// The node stopped.

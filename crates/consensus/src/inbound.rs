@@ -1,4 +1,4 @@
-//! What peers ask of this node. A transport's server side hands their messages over here.
+//! Handles Raft requests from peers. The server side of a transport passes its messages here.
 
 use crate::changes::Published;
 use crate::disk::{self, Disk};
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_model::NodeId;
 
-/// Takes the peers' messages. Cheap to clone.
+/// Handler for messages from peers. Cheap to clone.
 pub struct Inbound<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine>,
     pub(crate) local: Arc<Local>,
@@ -47,18 +47,19 @@ impl From<WireError> for Refused {
 }
 
 impl<RT: AsyncRuntime> Inbound<RT> {
-    /// Answers one message. The caller has checked that whoever sent it may speak for the node in its header.
+    /// Handles one message. The caller must have authenticated the sender as the node in the header.
     pub async fn exchange(&self, message: pb::ExchangeRequest) -> Result<pb::ExchangeResponse, Refused> {
         let from = match message.body {
-            // Answered by nodes that wait for their own turn too: two that begin together must not wait in vain.
+            // A node answers handshakes even before it participates, so that two nodes starting together do
+            // not wait for each other.
             Some(Ask::Greeting(_)) => self.recognize(message.header.as_ref())?,
             _ => self.admit(message.header.as_ref())?,
         };
         let answer = match message.body.ok_or(Refused::Malformed)? {
             Ask::Append(append) => Answer::Append(self.append(from, append).await?),
             Ask::Vote(ballot) => {
-                // At once, because a vote takes its time to reach the disk: only who was granted a round of pre-votes
-                // asks for one.
+                // Record this before the vote reaches the disk, which takes time. Only a node that won the
+                // pre-vote requests a vote.
                 self.turns.helps_another();
                 Answer::Vote(self.voted(self.raft.vote(to_vote_request(ballot)?).await)?)
             }
@@ -72,7 +73,7 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         Ok(pb::ExchangeResponse { header: Some(self.local.header(from)), body: Some(answer) })
     }
 
-    /// Installs a snapshot. The caller has checked the sender, as above.
+    /// Installs a snapshot. The caller must have authenticated the sender.
     pub async fn install_snapshot(
         &self,
         transfer: SnapshotTransfer,
@@ -83,8 +84,9 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         let meta = wire::to_snapshot(opening.snapshot.ok_or(Refused::Malformed)?, &content)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
         let answer = installed.map_err(|_| Refused::NotTakingPart)?;
-        // A snapshot is left out if its entries are in the log and committed. The answer reports them as on the disk, and some may
-        // still be on their way there. The disk writes in order.
+        // openraft skips a snapshot whose entries are already in the log and committed. The response reports
+        // them as durable, but some may still be queued. The disk writes in order, so an empty write waits
+        // for them.
         disk::write(&*self.disk, Vec::new()).await.map_err(|_| Refused::NotTakingPart)?;
         if answer.vote == vote {
             self.turns.heard_leader(from);
@@ -95,8 +97,8 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         })
     }
 
-    /// Whether a message with this header would be looked at, and from whom it is. For a transport that wants to
-    /// know before it receives the rest.
+    /// Checks whether a message with this header would be accepted, and returns its sender. A transport can
+    /// call this before it receives the body.
     pub fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
         let from = self.recognize(header)?;
         if !*self.started.borrow() || self.published.stopped().is_some() {
@@ -105,7 +107,7 @@ impl<RT: AsyncRuntime> Inbound<RT> {
         Ok(from)
     }
 
-    /// The sender of a message, unless it was removed.
+    /// Validates the header and returns the sender. Rejects a removed node.
     fn recognize(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
         let from = self.local.admit(header)?;
         if self.published.is_shut_out(from) { Err(Refused::Retired(from)) } else { Ok(from) }

@@ -1,11 +1,12 @@
-//! Agreement: a replicated log of [`model`](twinsite_model) commands, over openraft.
+//! Consensus: a replicated log of [`model`](twinsite_model) commands, built on openraft.
 //!
-//! This is the only crate that names openraft. It is generic over the runtime (openraft's [`AsyncRuntime`]), the
-//! [`Disk`] and the [`Transport`], so that the same code runs in the simulation. See `OVERVIEW.md`.
+//! This is the only crate that uses openraft directly. It is generic over the runtime (openraft's
+//! [`AsyncRuntime`]), the [`Disk`] and the [`Transport`], so that the same code runs in the simulation. See
+//! `OVERVIEW.md`.
 //!
-//! Rules for everything outside `grpc` and `disk::redb`, which only production uses: no clock, randomness or task
-//! except through the runtime parameter; no unordered maps; no `select!` that draws lots; channels only from
-//! `tokio::sync`, which neither read a clock nor draw lots.
+//! All code outside the production-only `grpc` and `disk::redb` must be deterministic. It uses clocks,
+//! randomness and tasks only through the runtime parameter. It uses no unordered maps and no randomised
+//! `select!`. Its channels come from `tokio::sync`, which uses neither a clock nor randomness.
 
 mod changes;
 mod consensus;
@@ -34,7 +35,7 @@ pub mod pb {
     include!("../generated/twinsite.internal.v1.rs");
 }
 
-/// What another runtime is made of: the traits, and tokio's parts as examples and building blocks.
+/// Building blocks for another runtime: the traits, and the tokio implementation as an example and for reuse.
 pub mod runtime {
     pub use openraft_rt as traits;
     pub use openraft_rt_tokio as tokio;

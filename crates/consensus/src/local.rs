@@ -1,4 +1,4 @@
-//! Who this node is, and with whom it speaks.
+//! This node's identity, and the checks on the identity of its peers.
 
 use crate::changes::Published;
 use crate::disk::{Contents, Disk, DiskError, Urgency, Write};
@@ -10,54 +10,54 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use twinsite_model::{ClusterName, Generation, NodeId};
 
-/// The version of the protocol between nodes.
+/// Version of the protocol between nodes.
 pub(crate) const PROTOCOL: u32 = 1;
 
-/// Why a message was not looked at.
+/// Reason for rejecting a peer's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// It has no header, or lacks something else.
+    /// The header or another required field is missing.
     #[error("the message is malformed")]
     Malformed,
     /// The sender belongs to another cluster.
     #[error("the message is from another cluster")]
     OtherCluster,
-    /// The sender speaks another version of the protocol.
-    #[error("the message is of protocol {theirs}, this node speaks {PROTOCOL}")]
+    /// The sender uses another protocol version.
+    #[error("the message uses protocol {theirs}, this node uses {PROTOCOL}")]
     OtherProtocol {
-        /// The sender's.
+        /// The sender's protocol version.
         theirs: u32,
     },
-    /// The message was meant for another node.
+    /// The message is addressed to another node.
     #[error("the message is meant for node {meant}: check the addresses of the members")]
     OtherNode {
-        /// The node meant.
+        /// The intended recipient.
         meant: NodeId,
     },
-    /// A forced recovery divides sender and receiver.
+    /// Sender and receiver are in different generations, because of a forced recovery.
     #[error(
         "the message is of generation {theirs}, this node is of generation {ours}: the older one must join again \
          under a new node id"
     )]
     OtherGeneration {
-        /// The sender's.
+        /// The sender's generation.
         theirs: Generation,
-        /// The receiver's.
+        /// The receiver's generation.
         ours: Generation,
     },
     /// The sender was removed from the cluster.
     #[error("node {0} was removed from the cluster: it must join again under a new node id")]
     Retired(NodeId),
-    /// The sender has lost the disk with which it was first met.
+    /// The sender's disk ID differs from the one at first contact.
     #[error("node {0} has another disk than before: it must join again under a new node id")]
     OtherDisk(NodeId),
-    /// The certificate belongs to somebody else.
+    /// The certificate does not belong to the sender.
     #[error("the certificate does not belong to node {claimed} of this cluster")]
     OtherCertificate {
-        /// Who the message says it is from.
+        /// The sender named in the header.
         claimed: NodeId,
     },
-    /// This node is still waiting out the lease that its former life may have granted, or it has stopped.
+    /// This node has stopped, or is still waiting for a lease granted by its previous incarnation to expire.
     #[error("the node does not take part")]
     NotTakingPart,
 }
@@ -68,7 +68,7 @@ pub(crate) struct Local {
     node: NodeId,
     number: u64,
     generation: AtomicU64,
-    /// Whether the disk held no log and no vote at the start: such a node may join a cluster of any generation.
+    /// Whether the disk had no log and no vote at start-up. Such a node may join a cluster of any generation.
     is_new: bool,
     peers: Mutex<BTreeMap<u64, u64>>,
     disk: Arc<dyn Disk>,
@@ -103,7 +103,7 @@ impl Local {
         Generation(self.generation.load(Ordering::SeqCst))
     }
 
-    /// The header of a message to a peer.
+    /// Returns the header for a message to a peer.
     pub(crate) fn header(&self, to: NodeId) -> pb::Header {
         pb::Header {
             cluster: self.cluster.to_string(),
@@ -115,7 +115,7 @@ impl Local {
         }
     }
 
-    /// Checks the header of a message or an answer, and says from whom it is.
+    /// Validates the header of a request or response, and returns the sender.
     pub(crate) fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
         let header = header.ok_or(Refused::Malformed)?;
         if header.protocol != PROTOCOL {
@@ -137,8 +137,8 @@ impl Local {
         if theirs == ours {
             return Ok(());
         }
-        // A node that holds nothing yet cannot bring anything of an old generation with it. The first contact
-        // settles it: from then on it holds a generation like everybody else.
+        // An empty node has no data from an old generation, so it adopts the generation of its first contact.
+        // After that the normal rule applies.
         let first_contact = self.peers.lock().unwrap_or_else(PoisonError::into_inner).is_empty();
         if theirs > ours && self.is_new && first_contact {
             self.generation.store(theirs.0, Ordering::SeqCst);
@@ -149,19 +149,21 @@ impl Local {
         Err(Refused::OtherGeneration { theirs, ours })
     }
 
-    /// A peer that proved who it is is of another generation. If that is the newer one, this node's time is over: what it
-    /// holds was given up, and together with others of its generation it would go on as if nothing had happened.
+    /// Handles an authenticated peer of another generation. If the peer's generation is newer, this node
+    /// stops. Its data was discarded, and with other nodes of its generation it could otherwise continue as a
+    /// second cluster.
     pub(crate) fn heard_generation(&self, theirs: Generation) {
         let ours = self.generation();
         if theirs > ours && self.published.stopped().is_none() {
-            // Kept, so that a restart that reaches no peer does not forget it; if that fails, the next contact says it again.
+            // Persist this, so that it survives a restart that reaches no peer. If the write fails, the next
+            // contact detects it again.
             self.disk.submit(vec![Write::SupersededBy(theirs)], Urgency::Now, Box::new(drop));
             self.published.stop(StopReason::Superseded { ours, theirs });
         }
     }
 
-    /// Remembers the disk with which a peer was first met, and refuses it with any other: a voter that comes back
-    /// with an empty disk has forgotten what it acknowledged and for whom it voted.
+    /// Records a peer's disk ID at first contact, and rejects any other ID later. A voter that returns with
+    /// an empty disk has lost its acknowledged entries and its vote.
     fn admit_disk(&self, node: u64, disk: u64) -> Result<(), Refused> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         match peers.get(&node) {
@@ -172,7 +174,7 @@ impl Local {
         peers.insert(node, disk);
         let disks = peers.iter().map(|(node, disk)| pb::KnownDisk { node: *node, disk: *disk }).collect();
         let known = wire::encode(&pb::KnownDisks { disks });
-        // A failure of the disk is reported to whoever waits for a write; here it only loses a memory.
+        // The next awaited write reports a disk failure. A failure here only loses the recorded disk ID.
         self.disk.submit(vec![Write::Peers(known)], Urgency::Now, Box::new(drop));
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The log: in memory for reading, on disk for keeping. It is short, because snapshots let it be.
+//! The Raft log: read from memory and persisted on disk. Snapshots keep it short.
 
 use crate::changes::Published;
 use crate::disk::{self, Contents, Disk, DiskError, Urgency, Write};
@@ -14,7 +14,7 @@ use std::io;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Entries read at once for a peer; more bytes than this go in another message.
+/// Maximum bytes of entries per read for a peer. The rest goes into another message.
 const READ_BYTES: usize = 1 << 20;
 
 /// The log of one node. Clones share it.
@@ -34,7 +34,7 @@ struct Log {
 }
 
 impl LogStore {
-    /// The log that a disk holds.
+    /// Loads the log from the contents of a disk.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
         published: Arc<Published>,
@@ -48,7 +48,7 @@ impl LogStore {
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {
-        // Nothing below panics while it holds the lock.
+        // No code in this module panics while holding the lock.
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -136,7 +136,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
         self.log().committed = committed;
         if let Some(committed) = committed {
             let published = Arc::clone(&self.published);
-            // Nobody waits: a lost one only means that some entries are applied a little later after a restart.
+            // Do not wait for this write. If it is lost, some entries are just applied slightly later after a restart.
             self.disk.submit(
                 vec![Write::Committed(wire::encode(&wire::from_log_id(&committed)))],
                 Urgency::Eventually,

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster. Every change goes through the leader and is bounded in time.
+//! Raft membership changes. Every change goes through the leader and has a timeout.
 
 use crate::consensus::Consensus;
 use crate::error::MembershipError;
@@ -9,12 +9,11 @@ use openraft::{AsyncRuntime, ChangeMembers};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::NodeId;
 
-/// How far behind a learner may be when it gets a vote: a voter that must first catch up is a failure that the
-/// cluster no longer tolerates.
+/// Maximum lag of a learner at promotion. A voter that must still catch up reduces the cluster's fault tolerance.
 const BEHIND_MAX: u64 = 100;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Founds the cluster with these voters, this node among them. Once, on one of them.
+    /// Initialises the cluster with these voters, which must include this node. Call it once, on one of them.
     pub async fn initialize(&self, members: &BTreeMap<NodeId, String>) -> Result<(), MembershipError> {
         if !members.contains_key(&self.node()) {
             return Err(MembershipError::NotAmongMembers);
@@ -35,7 +34,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// Adds a node that receives the log and has no vote. Its id must never have been used before.
+    /// Adds a node that receives the log but does not vote. Its ID must never have been used before.
     pub async fn add_learner(&self, node: NodeId, address: &str) -> Result<(), MembershipError> {
         if self.shared.published.is_retired(node) {
             return Err(MembershipError::Retired(node));
@@ -47,7 +46,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.change(ChangeMembers::AddNodes(added), true).await
     }
 
-    /// Gives a learner that has caught up a vote.
+    /// Promotes a learner that has caught up to a voter.
     pub async fn promote(&self, node: NodeId) -> Result<(), MembershipError> {
         if self.membership().get_node(&node.0).is_none() {
             return Err(MembershipError::NotMember(node));
@@ -59,7 +58,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::from([node.0])), true).await
     }
 
-    /// Takes a node out for good; its id never comes back.
+    /// Removes a node permanently. Its ID cannot be reused.
     pub async fn remove(&self, node: NodeId) -> Result<(), MembershipError> {
         let membership = self.membership();
         if membership.get_node(&node.0).is_none() {
@@ -78,14 +77,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.change(change, false).await
     }
 
-    /// Brings a change to its end that a former leader left half done: both sets of voters must agree on everything
-    /// until then, and no other change is possible. (Raft section 6: joint consensus; openraft takes both steps in the
-    /// task that asked for the change, so they end with it.) Whoever loses the vote stays as a learner.
+    /// Completes a change that a former leader left in joint consensus (Raft section 6). Until then, both
+    /// sets of voters must agree and no other change is possible. openraft runs both steps in the calling
+    /// task, so the change is interrupted if that task ends. A node that loses its vote stays as a learner.
     pub async fn finish_change(&self) -> Result<(), MembershipError> {
         self.change(ChangeMembers::AddVoterIds(BTreeSet::new()), true).await
     }
 
-    /// Changes where a member is reached. A wrong address does no harm: whoever answers there must prove who it is.
+    /// Changes a member's address. A wrong address is safe, because the responding peer must authenticate.
     pub async fn change_address(&self, node: NodeId, address: &str) -> Result<(), MembershipError> {
         if self.membership().get_node(&node.0).is_none() {
             return Err(MembershipError::NotMember(node));
@@ -98,7 +97,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         self.raft.metrics().borrow_watched().membership_config.membership().clone()
     }
 
-    /// How many entries a peer lacks, as far as this leader knows.
+    /// Returns how many entries a peer lacks, as far as this leader knows.
     pub(crate) fn behind(&self, node: NodeId) -> u64 {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();

@@ -1,4 +1,4 @@
-//! openraft's view of the peers, over a [`Transport`].
+//! openraft's network interface, implemented over a [`Transport`].
 
 use crate::local::Local;
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
@@ -20,10 +20,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::NodeId;
 
-/// The most bytes of entries in one message, unless a single entry is larger.
+/// Maximum bytes of entries in one message, unless a single entry is larger.
 const APPEND_BYTES: usize = 1 << 20;
 
-/// Makes a [`Peer`] for each peer and lane.
+/// Creates a [`Peer`] for each peer and traffic class.
 pub(crate) struct Network<RT, T> {
     local: Arc<Local>,
     transport: T,
@@ -62,7 +62,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkFactory<Types<RT>> for Network<R
     }
 }
 
-/// One lane to one peer.
+/// Client for one peer and one traffic class.
 pub(crate) struct Peer<RT, T> {
     local: Arc<Local>,
     transport: T,
@@ -71,10 +71,10 @@ pub(crate) struct Peer<RT, T> {
     runtime: PhantomData<fn() -> RT>,
 }
 
-/// What can come instead of an answer.
+/// Failure of a call to a peer.
 enum Failed {
     Transport(TransportError),
-    /// The peer answered something else than was asked.
+    /// The response does not match the request.
     Nonsense,
 }
 
@@ -85,8 +85,8 @@ impl From<WireError> for Failed {
 }
 
 impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
-    /// Sends a message and waits at most `ttl`. Every way but an answer from the right peer is an error, above all
-    /// for votes: silence grants nothing.
+    /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer is an
+    /// error, so that silence never grants a vote.
     async fn ask(&self, lane: Lane, body: Ask, ttl: Duration) -> Result<Answer, Failed> {
         let message = pb::ExchangeRequest { header: Some(self.local.header(self.to.node)), body: Some(body) };
         let exchange = self.transport.exchange(&self.to, lane, message, ttl);
@@ -105,9 +105,9 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         Failed::Transport(error)
     }
 
-    /// Says a first word, and learns whether the peer is of a newer generation.
+    /// Sends a handshake to find out whether the peer is in a newer generation.
     pub(crate) async fn greet(&self, ttl: Duration) {
-        // What the answer means is noted on the way; that none came means nothing.
+        // The call itself checks the peer's generation. A missing response is ignored.
         drop(self.ask(Lane::Urgent, Ask::Greeting(pb::Blank {}), ttl).await);
     }
 
@@ -166,7 +166,8 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         request: AppendEntriesRequest<Types<RT>>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<RT>>, RPCError<Types<RT>>> {
-        // All of it: a quarter less would be a quarter less of distance between the sites (`Timing::round_trip_max`).
+        // Use the full timeout. A quarter less would cut the supported distance between sites by a quarter
+        // (`Timing::round_trip_max`).
         let ttl = option.hard_ttl();
         let mut bytes = 0;
         let fitting: Vec<_> = request
@@ -211,7 +212,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         self.ballot(request, ttl, Ask::Vote).await.map_err(|failed| self.error(failed, RPCTypes::Vote, ttl))
     }
 
-    // openraft's default *grants*, which would make the question worthless.
+    // openraft's default implementation always *grants*, which would make the pre-vote useless.
     async fn pre_vote(
         &mut self,
         request: VoteRequest<Types<RT>>,
@@ -271,7 +272,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         };
         match self.ask(Lane::Urgent, Ask::Transfer(transfer), ttl).await {
             Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
-            // Only printed by openraft, so the peer's own words need not be taken apart.
+            // openraft only prints this error, so the peer's message need not be parsed.
             Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {
                 expected: request.last_log_id().copied(),
                 actual: None,

@@ -1,53 +1,55 @@
-//! What an operator or the binary can choose, and what it means to openraft.
+//! Options of a Raft node, and their translation into openraft's configuration.
 
 use crate::error::StartError;
 use openraft::{Config, SnapshotPolicy};
 use std::time::Duration;
 use twinsite_model::{ClusterName, Format, NodeId, Timing};
 
-/// How openraft's own election timer is set, which counts when standing in turn has led to no leader. Only the lower
-/// end of its random part differs; the upper end is the voters' lease and must be the same everywhere.
+/// Bias of openraft's own election timer, which applies when the election schedule has produced no leader.
+/// Only the lower bound of its random range differs. The upper bound is the voters' lease and must be the
+/// same on all nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ElectionBias {
-    /// The agreed range.
+    /// The configured range.
     #[default]
     Normal,
-    /// As late as it gets. For a witness: never barred, because it may hold the only newest log.
+    /// The latest possible timeout, for a witness. A witness is never barred, because it may hold the only up-to-date log.
     Reluctant,
 }
 
-/// How the consensus of one node runs.
+/// Configuration of one node's Raft instance.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The cluster.
     pub cluster: ClusterName,
     /// This node.
     pub node: NodeId,
-    /// The newest encoding that this program reads. What is written in a newer one ends it.
+    /// The newest encoding that this program reads. An entry in a newer one stops the node.
     pub format_max: Format,
     /// Heartbeat and election timeouts.
     pub timing: Timing,
-    /// How late its election timer is.
+    /// Bias of the election timer.
     pub bias: ElectionBias,
-    /// How long it keeps silent first. At least `election_max` less the age of the process: a voter that restarts
-    /// has forgotten to whom it granted its lease, and must not vote until that is over.
+    /// Delay before the node participates. It must be at least `election_max` minus the age of the process. A
+    /// restarted voter has forgotten which leader holds its lease, and must not vote until that lease
+    /// expires.
     pub start_delay: Duration,
-    /// How long a proposal may take before its outcome counts as unknown.
+    /// Time after which the outcome of a proposal counts as unknown.
     pub propose_timeout: Duration,
-    /// How long a read may wait for its quorum.
+    /// Timeout for the quorum round of a read.
     pub read_timeout: Duration,
-    /// Proposals that may wait at once.
+    /// Maximum number of concurrent proposals.
     pub proposals_max: usize,
-    /// Entries after which a snapshot is taken.
+    /// Number of entries after which a snapshot is taken.
     pub snapshot_after: u64,
-    /// Entries that are kept in the log after a snapshot, so that a peer that missed a little needs none.
+    /// Number of entries kept in the log after a snapshot, so that a slightly lagging peer needs no snapshot.
     pub keep_after_snapshot: u64,
-    /// Changes that a slow subscriber may be behind. Each may hold a copy of the state.
+    /// Number of changes buffered for a slow subscriber. Each may hold a copy of the state.
     pub subscription_capacity: usize,
 }
 
 impl Options {
-    /// What a node uses unless told otherwise.
+    /// Returns the default options.
     pub fn new(cluster: ClusterName, node: NodeId, timing: Timing) -> Self {
         Self {
             cluster,
@@ -82,17 +84,17 @@ impl Options {
             heartbeat_interval: ms(self.timing.heartbeat),
             election_timeout_min,
             election_timeout_max: max,
-            // A node that was cut off must not unseat a healthy leader when it returns.
+            // A node returning from a partition must not depose a healthy leader.
             enable_pre_vote: Some(true),
-            // A restarted leader must be elected again: its former leadership proves nothing.
+            // A restarted leader must be elected again, because its former leadership may be stale.
             enable_leader_restore: Some(false),
-            // A peer that lost its log is another peer and needs another id.
+            // A peer that lost its log is a new peer and needs a new ID.
             allow_log_reversion: Some(false),
-            // An unreachable peer is tried again soon: it may be the one that completes a quorum.
+            // Retry an unreachable peer quickly, because it may be needed for a quorum.
             backoff: "20ms 40ms ...200ms".to_owned(),
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_after),
             max_in_snapshot_log_to_keep: self.keep_after_snapshot,
-            // Removing entries costs a commit on disk, so it is not done one by one.
+            // Purge in batches, because each purge costs a disk commit.
             purge_batch_size: (self.snapshot_after / 10).max(1),
             install_snapshot_timeout: 10_000,
             max_payload_entries: 300,

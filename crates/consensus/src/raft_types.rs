@@ -11,10 +11,10 @@ use std::fmt;
 use std::marker::PhantomData;
 use twinsite_model::Applied;
 
-/// openraft's types over a runtime.
+/// openraft's type configuration for a runtime.
 pub(crate) struct Types<RT>(PhantomData<fn() -> RT>);
 
-// Written out because a derive would ask the same of `RT`, which is never a value here.
+// Implemented manually, because a derive would require the same traits of `RT`, which is only a marker here.
 impl<RT> Clone for Types<RT> {
     fn clone(&self) -> Self {
         *self
@@ -48,8 +48,8 @@ impl<RT> Ord for Types<RT> {
     }
 }
 
-/// One leader per term, so that a term can stand for a leader. (openraft's default lets two share one. Fencing
-/// tokens do not depend on it: the state machine allocates them.)
+/// Allows one leader per term, so that a term identifies a leader. openraft's default lets two leaders share
+/// a term. Fencing tokens do not depend on this, because the state machine allocates them.
 type LeaderId = leader_id_std::LeaderId<u64, u64>;
 
 impl<RT: AsyncRuntime> RaftTypeConfig for Types<RT> {
@@ -85,7 +85,7 @@ pub(crate) type StoredMembership = openraft::StoredMembership<CommittedLeaderId,
 pub(crate) type SnapshotMeta = openraft::SnapshotMeta<CommittedLeaderId, u64, Address>;
 pub(crate) type Snapshot = openraft::Snapshot<CommittedLeaderId, u64, Address, Bytes>;
 
-/// Fails to compile if openraft's own aliases ever mean something else.
+/// Fails to compile if these aliases ever differ from openraft's own.
 const fn _aliases_agree<RT: AsyncRuntime>(
     _: fn(LogIdOf<Types<RT>>) -> LogId,
     _: fn(VoteOf<Types<RT>>) -> Vote,
@@ -103,7 +103,7 @@ pub(crate) fn log_id(term: u64, index: u64) -> LogId {
     LogId::new(LeaderId::new(term, 0).to_committed(), index)
 }
 
-/// An encoded proposal. Its content is never printed: it may hold what does not belong in a log.
+/// An encoded proposal. Its content is never printed, because it may hold secrets.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Command(pub(crate) Bytes);
 
@@ -119,11 +119,11 @@ impl fmt::Display for Command {
     }
 }
 
-/// What applying an entry gave; nothing for entries of the protocol's own.
+/// Result of applying an entry; `None` for Raft's internal entries.
 #[derive(Debug, Clone)]
 pub(crate) struct Outcome(pub(crate) Option<Applied>);
 
-/// Where a member listens, `host:port`, before any translation by the dialling node.
+/// A member's `host:port`, before any translation by the dialling node.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(crate) struct Address(pub(crate) String);
 

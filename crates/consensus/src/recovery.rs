@@ -1,8 +1,9 @@
-//! Forced recovery: the quorum is lost for good, and a person names one survivor.
+//! Forced recovery: the quorum is permanently lost, and an operator names one survivor.
 //!
-//! Offline, on the survivor's data directory. The membership becomes that one node, the generation rises, and from
-//! then on messages of the old generation are refused in both directions. Entries of the survivor that were never
-//! committed are committed by it: nothing that it may have acknowledged is dropped.
+//! Recovery runs offline, on the survivor's data directory. The survivor becomes the only member and the
+//! generation increases. Messages between the old and the new generation are then rejected in both
+//! directions. The survivor commits its uncommitted entries, so that no entry it may have acknowledged is
+//! lost.
 
 use crate::disk::{self, Contents, Disk, DiskError, Identity, RedbDisk, Write};
 use crate::pb;
@@ -12,33 +13,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use twinsite_model::{ClusterName, Generation, NodeId};
 
-/// Why a recovery was refused. Nothing was changed.
+/// Reason why a recovery was rejected. The data is unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
     /// The data directory cannot be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The new generation is not newer.
+    /// The requested generation is not newer than the current one.
     #[error("the data is of generation {current}; name a later one than {given}")]
     GenerationNotNewer {
-        /// What the disk holds.
+        /// The generation on the disk.
         current: Generation,
-        /// What was named.
+        /// The requested generation.
         given: Generation,
     },
-    /// The node was never a voter, so it may lack anything.
+    /// The node is not a voter, so its log may lack any entry.
     #[error("node {0} is not a voter according to its own data: choose another survivor")]
     NotVoter(NodeId),
 }
 
-/// What a recovery did.
+/// Result of a forced recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovered {
-    /// The members that are no longer.
+    /// The removed members.
     pub lost: Vec<NodeId>,
-    /// The generation from now on.
+    /// The new generation.
     pub generation: Generation,
-    /// Entries in the survivor's log that it did not know to be committed, and now are.
+    /// Number of entries that the survivor did not know to be committed, and that now are.
     pub adopted: u64,
 }
 
@@ -57,7 +58,7 @@ pub async fn recover(
     result
 }
 
-/// The same on any disk; the simulation uses it too.
+/// Like `recover`, but on any disk. The simulation uses it too.
 pub async fn recover_disk(
     disk: &dyn Disk,
     survivor: NodeId,
@@ -83,14 +84,14 @@ pub async fn recover_disk(
     )
     .map_err(|_| RecoveryError::NotVoter(survivor))?;
 
-    // A term that nobody used, so that the entry cannot be mistaken for another one at its place.
+    // Use a new term, so that the entry cannot be mistaken for another one at the same index.
     let term = before.term + 1;
     let index = before.next_index;
     let entry = openraft::Entry { log_id: log_id(term, index), payload: Payload::Membership(alone) };
     let mut batch = Vec::new();
     if let Some(snapshot) = before.snapshot.filter(|snapshot| before.log_next <= snapshot.index) {
-        // A snapshot was installed, and a crash came before the entries that it replaces were removed. They are all in
-        // it, and between them and the new entry would be a gap.
+        // The node crashed after installing a snapshot and before purging the entries that it replaces. The
+        // snapshot covers them all, and keeping them would leave a gap before the new entry.
         batch.extend([Write::TruncateFrom(0), Write::Purged(wire::encode(&snapshot))]);
     }
     batch.extend([
@@ -111,21 +112,21 @@ pub async fn recover_disk(
     })
 }
 
-/// The members as of the end of the log, for before anything runs.
+/// Returns the members as of the end of the log, for use before Raft starts.
 pub(crate) fn members_on_disk(contents: &Contents) -> Result<Vec<(u64, Address)>, WireError> {
     let members = Before::read(contents)?.membership;
     Ok(members.nodes().map(|(node, address)| (*node, address.clone())).collect())
 }
 
-/// What a disk says.
+/// Term, membership and log positions read from a disk.
 struct Before {
     membership: Membership,
     term: u64,
     next_index: u64,
     committed_next: u64,
-    /// What follows the last entry of the log itself.
+    /// Index after the last entry of the log, ignoring the snapshot.
     log_next: u64,
-    /// The last entry that the snapshot stands for.
+    /// The last entry covered by the snapshot.
     snapshot: Option<pb::LogId>,
 }
 
@@ -158,7 +159,7 @@ impl Before {
             let entry = wire::to_entry(wire::decode(bytes)?)?;
             before.log_next = entry.log_id.index + 1;
             before.see(Some(wire::from_log_id(&entry.log_id)));
-            // A snapshot that is newer than an entry knows a newer membership, too.
+            // A snapshot that is newer than an entry also has the newer membership.
             if let Payload::Membership(membership) = entry.payload
                 && entry.log_id.index >= before.committed_next
             {
@@ -192,7 +193,7 @@ mod tests {
         Write::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) }
     }
 
-    /// A crash between the installation of a snapshot and the removal of what it replaces.
+    /// Simulates a crash between installing a snapshot and purging the entries that it replaces.
     #[tokio::test]
     async fn a_snapshot_ahead_of_the_log_leaves_no_gap() {
         let members = [1, 2, 3].map(|id| (id, Address(format!("node-{id}"))));

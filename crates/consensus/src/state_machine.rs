@@ -23,23 +23,23 @@ pub(crate) struct StateMachine {
     core: Arc<Mutex<Core>>,
     published: Arc<Published>,
     disk: Arc<dyn Disk>,
-    /// The newest encoding that is read.
+    /// The newest encoding that can be read.
     format_max: Format,
 }
 
-/// What entries change.
+/// The data that applied entries modify.
 #[derive(Clone, Default)]
 struct Core {
     applied: Option<LogId>,
     membership: StoredMembership,
     state: State,
-    /// Every id that was ever a member and no longer is.
+    /// IDs of all former members.
     retired: BTreeSet<u64>,
     snapshot: Option<(SnapshotMeta, Bytes)>,
 }
 
 impl StateMachine {
-    /// A state machine that holds the given snapshot; openraft installs it and applies the log from there.
+    /// Creates a state machine with the given snapshot. openraft installs it and applies the log from there.
     pub(crate) fn new(
         published: Arc<Published>,
         disk: Arc<dyn Disk>,
@@ -52,7 +52,7 @@ impl StateMachine {
     }
 
     fn core(&self) -> MutexGuard<'_, Core> {
-        // A panic inside leaves an entry half applied at worst, and then openraft ends the node.
+        // At worst a panic leaves an entry half applied, and openraft then stops the node.
         self.core.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -69,7 +69,7 @@ impl StateMachine {
                 let index = entry.log_id.index;
                 let proposal =
                     encoding::decode_proposal_as(&command.0, self.format_max).map_err(|error| {
-                        // Never skipped: a node that leaves out what it cannot read holds another state than the rest.
+                        // Never skip an unreadable entry, because this node's state would diverge from the others.
                         let reason = StopReason::Undecodable { index, why: error.to_string() };
                         self.published.stop(reason.clone());
                         io::Error::other(reason)
@@ -92,7 +92,7 @@ impl StateMachine {
         Ok(Outcome(outcome))
     }
 
-    /// Makes a snapshot current, on disk and in memory, unless a newer one is.
+    /// Stores a snapshot on disk and in memory, unless a newer one is stored.
     async fn keep(&self, meta: &SnapshotMeta, content: &Bytes) -> io::Result<()> {
         let durable = {
             let mut core = self.core();
@@ -101,7 +101,7 @@ impl StateMachine {
             }
             core.snapshot = Some((meta.clone(), content.clone()));
             let header = wire::encode(&wire::from_snapshot(meta, content));
-            // Handed to the disk under the lock, so that two snapshots reach it in the order decided here.
+            // Submit under the lock, so that two snapshots reach the disk in the order decided here.
             let (done, is_done) = tokio::sync::oneshot::channel();
             self.disk.submit(
                 vec![Write::Snapshot { header, content: content.clone() }],
@@ -209,7 +209,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     }
 }
 
-/// Encodes a snapshot of the state as it was when it was asked for.
+/// Encodes a snapshot of the state as it was when the builder was created.
 pub(crate) struct Builder {
     view: Core,
     machine: StateMachine,

@@ -1,4 +1,4 @@
-//! How the consensus stands, for people and for hints. Nothing safe can be decided by it.
+//! Raft status, for display and as a hint. No safety decision may depend on it.
 
 use crate::changes::Published;
 use crate::error::StopReason;
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use twinsite_model::NodeId;
 
-/// A place in the log.
+/// Index of a log entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogIndex(pub u64);
 
@@ -18,54 +18,54 @@ impl fmt::Display for LogIndex {
     }
 }
 
-/// What part a member has.
+/// Role of a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MemberRole {
-    /// It votes.
+    /// The member votes.
     Voter,
-    /// It only receives the log.
+    /// The member only receives the log.
     Learner,
 }
 
 /// A member as this node sees it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Where it listens, before translation.
+    /// The member's address, before translation.
     pub address: String,
-    /// Its part.
+    /// The member's role.
     pub role: MemberRole,
-    /// The last entry that it is known to have on disk. Only a leader knows.
+    /// The last entry that the member is known to have on disk. Available on the leader only.
     pub matched: Option<LogIndex>,
 }
 
-/// How the consensus stands on this node.
+/// Raft status of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaftStatus {
     /// This node.
     pub node: NodeId,
-    /// Whether it takes part: not before the voters' lease that may have been granted to its former life is over.
+    /// Whether the node participates. It starts once any voter's lease granted by its previous incarnation has expired.
     pub started: bool,
-    /// Why it does not take part any more.
+    /// Reason why the node stopped participating.
     pub stopped: Option<StopReason>,
     /// The term.
     pub term: u64,
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Whether this node believes that it leads. A hint: a cut-off leader goes on believing.
+    /// Whether this node believes it is the leader. Only a hint, because a partitioned leader keeps believing it.
     pub is_leader: bool,
-    /// The last entry of its log.
+    /// The last entry in the log.
     pub last_log: Option<LogIndex>,
-    /// The last entry that it knows to be committed.
+    /// The last entry known to be committed.
     pub committed: Option<LogIndex>,
-    /// The last entry that it applied.
+    /// The last applied entry.
     pub applied: Option<LogIndex>,
-    /// The last entry in its snapshot.
+    /// The last entry in the snapshot.
     pub snapshot: Option<LogIndex>,
-    /// The last entry that it removed from the log.
+    /// The last entry purged from the log.
     pub purged: Option<LogIndex>,
     /// The members.
     pub members: BTreeMap<NodeId, MemberStatus>,
-    /// Whether a change of the membership is half done: two sets of voters count, or this one is not committed yet.
+    /// Whether a membership change is in progress: the configuration is joint, or not committed yet.
     pub is_changing: bool,
 }
 
@@ -109,7 +109,7 @@ impl RaftStatus {
                 .nodes()
                 .map(|(node, address)| (NodeId(*node), member(node, &address.0)))
                 .collect(),
-            // One that is not committed yet may be undone by the next leader.
+            // The next leader may undo an uncommitted configuration.
             is_changing: membership.get_joint_config().len() > 1
                 || index(metrics.membership_config.log_id()) > index(&metrics.local_committed),
         }

@@ -1,4 +1,4 @@
-//! The runtime of real nodes.
+//! The production runtime.
 
 use futures_util::FutureExt;
 use openraft_rt::{AsyncRuntime, OptionalSend};

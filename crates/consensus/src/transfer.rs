@@ -1,9 +1,10 @@
-//! Handing leadership over, with the hole that a failure leaves bounded.
+//! Leadership transfer, with a bound on the leaderless period after a failure.
 //!
-//! From the moment a transfer is tried, the old leader takes no commands and sends no heartbeats, and openraft gives it
-//! no way back (a leader ignores `trigger().elect`). If the target never stands, the timers end the hole: after one
-//! `election_max` without a heartbeat the voters' lease is over, and whoever's turn it is stands (`turns.rs`). Hence:
-//! ask the target first, and require that it answers quickly and has everything, so that a hole is rare.
+//! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. openraft cannot undo
+//! that, because a leader ignores `trigger().elect`. If the target never stands for election, the voters'
+//! lease expires after one `election_max` without a heartbeat. The next node in the election order then
+//! stands (`turns.rs`). To make this rare, the target is probed first, and must respond quickly and have the
+//! whole log.
 
 use crate::consensus::Consensus;
 use crate::error::TransferError;
@@ -13,12 +14,12 @@ use openraft::{AsyncRuntime, Instant, RaftMetrics, ServerState};
 use std::time::Duration;
 use twinsite_model::NodeId;
 
-/// The request to take over, the votes and the first word of the new leader are two round trips, and the voters' timers
-/// run meanwhile: if one of them ends first, two stand at once. A third round trip is for what varies.
+/// Round trips that must fit into `election_min`. The transfer request, the votes and the first heartbeat
+/// take two, and a third allows for jitter. If a voter's timer expires earlier, two candidates compete.
 const ROUND_TRIPS: u32 = 3;
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// Hands leadership to a voter that has caught up and answers quickly just now.
+    /// Transfers the leadership to a voter that has caught up and currently responds quickly.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<(), TransferError> {
         let timing = self.shared.options.timing;
         let term = self.check_transfer(to)?;
@@ -57,11 +58,11 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             let leader = self.raft.metrics().borrow_watched().current_leader;
             return if leader == Some(to.0) { Ok(()) } else { Err(TransferError::Failed(to)) };
         }
-        // The old leader can do nothing about it any more; another voter's turn comes now.
+        // The old leader cannot recover from this. The next voter in the election order will stand.
         Err(TransferError::Failed(to))
     }
 
-    /// The term in which this node leads, if `to` may take over.
+    /// Checks that `to` may take over, and returns this leader's term.
     fn check_transfer(&self, to: NodeId) -> Result<u64, TransferError> {
         if let Some(reason) = self.shared.published.stopped() {
             return Err(reason.into());

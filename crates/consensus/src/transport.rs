@@ -1,4 +1,4 @@
-//! How messages reach a peer. [`crate::grpc`] is the real transport; tests and the simulation bring their own.
+//! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the simulation have their own.
 
 use crate::local::Refused;
 use crate::pb;
@@ -7,7 +7,7 @@ use std::future::Future;
 use std::time::Duration;
 use twinsite_model::{Generation, NodeId};
 
-/// A peer and where it listens.
+/// A peer and its address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Destination {
     /// The peer.
@@ -16,7 +16,7 @@ pub struct Destination {
     pub address: String,
 }
 
-/// Messages of different lanes never wait for each other.
+/// Traffic class of a message. Messages of different classes never wait for each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Heartbeats, votes and other small urgent messages.
@@ -27,28 +27,28 @@ pub enum Lane {
     Snapshot,
 }
 
-/// A snapshot on its way to a peer.
+/// A snapshot being sent to a peer.
 #[derive(Debug, Clone)]
 pub struct SnapshotTransfer {
-    /// Who sends it to whom, and what it stands for.
+    /// Sender, recipient and snapshot metadata.
     pub opening: pb::SnapshotOpening,
     /// The content.
     pub content: Bytes,
 }
 
-/// Why no answer came.
+/// Reason why a call got no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
     /// The peer cannot be reached.
     #[error("unreachable: {0}")]
     Unreachable(String),
-    /// Time ran out. The message may have arrived.
+    /// The call timed out. The message may have arrived.
     #[error("timed out")]
     TimedOut,
-    /// A forced recovery divides this node and the peer.
+    /// The peer is in another generation, because of a forced recovery.
     #[error("the peer is of generation {0}")]
     OtherGeneration(Generation),
-    /// The peer does not want to speak with this node.
+    /// The peer rejected the message.
     #[error("refused: {0}")]
     Refused(String),
 }
@@ -62,11 +62,11 @@ impl From<Refused> for TransportError {
     }
 }
 
-/// Carries messages to peers. An answer must come from the peer named, whatever listens at its address.
+/// Delivers messages to peers. A response must come from the named peer, not merely from its address.
 ///
-/// The caller bounds every call in time; dropping the future gives it up.
+/// The caller applies a timeout to every call. Dropping the future cancels the call.
 pub trait Transport: Clone + Send + Sync + 'static {
-    /// Carries a message and brings the answer.
+    /// Sends a message and returns the response.
     fn exchange(
         &self,
         to: &Destination,
@@ -75,7 +75,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
         ttl: Duration,
     ) -> impl Future<Output = Result<pb::ExchangeResponse, TransportError>> + Send;
 
-    /// Carries a snapshot and brings the answer, which comes after it was installed.
+    /// Sends a snapshot and returns the response, which follows the installation.
     fn install_snapshot(
         &self,
         to: &Destination,

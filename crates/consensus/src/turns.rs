@@ -1,15 +1,16 @@
-//! Standing for election in turn.
+//! Election schedule: nodes stand for election in a fixed order.
 //!
-//! openraft draws the time that passes between the end of the voters' lease and an election at random, from a range
-//! that every node shares in its upper end. That leaves two candidates at once (and a second round) to chance, and
-//! the quickest election to luck; both are paid out of a healthy owner's lease. Here every node knows its place in
-//! one agreed order instead, and stands as soon as the lease is over and everybody before it has had the time to.
+//! openraft waits a random time between the end of the voters' lease and an election, and all nodes share the
+//! upper bound. Split votes and the speed of an election then depend on chance, and any delay uses up a
+//! healthy owner's lease. Here every node knows its position in one agreed order instead. It stands as soon
+//! as the lease has expired and the nodes before it have had their chance.
 //!
-//! A leader that dies slowly, its disk full or its links failing one by one, is heard by some for longer than by others.
-//! Their voter's lease refuses whoever stands first, so a node stands again while the silence lasts, ever more seldom.
+//! A leader may fail gradually, with a full disk or links that fail one by one. Some voters then receive
+//! heartbeats for longer than others, and their lease rejects the first candidate. A node therefore retries
+//! at growing intervals while there is no leader.
 //!
-//! Nothing rests on it: an election so begun asks for a pre-vote, which voters that hear a leader refuse, and
-//! openraft's own timer is still there should nobody's turn have led to a leader.
+//! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with a live
+//! leader reject. openraft's own timer remains as a fallback.
 
 use crate::consensus::Consensus;
 use openraft::AsyncRuntime;
@@ -20,26 +21,25 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use twinsite_model::{NodeId, Timing};
 
-/// The place of a node that has not been told its own: after everybody in a cluster of the usual size. openraft's own
-/// timer may come first.
+/// Position of a node that is not in the order: last in a cluster of the usual size. openraft's own timer may fire first.
 const UNKNOWN: u32 = 4;
 
-/// When this node's turn comes.
+/// Inputs that determine when this node stands for election.
 #[derive(Clone)]
 struct Turn<Instant> {
     me: NodeId,
     /// The order in which nodes stand.
     order: Arc<[NodeId]>,
-    /// Who was last heard to lead, and when; nobody, in a life that has heard none.
+    /// The leader that last contacted this node, and when. `None` if no leader has contacted this incarnation.
     heard: Option<(NodeId, Instant)>,
-    /// When this node last helped another one to be elected.
+    /// Time at which this node last supported another node's election.
     helped: Option<Instant>,
-    /// When another one first asked, in the present silence, whether it would be elected.
+    /// Time of the first pre-vote request from another node since the last leader contact.
     asked: Option<Instant>,
 }
 
 impl<Instant: openraft::Instant> Turn<Instant> {
-    /// How many come before this node: not the leader that is silent now.
+    /// Returns the number of nodes before this one, not counting the silent leader.
     fn place(&self) -> u32 {
         let silent = self.heard.map(|(leader, _)| leader);
         let mut standing = self.order.iter().filter(|node| Some(**node) != silent);
@@ -47,15 +47,23 @@ impl<Instant: openraft::Instant> Turn<Instant> {
         place.and_then(|place| u32::try_from(place).ok()).unwrap_or(UNKNOWN)
     }
 
-    /// After the voters' lease; after the heartbeat that may still be on its way to another voter when the leader
-    /// ends, and begins that voter's lease later than ours; and after those who come first, by a heartbeat for each of them,
-    /// since half of one passed before a question was heard at the other site (15 ms on busy machines with `lan`).
-    /// And whoever has helped another one gives it the time to be elected and heard: on a busy machine the next in the
-    /// order would unseat a leader whose first heartbeat is still on its way. The same time has whoever asks for pre-votes,
-    /// also of a node that still believes in the old leader: others may not, and two that stand at once share the votes
-    /// between them. But once in each silence only: whoever is cut off from the others asks again and again.
-    /// A node that `stood` in this silence already stands again: after a round trip, since whoever refused it may have heard
-    /// the leader a little later, and then ever more seldom, since whoever is cut off would go on for ever.
+    /// Returns the earliest time to stand: `last_heartbeat + election_max + heartbeat × (1 + position)`.
+    ///
+    /// * `election_max` is the voters' lease.
+    /// * One heartbeat covers a message still in flight when the leader fails, which starts another voter's lease later.
+    /// * Each earlier node gets a full heartbeat. Half of one passed before a request reached the other site
+    ///   (15 ms on busy machines with `lan`).
+    ///
+    /// The time is later in three cases:
+    ///
+    /// * This node supported a candidate. It waits for the winner's first heartbeat, because on a busy
+    ///   machine it would otherwise depose the new leader.
+    /// * Another node requested a pre-vote. It gets the same time even if this node still trusts the old
+    ///   leader, because others may not, and two candidates would split the vote. Only the first request
+    ///   since the last leader contact counts, because a partitioned node keeps asking.
+    /// * This node already `stood` since the last leader contact. It retries after a round trip, because the
+    ///   rejecting voters may have received a later heartbeat. The interval then grows, because a partitioned
+    ///   node would retry indefinitely.
     fn comes_at(&self, timing: &Timing, stood: Option<Instant>) -> Option<Instant> {
         let (_, heard) = self.heard?;
         let behind = timing.heartbeat * self.place();
@@ -68,7 +76,7 @@ impl<Instant: openraft::Instant> Turn<Instant> {
     }
 }
 
-/// When a leader was last heard, and who comes before this node.
+/// Tracks the last leader contact and the election order.
 pub(crate) struct Turns<RT: AsyncRuntime>(watch::Sender<Turn<RT::Instant>>);
 
 impl<RT: AsyncRuntime> Turns<RT> {
@@ -76,31 +84,31 @@ impl<RT: AsyncRuntime> Turns<RT> {
         Self(watch::Sender::new(Turn { me, order: Arc::default(), heard: None, helped: None, asked: None }))
     }
 
-    /// A leader's message was accepted just now.
+    /// Records that a leader's message was just accepted.
     pub(crate) fn heard_leader(&self, leader: NodeId) {
         self.0.send_modify(|turn| turn.heard = Some((leader, openraft::Instant::now())));
     }
 
-    /// Another node asks whether it would be elected.
+    /// Records a pre-vote request from another node.
     pub(crate) fn another_asks(&self) {
         self.0.send_if_modified(|turn| {
             let is_first = turn.asked.is_none_or(|asked| turn.heard.is_some_and(|(_, heard)| asked <= heard));
             if is_first {
-                tracing::debug!("another node asks whether it would be elected");
+                tracing::debug!("another node requested a pre-vote");
                 turn.asked = Some(openraft::Instant::now());
             }
             is_first
         });
     }
 
-    /// Another node is being elected, with this one's help.
+    /// Records that this node supports another node's election.
     pub(crate) fn helps_another(&self) {
         self.0.send_modify(|turn| turn.helped = Some(openraft::Instant::now()));
     }
 }
 
 impl<RT: AsyncRuntime> Consensus<RT> {
-    /// The order in which nodes stand for election. A preference: any node may still come to lead.
+    /// Sets the order in which nodes stand for election. It is only a preference; any node may still become leader.
     pub fn set_election_order(&self, order: &[NodeId]) {
         self.shared.turns.0.send_if_modified(|turn| {
             let is_other = *turn.order != *order;
@@ -111,7 +119,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         });
     }
 
-    /// Stands for election when the turn comes, and again while no leader is heard.
+    /// Starts an election at the scheduled time, and retries while there is no leader.
     pub(crate) async fn stand_in_turn(self) {
         let timing = &self.shared.options.timing;
         let mut changes = self.shared.turns.0.subscribe();
@@ -131,7 +139,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                     if self.may_stand() {
                         tracing::debug!(
                             place = turn.place(),
-                            "this node's turn to stand for election has come"
+                            "starting a scheduled election"
                         );
                         if self.raft.trigger().elect(true).await.is_err() {
                             return;
@@ -143,8 +151,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    /// A leader has nothing to stand for; and who was granted its pre-votes is a candidate, whose votes are on their way
-    /// to disks: another round would begin again with all of it.
+    /// Whether this node may start an election. A leader needs none. A candidate has won its pre-vote and its
+    /// votes are being written to disk, so another round would discard that progress.
     fn may_stand(&self) -> bool {
         let state = self.raft.server_metrics().borrow_watched().state;
         !matches!(state, ServerState::Leader | ServerState::Candidate)
@@ -185,7 +193,7 @@ mod tests {
         let comes = |turn: &Turn<Instant>, stood: Option<Duration>| {
             turn.comes_at(&timing, stood.map(|stood| heard + stood)).unwrap() - heard
         };
-        // Second of the two that are left.
+        // This node is second of the two remaining nodes.
         let first = timing.election_max + timing.heartbeat * 2;
         assert_eq!(turn.place(), 1);
         assert_eq!(Turn { order: Arc::default(), ..turn.clone() }.place(), UNKNOWN);
@@ -200,7 +208,7 @@ mod tests {
         assert_eq!(comes(&asked, None), ms(160) + timing.heartbeat * 3);
         let before = Turn { heard: Some((leader, heard + ms(200))), ..asked };
         assert_eq!(comes(&before, None), ms(200) + first, "asked in an earlier silence");
-        // What it stood for in an earlier silence is over.
+        // A candidacy from before the last leader contact has no effect.
         let later = Turn { heard: Some((leader, heard + ms(1_000))), ..turn.clone() };
         assert_eq!(comes(&later, Some(ms(990))), ms(1_000) + first);
         assert_eq!(Turn { heard: None, ..turn }.comes_at(&timing, None), None);

@@ -1,4 +1,4 @@
-//! Between openraft's types and the generated ones, for the wire and for the disk.
+//! Conversions between openraft's types and the generated ones, for the wire and the disk.
 
 use crate::pb;
 use crate::raft_types::{
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Why bytes are not what they should be.
+/// Error in decoding wire or disk data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum WireError {
     #[error("it is not well-formed")]
@@ -111,7 +111,7 @@ pub(crate) fn from_snapshot(meta: &SnapshotMeta, content: &Bytes) -> pb::Snapsho
     }
 }
 
-/// The meaning of a snapshot's header, after checking the content against it.
+/// Verifies the content against a snapshot's header, and returns the snapshot metadata.
 pub(crate) fn to_snapshot(header: pb::SnapshotHeader, content: &Bytes) -> Result<SnapshotMeta, WireError> {
     if header.length != content.len() as u64 || header.crc != crc32c::crc32c(content) {
         return Err(WireError::Malformed);
@@ -122,7 +122,7 @@ pub(crate) fn to_snapshot(header: pb::SnapshotHeader, content: &Bytes) -> Result
     })
 }
 
-/// Roughly how many bytes an entry takes on the wire; at least one.
+/// Returns the approximate size of an entry on the wire, in bytes; at least one.
 pub(crate) fn entry_size(entry: &Entry) -> usize {
     match &entry.payload {
         Payload::Blank => 16,
@@ -167,7 +167,7 @@ mod fuzz {
     proptest! {
         #![proptest_config(config())]
 
-        /// Whatever the bytes: an error, or an entry that is written and read the same again.
+        /// Any input yields either an error or an entry that survives a round trip.
         #[test]
         fn fuzz_raft_entry(bytes in mutated(entries())) {
             if let Ok(entry) = decode::<pb::Entry>(&bytes).and_then(to_entry) {

@@ -1,4 +1,4 @@
-//! Conditions that need a person: raised when they last, cleared when they end.
+//! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and cleared when it ends.
 
 use crate::breaker;
 use crate::errands;
@@ -14,23 +14,23 @@ use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{NodeId, Outcome, SafetyRule, UpstreamName, Verdict};
 
-/// How long a condition must last before it is an alarm: a failover in good order raises none.
+/// Time that a condition must persist before it raises an alarm. A normal failover is shorter.
 pub(crate) fn delay(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
 }
 
-/// Voters that are heard, this node included, and those that are not.
+/// Returns the voters with a fresh report, including this node, and those without one.
 pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
     let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).map(|node| node.id);
     voters.partition(|node| *node == me || view.heard(*node).is_some())
 }
 
-/// How many more voters may fail with a quorum left.
+/// Returns how many more voters may fail without losing the quorum.
 pub(crate) fn tolerated(heard: usize, voters: usize) -> u32 {
     heard.saturating_sub(voters / 2 + 1) as u32
 }
 
-/// The conditions that hold now.
+/// Returns the alarm conditions that hold now.
 pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
     let mut alarms = BTreeSet::new();
     let (heard, missing) = voters(view, me);
@@ -64,7 +64,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
             Some(Alarm::NodeUnable { ip: ip.name.clone(), node: node.id, why })
         });
         alarms.extend(unable);
-        // A move that is under way is no alarm as long as somebody can ask for it.
+        // A running move raises no alarm as long as some node can call the provider.
         let is_stuck = view.operation(&ip.name).is_none() || errands::nobody(view, ip).is_some();
         if is_stuck && errands::pending(view, ip).is_some() {
             alarms.insert(Alarm::FailoverPending { ip: ip.name.clone() });
@@ -95,10 +95,10 @@ fn invalid_announcements(view: &View<'_>) -> usize {
         .count()
 }
 
-/// A specification that was applied so shortly before an owner failed is probably the reason.
+/// A specification applied within this time before an owner's failure is its likely cause.
 const SUSPECT: Duration = Duration::from_mins(10);
 
-/// The obstacle to assigning an unserved address to a node.
+/// Returns the obstacle to assigning an unserved address to a node.
 fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
@@ -122,8 +122,8 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     })
 }
 
-/// Healthy instances that no media reaches through an address, as nodes of other sites than its owner's find it: at its own
-/// site everything may work that does not from the rest of the world.
+/// Returns the healthy instances that media sent to an address does not reach. Only probes from outside the
+/// owner's site count, because a local probe may succeed where external traffic fails.
 fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
     let owner_site = view.owner(&ip.name).and_then(|owner| view.site_of(owner.node));
     let far = view.spec.nodes.iter().filter(|node| Some(&node.site) != owner_site);
@@ -133,7 +133,7 @@ fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
     lost.iter().filter(serving).map(|upstream| UpstreamName::clone(upstream)).collect()
 }
 
-/// The last move of an address, if it ended without proof and the proof is still missing.
+/// Returns the last move of an address if it ended unverified and no probe has confirmed it since.
 fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::OperationId> {
     let last = view.state.history.iter().rev().find(|operation| operation.ip == ip.name)?;
     let (_, outcome) = last.ended?;
@@ -148,7 +148,7 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
     (outcome == Outcome::Unverified && last.token == Some(owner.token) && !seen).then_some(last.id)
 }
 
-/// Where the agreed owner, the kernels, the view from outside and the announcements differ.
+/// Returns the differences between the committed owner, the kernels' state, the external probes and the announcements.
 fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift> {
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
     let mut drifts = Vec::new();

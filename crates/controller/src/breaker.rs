@@ -1,21 +1,22 @@
-//! The breaker: so many automatic failovers in a window, then only by hand (design section 5, invariant 7).
+//! The breaker limits the automatic failovers per time window; beyond the limit an operator must act. See
+//! `docs/how-it-works.md`.
 
 use twinsite_model::spec::PolicySpec;
 use twinsite_model::{State, WallTime};
 
-/// Automatic failovers that count now.
+/// Returns the number of automatic failovers in the current window.
 pub(crate) fn counted(state: &State, policy: &PolicySpec, wall: WallTime) -> usize {
     state.automatic_failovers_within(policy.failover_window.0, wall.max(state.wall))
 }
 
-/// Whether the breaker is open, and until when. A policy of zero failovers is an open breaker for ever.
+/// Returns the time at which the breaker closes, or `None` if it is closed. With a limit of zero it is always open.
 pub(crate) fn open_until(state: &State, policy: &PolicySpec, wall: WallTime) -> Option<WallTime> {
     let max = policy.failovers_max as usize;
     let counted = counted(state, policy, wall);
     if counted < max {
         return None;
     }
-    // It closes when the oldest of the newest `max` leaves the window.
+    // The breaker closes when the oldest of the last `max` failovers leaves the window.
     let from = state.automatic_failovers.len().checked_sub(max)?;
     let oldest = state.automatic_failovers.get(from);
     Some(oldest.map_or(WallTime(u64::MAX), |at| at.plus(policy.failover_window.0)))

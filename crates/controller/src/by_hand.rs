@@ -1,4 +1,4 @@
-//! A move that a person wants: who the target would be, and what forbids it.
+//! Moves requested by an operator: target selection and the reasons for a rejection.
 
 use crate::operator::OperatorRefusal;
 use crate::placement::{self, Candidate, Preference};
@@ -8,16 +8,16 @@ use crate::view::View;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget, OperationKind, Owner, Reason, SafetyRule};
 
-/// What came of looking for a target.
+/// Result of the target selection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Choice {
     pub(crate) kind: OperationKind,
-    /// The best candidate, forbidden or not.
+    /// The best candidate, even if the rules forbid it.
     pub(crate) target: Option<Candidate>,
     pub(crate) refusal: Option<OperatorRefusal>,
 }
 
-/// The command that begins the move.
+/// Returns the command that begins the move.
 pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, OperatorRefusal> {
     let ip = known(view, request)?;
     let choice = choose(view, ip, request)?;
@@ -37,7 +37,7 @@ pub(crate) fn begin(view: &View<'_>, request: &MoveRequest) -> Result<Command, O
     })
 }
 
-/// The address, if nothing is moving it.
+/// Returns the requested address, unless a move of it is running or proposed.
 fn known<'a>(view: &View<'a>, request: &MoveRequest) -> Result<&'a FloatingIpSpec, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
@@ -50,7 +50,7 @@ fn known<'a>(view: &View<'a>, request: &MoveRequest) -> Result<&'a FloatingIpSpe
     Ok(ip)
 }
 
-/// The target, and what forbids the move. An error: there is nothing to plan.
+/// Selects the target and checks whether the move is allowed. Fails if the request names an invalid target.
 pub(crate) fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -99,7 +99,7 @@ pub(crate) fn choose(
     Ok(choice)
 }
 
-/// The nodes that the person means, the best first; never the owner.
+/// Returns the nodes that match the requested target, best first. The owner is never included.
 fn wanted<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,
@@ -126,7 +126,7 @@ fn wanted<'a>(
         }
         MoveTarget::Site(site) => Err(OperatorRefusal::UnknownSite(site.clone())),
         MoveTarget::Best => {
-            // Who asks for a move without saying where means the other site, if it can.
+            // Without an explicit target, prefer another site.
             let site = owner.and_then(|owner| view.site_of(owner));
             let (here, away): (Vec<_>, Vec<_>) = others.partition(|node| Some(&node.site) == site);
             Ok(away.into_iter().chain(here).collect())
@@ -134,7 +134,7 @@ fn wanted<'a>(
     }
 }
 
-/// What forbids a move of this kind, whoever the target is.
+/// Returns the reason that forbids a move of this kind to any target.
 fn forbidden(view: &View<'_>, owner: Option<&Owner>, kind: MoveKind) -> Option<OperatorRefusal> {
     let owner = owner?;
     let heard = view.heard(owner.node).is_some();

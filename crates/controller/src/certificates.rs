@@ -1,4 +1,4 @@
-//! Certificates of the nodes, as they report them, and the alarm before the first of them ends.
+//! Expiry of the node certificates, as reported by the nodes, and the alarm before the first one expires.
 
 use crate::notice::Alarm;
 use crate::report::CertificateView;
@@ -6,27 +6,26 @@ use crate::view::View;
 use std::time::Duration;
 use twinsite_model::WallTime;
 
-/// Time before the end of a certificate from which on its renewal is due: two months leave room for holidays and for a
-/// second try.
+/// Time before expiry at which a certificate is due for renewal. Two months allow for holidays and a second attempt.
 pub const RENEWAL_DUE: Duration = Duration::from_secs(60 * DAY_MS / 1_000);
 const DAY_MS: u64 = 24 * 3_600 * 1_000;
 
 impl CertificateView {
-    /// The earlier end of the two.
+    /// Returns the earlier expiry of the node's and the authority's certificate.
     pub fn first_end(&self) -> WallTime {
         self.ends.min(self.authority_ends)
     }
 }
 
-/// Raised while the renewal of a certificate is due. It names the day of the first end, so that it stays the same alarm
-/// while the nodes get their new certificates one after the other.
+/// Returns the alarm while a certificate is due for renewal. It names only the day of the first expiry, so
+/// that it stays the same alarm while the nodes are renewed one by one.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let members = view.tenure.reports().filter(|(_, report)| view.node(report.node).is_some());
     let ends = members.filter_map(|(_, report)| Some(report.certificate.as_ref()?.first_end()));
     first_day(ends, view.wall()).map(|day| Alarm::CertificateEnds { day })
 }
 
-/// Begin of the day on which the first certificate ends whose renewal is due.
+/// Returns the start of the day of the earliest expiry, if that renewal is due.
 fn first_day(ends: impl Iterator<Item = WallTime>, now: WallTime) -> Option<WallTime> {
     let first = ends.min().filter(|first| first.since(now) <= RENEWAL_DUE)?;
     Some(WallTime(first.0 / DAY_MS * DAY_MS))

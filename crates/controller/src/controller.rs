@@ -1,8 +1,8 @@
-//! The controller: one entry point for everything that happens.
+//! The controller: a single entry point for all events.
 //!
-//! Each input is taken in; then everything that it may have changed is looked at anew: the journals and owners of the
-//! addresses ([`crate::decide`]), the verdicts, the records, the alarms, the place of leadership. Nothing is an edge:
-//! an input that was lost costs time, never a decision.
+//! After each input the controller re-evaluates everything that it may have affected: the journals and owners
+//! of the addresses ([`crate::decide`]), verdicts, records, alarms and leader placement. The logic is
+//! level-triggered, so a lost input delays a decision but never loses it.
 
 use crate::explanation::Explanation;
 use crate::grantor::{Granting, Grantor, Nearly};
@@ -23,35 +23,37 @@ use twinsite_model::{
     BootTime, Faults, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName, WallTime,
 };
 
-/// Decides, while its node leads. It lives on every node and keeps nothing that must survive.
+/// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no state that
+/// must survive a restart.
 #[derive(Debug, Clone)]
 pub struct Controller {
     pub(crate) me: NodeId,
     pub(crate) faults: Faults,
-    /// The term in which this node leads, and since when. The tenure begins with the first specification.
+    /// The term in which this node is the leader, and the election time. Evidence is collected once there is
+    /// a specification.
     leading: Option<(u64, BootTime)>,
     pub(crate) tenure: Option<Tenure>,
     pub(crate) index: Index,
     pub(crate) timing: Timing,
-    /// The state's clock, and when it was seen to go beyond what was counted on from before.
+    /// The state's wall clock, and the local time at which it last exceeded the extrapolated value.
     clock: (WallTime, BootTime),
     pub(crate) tickets: u64,
     rounds: u64,
     pub(crate) transfer_tried: Option<BootTime>,
 }
 
-/// What an input may have changed.
+/// Scope of the re-evaluation after an input.
 pub(crate) enum Affected {
-    /// Nothing beyond what was done already.
+    /// No further evaluation is needed.
     Nothing,
-    /// What is seen of these addresses.
+    /// The observations of these addresses have changed.
     Addresses(BTreeSet<FloatingIpName>),
-    /// Anything.
+    /// All decisions must be re-evaluated.
     Everything,
 }
 
 impl Controller {
-    /// A controller on this node.
+    /// Creates the controller of this node.
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
@@ -67,7 +69,8 @@ impl Controller {
         }
     }
 
-    /// Something happened. `now` never goes back; `state` is the newest applied here.
+    /// Processes one input and returns its effects. `now` must be monotonic, and `state` is the latest
+    /// locally applied state.
     pub fn step(&mut self, now: BootTime, wall: WallTime, state: &State, input: Input) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.keep_up(now, state);
@@ -94,12 +97,12 @@ impl Controller {
         effects
     }
 
-    /// When [`Input::Tick`] is due at the latest, if nothing else happens before.
+    /// Returns the deadline for the next [`Input::Tick`], unless another input comes first.
     pub fn next_wake(&self, _now: BootTime, _state: &State) -> Option<BootTime> {
         self.tenure.as_ref()?.wake
     }
 
-    /// Why things are as they are. `None`: there is no such address.
+    /// Explains the current state of an address. Returns `None` for an unknown address.
     pub fn explain(
         &self,
         now: BootTime,
@@ -110,14 +113,14 @@ impl Controller {
         self.with_view(now, wall, state, |view, leads| explain::explain(view, self.me, leads, ip)).flatten()
     }
 
-    /// The nodes to which providers route addresses, by all who have looked. None while another node leads.
+    /// Returns the node to which each routed address points, according to all reports. Empty on a follower.
     pub fn routes(&self, now: BootTime, wall: WallTime, state: &State) -> BTreeMap<FloatingIpName, NodeId> {
         let (Some(spec), Some(tenure)) = (&state.spec, &self.tenure) else { return BTreeMap::new() };
         let wall = self.wall(now, wall);
         errands::routes(&View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall })
     }
 
-    /// What a move would do. Changes nothing.
+    /// Plans a move without executing it.
     pub fn plan(
         &self,
         now: BootTime,
@@ -131,7 +134,7 @@ impl Controller {
         plan.unwrap_or(Err(OperatorRefusal::NoSpec))
     }
 
-    /// Why no drill of this length may begin now; `None` if one may. Changes nothing.
+    /// Returns the reason why a drill of this length may not begin now, if any. Has no side effects.
     pub fn drill_forbidden(
         &self,
         now: BootTime,
@@ -145,12 +148,12 @@ impl Controller {
         asked.unwrap_or(Some(OperatorRefusal::NoSpec))
     }
 
-    /// The term in which this controller acts; `None` while its node does not lead.
+    /// Returns the term in which this controller acts, or `None` on a follower.
     pub fn term(&self) -> Option<u64> {
         self.leading.map(|(term, _)| term)
     }
 
-    /// Voters that this leader hears, itself included. `None` while its node does not lead.
+    /// Returns the nodes with a fresh report, including this leader. Returns `None` on a follower.
     pub fn heard(&self, now: BootTime, wall: WallTime, state: &State) -> Option<BTreeSet<NodeId>> {
         self.with_view(now, wall, state, |view, leads| {
             let all = view.spec.nodes.iter().map(|node| node.id);
@@ -159,7 +162,7 @@ impl Controller {
         .flatten()
     }
 
-    /// The newest report of every node that this leader hears. Empty while its node does not lead.
+    /// Returns the latest report of every node whose report is fresh. Empty on a follower.
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
         let heard = self.with_view(now, wall, state, |view, _| {
             let known = view.tenure.reports().filter_map(|(_, report)| view.heard(report.node).cloned());
@@ -181,7 +184,7 @@ impl Controller {
         .unwrap_or_default()
     }
 
-    /// A look at everything; a node that does not lead has no evidence.
+    /// Runs a closure on a read-only view. On a follower the view has no evidence.
     fn with_view<T>(
         &self,
         now: BootTime,
@@ -205,9 +208,9 @@ impl Controller {
         Some(look(&view, leads))
     }
 
-    /// The wall clock, or what has been counted on from the state's clock, if that is ahead: a clock that was once wrong
-    /// must not make pauses and windows last until true time has caught up with it. It is counted on a little slower,
-    /// so that true time does.
+    /// Returns the later of the wall clock and the time extrapolated from the state's clock. A clock that
+    /// once jumped ahead must not freeze pauses and windows until real time catches up. The extrapolation
+    /// runs slightly slow, so that real time does catch up.
     fn wall(&self, now: BootTime, wall: WallTime) -> WallTime {
         let (seen, at) = self.clock;
         let passed = now.since(at);
@@ -230,7 +233,8 @@ impl Controller {
         }
     }
 
-    /// A tenure needs a specification. Grants of earlier leaders are counted from the election, whenever it begins.
+    /// Starts the leader's term state once there is a specification. The wait for earlier leaders' grants
+    /// still counts from the election.
     fn begin_tenure(&mut self, state: &State) {
         if self.tenure.is_some() || state.spec.is_none() {
             return;
@@ -241,7 +245,7 @@ impl Controller {
         }
     }
 
-    /// Everybody who waits for this tenure is told to ask elsewhere.
+    /// Ends the leader's term state and rejects all waiting callers, so that they retry elsewhere.
     fn end_tenure(&mut self, effects: &mut Vec<Effect>) {
         let Some(mut tenure) = self.tenure.take() else { return };
         grant(tenure.grantor.end(), &self.timing, effects);
@@ -251,7 +255,7 @@ impl Controller {
         );
     }
 
-    /// Takes an input in; says what it may have changed.
+    /// Applies an input and returns the scope that needs re-evaluation.
     fn take(
         &mut self,
         now: BootTime,
@@ -308,7 +312,7 @@ impl Controller {
         if news == News::Fitness { Affected::Everything } else { Affected::Addresses(seen) }
     }
 
-    /// Notes since when an owner that was granted time has been seen without its address.
+    /// Records since when an owner with a granted lease has been reporting that it does not hold its address.
     fn note_attachment(&mut self, now: BootTime, state: &State, node: NodeId) {
         let Some(tenure) = &mut self.tenure else { return };
         let owned = state.floating_ips.iter().filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
@@ -326,7 +330,7 @@ impl Controller {
         }
     }
 
-    /// Notes since when the observers of an address have got no answer.
+    /// Records since when the external probes of an address have been failing.
     fn note_reachability(
         &mut self,
         now: BootTime,

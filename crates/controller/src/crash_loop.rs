@@ -1,18 +1,18 @@
-//! A program that ends every owner in turn, such as a faulty release: the address then waits for all voters, so that the best node
-//! is chosen and not the next one.
+//! Detects a program that crashes on every owner in turn, such as a faulty release. The address then waits
+//! for all voters, so that the best node is chosen rather than the first available one.
 
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, Owner, Reason};
 
-/// An owner that ends within this time after it took the address over did not survive that.
+/// An owner that exits within this time after a takeover counts as killed by it.
 const SHORT_LIFE: Duration = Duration::from_mins(1);
 /// Longest time that the address waits for all voters to report.
 const VOTERS_WAIT: Duration = Duration::from_secs(30);
 
-/// The program's version of two owners that took the address over from a lost one, one after the other, and ended a short time later.
-/// `reason`: the reason for the replacement of the last one. A lost host is no sign of a faulty program.
+/// Returns the program version if two successive owners each replaced a lost owner and exited soon after.
+/// `reason` is the reason for replacing the last one. A lost host is not a sign of a faulty program.
 pub(crate) fn fatal_version<'a>(
     view: &View<'a>,
     ip: &FloatingIpSpec,
@@ -35,7 +35,7 @@ const fn program_ended(reason: Reason) -> bool {
     matches!(reason, Reason::OwnerReleased | Reason::OwnerRestarted)
 }
 
-/// The owner before this one, if it was lost. `breaker reset` forgets those.
+/// Returns the previous owner, if it was lost. `breaker reset` clears that record.
 fn replaced<'a>(view: &View<'a>, ip: &FloatingIpSpec, owner: &Owner) -> Option<&'a Owner> {
     let before = view.state.move_to(&ip.name, owner)?.from.as_ref()?;
     let lost = view.state.lost_lives.get(&before.node)?;

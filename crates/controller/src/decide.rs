@@ -1,4 +1,5 @@
-//! What follows from what is known now. Looked at anew after every input; what is not due yet says when it will be.
+//! Derives decisions from the current evidence. The evaluation runs after every input, and schedules a
+//! wake-up for decisions that are not due yet.
 
 use crate::controller::{Affected, Controller};
 use crate::input::Effect;
@@ -17,7 +18,7 @@ use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{BootTime, ClusterSpec, Command, State, Verdict, WallTime};
 
 impl Controller {
-    /// Looks at everything that may have changed.
+    /// Re-evaluates everything in the affected scope.
     pub(crate) fn decide(
         &mut self,
         now: BootTime,
@@ -59,7 +60,7 @@ impl Controller {
         self.note_wake(now, matches!(affected, Affected::Everything), wake);
     }
 
-    /// A look at everything replaces what was due; one at a part of it only brings it forward.
+    /// Updates the wake-up time. A full evaluation replaces it; a partial one can only bring it forward.
     fn note_wake(&mut self, now: BootTime, everything: bool, wake: Option<BootTime>) {
         let freshness = report_freshness(&self.timing);
         let lost_round = 2 * self.timing.lease;
@@ -68,7 +69,7 @@ impl Controller {
             tenure.wake = earliest([tenure.wake, wake, tenure.next_retry(now)]);
             return;
         }
-        // Reports that grow stale change who is heard; a round that never ends is given up.
+        // Also wake up when a report goes stale, and in time to abandon a stuck quorum round.
         let stale = tenure.reports().map(|(at, _)| at + freshness).filter(|at| *at > now).min();
         tenure.wake = earliest([wake, stale, tenure.next_retry(now), Some(now + lost_round)]);
     }
@@ -78,7 +79,7 @@ fn earliest(times: impl IntoIterator<Item = Option<BootTime>>) -> Option<BootTim
     times.into_iter().flatten().min()
 }
 
-/// One look.
+/// Context of one evaluation pass.
 struct Round<'a> {
     controller: &'a mut Controller,
     now: BootTime,
@@ -111,15 +112,15 @@ impl Round<'_> {
         self.controller.propose_own(self.now, self.wall, subject, commands, self.effects)
     }
 
-    /// The journal of an address, or whether one should begin.
+    /// Advances the running move of an address, or decides whether to begin one.
     fn address(&mut self, ip: &FloatingIpSpec) {
         let subject = Subject::Journal(ip.name.clone());
         if self.controller.tenure.as_ref().is_none_or(|tenure| tenure.is_busy(&subject)) {
-            return; // its fate is told, and then this is looked at again
+            return; // The address is evaluated again when the pending proposal completes.
         }
         let Some(view) = self.view() else { return };
         if withdrawal::concerns(&view, &ip.name) {
-            return; // taken from its holder first, by `withdrawals`
+            return; // `withdrawals` first takes the address from its owner.
         }
         if let Some(operation) = view.operation(&ip.name) {
             let next = journal::next(&view, ip, operation);
@@ -131,7 +132,7 @@ impl Round<'_> {
         self.follow(ip, &subject, outlook);
     }
 
-    /// Where a provider routes an address.
+    /// Reconciles the provider's routing of an address.
     fn routing(&mut self, ip: &FloatingIpSpec) {
         if !ip.provider.is_routed() {
             return;
@@ -145,7 +146,7 @@ impl Round<'_> {
         }
     }
 
-    /// Which server of the managed Redis is primary.
+    /// Decides which server of the managed Redis is the primary.
     fn redis(&mut self) {
         if self.view().is_some_and(|view| site_health::is_redis_down(&view))
             && let Some(tenure) = &mut self.controller.tenure
@@ -160,7 +161,7 @@ impl Round<'_> {
         }
     }
 
-    /// What is held and no longer wanted is taken back.
+    /// Withdraws addresses that are held but no longer wanted.
     fn withdrawals(&mut self) {
         let Some(view) = self.view() else { return };
         let due: Vec<_> = withdrawal::due(&view)
@@ -204,7 +205,7 @@ impl Round<'_> {
                     unfit: blocked.unfit,
                 };
                 self.say(ip, said, notice);
-                // A breaker or a pause ends by wall-clock time, which no input announces.
+                // A breaker or a pause ends by wall-clock time, without any input, so poll.
                 self.wake_at(Some(self.now + LOOK_AGAIN));
             }
         }
@@ -217,7 +218,7 @@ impl Round<'_> {
         }
     }
 
-    /// Verdicts that differ from the agreed ones. A young leader first hears everybody out.
+    /// Proposes the verdicts that differ from the committed ones. A new leader first waits for all reports.
     fn verdicts(&mut self) {
         let Some(view) = self.view() else { return };
         let observers = view.observers();
@@ -247,7 +248,7 @@ impl Round<'_> {
         }
     }
 
-    /// Pauses, drills, the encoding, rooms, and the fate of revocations that is unknown.
+    /// Maintains pauses, drills, the storage format and rooms, and resolves revocations with an unknown outcome.
     fn upkeep(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
@@ -274,7 +275,7 @@ impl Round<'_> {
         let commands: Vec<_> = rooms::commands(&view).into_iter().map(|(_, command)| command).collect();
         if let Some(tenure) = &mut self.controller.tenure {
             tenure.rooms_tended = self.now;
-            tenure.rooms_in_use.clear(); // whatever is in use is reported again
+            tenure.rooms_in_use.clear(); // Rooms in use will be reported again.
         }
         self.wake_at(Some(self.now + interval));
         if !commands.is_empty() {
@@ -282,7 +283,7 @@ impl Round<'_> {
         }
     }
 
-    /// Conditions that last become alarms; those that end are cleared.
+    /// Raises alarms for persistent conditions and clears those that have ended.
     fn alarms(&mut self) {
         let Some(view) = self.view() else { return };
         if !view.settled() {
@@ -297,7 +298,7 @@ impl Round<'_> {
             return;
         }
         let mut conditions = alarms::conditions(&view, self.controller.me);
-        // Apart from the others, because these forbid drills.
+        // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
         let now = self.now;
         let Some(tenure) = &mut self.controller.tenure else { return };
@@ -333,14 +334,14 @@ impl Round<'_> {
     }
 }
 
-/// How soon a move that is forbidden now is thought about again without any news.
+/// Interval at which a blocked move is re-evaluated without new input.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 fn failing(rules: &[crate::rule_result::RuleResult]) -> Vec<twinsite_model::SafetyRule> {
     rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.rule).collect()
 }
 
-/// A command that changes nothing, whose fate tells the fate of those before it.
+/// Returns a no-op command. Once it is applied, the outcome of all earlier proposals is known.
 fn barrier() -> (Subject, Command) {
     (Subject::Barrier, Command::ExpireRooms { before: WallTime(0) })
 }

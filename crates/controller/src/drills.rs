@@ -1,6 +1,6 @@
-//! Drills, as the leader sees them: whether one may begin, and when one that nobody ends is over.
+//! The leader's part in drills: deciding whether one may begin, and ending abandoned ones.
 //!
-//! No decision about an address looks at a drill: what fails in the middle of one fails for real.
+//! Decisions about addresses ignore drills, so a failure during a drill is handled like any other.
 
 use crate::alarms;
 use crate::notice::Alarm;
@@ -10,13 +10,13 @@ use crate::view::View;
 use std::time::Duration;
 use twinsite_model::{BootTime, Command, DrillOutcome, NodeId, Refusal, WallTime};
 
-/// When a drill of this length would be over.
+/// Returns the end time of a drill of this length.
 pub(crate) fn until(view: &View<'_>, within: Duration) -> WallTime {
     view.wall().plus(within)
 }
 
-/// Why no drill of this length may begin now. The agreed state decides again when it is agreed on; what only the leader
-/// knows, that the cluster is not well, is asked here.
+/// Returns the reason why a drill of this length may not begin now. The state machine checks again at commit.
+/// The cluster's health is checked only here, because only the leader knows it.
 pub(crate) fn forbidden(view: &View<'_>, me: NodeId, within: Duration) -> Option<OperatorRefusal> {
     if let Some(running) = &view.state.drill {
         return Some(Refusal::DrillRunning(running.id).into());
@@ -31,7 +31,7 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, within: Duration) -> Option
     (!alarms.is_empty()).then_some(OperatorRefusal::Unwell(alarms))
 }
 
-/// A drill whose time is over, or whose runner lives no more, is ended, so that no drill blocks for ever.
+/// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks indefinitely.
 pub(crate) fn over(view: &View<'_>) -> Option<(Subject, Command)> {
     let drill = view.state.drill.as_ref()?;
     let life = view.state.nodes.get(&drill.runner).map(|life| life.incarnation);
@@ -42,14 +42,14 @@ pub(crate) fn over(view: &View<'_>) -> Option<(Subject, Command)> {
     })
 }
 
-/// When the drill is over at the latest, as far as this node's own clock can tell.
+/// Returns the drill's deadline on this node's clock.
 pub(crate) fn wake(view: &View<'_>) -> Option<BootTime> {
     let drill = view.state.drill.as_ref()?;
     Some(view.now + drill.until.since(view.wall()))
 }
 
-/// What a person's wish to end the running drill comes to: its runner is told, through the log; one that is not heard is
-/// not waited for.
+/// Returns the command for an operator's request to stop the running drill. A live runner is notified through
+/// the log; an unresponsive one is not waited for.
 pub(crate) fn stop(view: &View<'_>, me: NodeId, reason: &str) -> Result<Command, OperatorRefusal> {
     let drill = view.state.drill.as_ref().ok_or(OperatorRefusal::NoDrill)?;
     let heard = drill.runner == me || view.heard(drill.runner).is_some();

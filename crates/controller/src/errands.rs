@@ -1,9 +1,10 @@
-//! Routed addresses: where a provider routes an address is brought in line with its agreed owner, by errands
-//! (see `twinsite_model::errand`). Level-triggered: what nodes see of the provider is compared with the owner, whoever
-//! changed it, and a new leader goes on from the journal.
+//! Reconciles the provider's routing of an address with its committed owner, through provider calls (see
+//! `twinsite_model::errand`). The logic is level-triggered: it compares the observed routing with the owner,
+//! regardless of the cause of a difference. A new leader resumes from the journal.
 //!
-//! At most one call is under way. The next errand is sent when the last one has ended and somebody has looked at the
-//! provider since: it may be busy with that call, or with one that somebody made at its console.
+//! At most one call is in flight. The next call is assigned once the last one has ended and a node has
+//! queried the provider since. The provider may still be busy with that call, or with one made from its
+//! console.
 
 use crate::next::Next;
 use crate::report::{ProviderView, RoutingView};
@@ -15,12 +16,12 @@ use twinsite_model::{
     BootTime, Command, Errand, ErrandEnd, ErrandId, Fault, Faults, FloatingIpName, Format, NodeId, Owner,
 };
 
-/// The pause between the end of an errand and the next one: a provider that refuses is not asked without end.
+/// Pause between provider calls, so that a rejecting provider is not flooded.
 fn pause(view: &View<'_>) -> Duration {
     view.timing.provider_call / 4
 }
 
-/// What the routing of a routed address needs now.
+/// Returns the next action for the routing of an address.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &Faults) -> Next {
     if view.state.format < Format::ERRANDS || view.spec.policy.observe_only {
         return Next::default();
@@ -29,8 +30,8 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &Faults) -> Nex
     match &entry.errand {
         Some(errand) => under_way(view, &ip.name, errand, faults),
         None => match &entry.owner {
-            // The survivor of a forced recovery does not know which calls were made under newer tokens of the generation before.
-            // An owner of that generation is replaced soon.
+            // The survivor of a forced recovery does not know which calls were made under newer tokens of the
+            // previous generation. An owner of that generation is replaced soon.
             Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
                 compare(view, &ip.name, owner, entry.errands)
             }
@@ -47,7 +48,7 @@ fn under_way(view: &View<'_>, ip: &FloatingIpName, errand: &Errand, faults: &Fau
     let since = view.tenure.errand_since(ip).unwrap_or(view.now);
     let over = since + view.timing.outlast(errand.within);
     if errand.recalled {
-        // Nobody who asked after the recall began; whoever asked before it has had the time, on any clock.
+        // No call starts after the cancellation, and any earlier call has timed out on every clock.
         if view.now >= over || faults.has(Fault::ErrandNotWaitedFor) {
             return end(ErrandEnd::WaitedOut);
         }
@@ -62,14 +63,14 @@ fn under_way(view: &View<'_>, ip: &FloatingIpName, errand: &Errand, faults: &Fau
     Next::wait(Some(over), format!("{} to call the provider", view.name(errand.by)))
 }
 
-/// What the node that was sent says of the end; true whenever it was said.
+/// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
 fn said(view: &View<'_>, ip: &FloatingIpName, errand: &Errand) -> Option<ErrandEnd> {
     let (_, report) = view.tenure.report(errand.by)?;
     let (id, end) = report.floating_ips.get(ip)?.errand?;
     (report.incarnation == errand.incarnation && id == errand.id).then_some(end)
 }
 
-/// Everybody who can ask the provider, with what it said since the last errand ended.
+/// Returns each node with a fresh report that has queried the provider, and the routing that it observed.
 fn seen<'a>(
     view: &'a View<'a>,
     ip: &'a FloatingIpName,
@@ -78,7 +79,7 @@ fn seen<'a>(
     nodes.filter_map(move |report| Some((report.node, report.floating_ips.get(ip)?.routing.as_ref()?)))
 }
 
-/// The nodes that have credentials and could not move an address all the same, with why.
+/// Returns the nodes that have credentials but could not move the address, each with the reason.
 pub(crate) fn unable<'a>(
     view: &'a View<'a>,
     ip: &'a FloatingIpName,
@@ -90,7 +91,8 @@ pub(crate) fn unable<'a>(
     })
 }
 
-/// Why nobody could move an address at its provider now; none if somebody could, or it needs no provider.
+/// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
+/// address is not routed.
 pub(crate) fn nobody(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     if !ip.provider.is_routed() || seen(view, &ip.name).next().is_some() {
         return None;
@@ -105,7 +107,7 @@ pub(crate) fn nobody(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     })
 }
 
-/// Why a move that is asked for now would end at the provider; none if some node's credentials are good for it.
+/// Returns the reason why a move requested now would fail at the provider, or `None` if some node's credentials work.
 pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     if !ip.provider.is_routed() {
         return None;
@@ -120,7 +122,7 @@ pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> 
     })
 }
 
-/// Why an address is not routed to its agreed owner, if it is not: what a failover still waits for.
+/// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
 pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     let owner = view.owner(&ip.name).filter(|_| ip.provider.is_routed())?;
     let routed = match route(view, &ip.name) {
@@ -136,18 +138,18 @@ pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
     Some(routed + &unable.collect::<String>())
 }
 
-/// Where a provider routes an address.
+/// The provider's routing of an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// To a node.
+    /// Routed to a node.
     To(NodeId),
-    /// To something that is no node.
+    /// Routed to a target outside the cluster.
     Elsewhere,
-    /// There is no telling: nobody has looked since the last errand, some saw it busy, or they do not say the same.
+    /// Unknown: no node has queried the provider since the last call, the provider is busy, or the reports disagree.
     Unsettled,
 }
 
-/// Where the provider routes an address, by all who have looked since the last errand.
+/// Returns the routing of an address according to all queries since the last provider call.
 pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
     let last = view.state.floating_ips.get(ip).map_or(ErrandId(0), |entry| entry.errands);
     let mut current = seen(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after >= last);
@@ -158,7 +160,7 @@ pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
     first.to.map_or(Route::Elsewhere, Route::To)
 }
 
-/// The nodes to which providers route addresses. Those of which there is no telling are left out.
+/// Returns the node to which each routed address points. Addresses with unknown routing are omitted.
 pub(crate) fn routes(view: &View<'_>) -> BTreeMap<FloatingIpName, NodeId> {
     let routed = view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
     let to = routed.filter_map(|ip| match route(view, &ip.name) {
@@ -180,8 +182,8 @@ fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ErrandId) 
     if last > ErrandId(0) && view.now < may_ask {
         return Next::wait(Some(may_ask), "a moment to pass since the last errand");
     }
-    // In turn, beginning with the owner, so that one that fails again and again is not sent again and again. Who says that
-    // it could not is sent only if nobody else is there.
+    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
+    // node that reports a problem is chosen only if there is no other.
     let mut able: Vec<_> = seen(view, ip).map(|(node, _)| node).collect();
     let says_no = |node: &NodeId| unable(view, ip).any(|(unable, _)| unable == *node);
     if !able.iter().all(says_no) {

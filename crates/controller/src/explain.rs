@@ -1,4 +1,4 @@
-//! `explain`: why things are as they are, with structured reasons.
+//! `explain`: the current state of an address, with structured reasons.
 
 use crate::explanation::{
     CandidateExplanation, Explanation, Forecast, MovingExplanation, OwnerExplanation, QuietReason,
@@ -12,7 +12,7 @@ use crate::{alarms, errands, journal, site_health};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, Ledger, NodeId, OperationKind, Owner, Reason};
 
-/// Everything that can be said about one address. `None`: there is no such address.
+/// Explains one address. Returns `None` for an unknown address.
 pub(crate) fn explain(
     view: &View<'_>,
     me: NodeId,
@@ -68,7 +68,7 @@ fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MovingExplanation> {
     })
 }
 
-/// Why nothing is being moved.
+/// Returns the reasons why the address is not being moved.
 fn quiet(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<QuietReason> {
     if !leads {
         return vec![QuietReason::NotLeader];
@@ -113,7 +113,7 @@ fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<QuietReason> {
     quiet
 }
 
-/// Whether the address could fail over now, if its owner died.
+/// Predicts whether the address could fail over if its owner died now.
 fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
@@ -127,7 +127,7 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let can_move = nobody.is_none() && !view.spec.policy.observe_only;
     why.extend(nobody);
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
-        // An unready node gets an address as the last resort, but that promises no service.
+        // An unready node gets an address as a last resort, but that does not guarantee service.
         if let Some(unfit) = rules::unfit(view, ip, node) {
             why.push(unfit);
             continue;
@@ -157,7 +157,7 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     Forecast::Impossible { rules: forbidden, why }
 }
 
-/// Every node that may own, ranked.
+/// Returns all nodes that may own the address, ranked.
 fn candidates(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<CandidateExplanation> {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));

@@ -7,28 +7,28 @@ use twinsite_model::{
     FloatingIpName, NodeId, NodeName, OperationId, OperationKind, Reason, SiteName, Step, Token, WallTime,
 };
 
-/// Everything that can be said about one address.
+/// Explanation of the current state of one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Explanation {
     /// The address.
     pub ip: FloatingIpName,
-    /// Whether the node that explains leads. If not, it knows the agreed state and no reports.
+    /// Whether the explaining node is the leader. A follower knows only the committed state, without reports.
     pub by_leader: bool,
     /// The owner, and why it is the owner.
     pub owner: Option<OwnerExplanation>,
-    /// The move under way.
+    /// The running move.
     pub moving: Option<MovingExplanation>,
-    /// Why nothing is being moved; empty while something is.
+    /// Reasons why the address is not being moved; empty during a move.
     pub quiet: Vec<QuietReason>,
     /// Whether the address could fail over now, if its owner died.
     pub failover: Forecast,
     /// Every node that may own, and whether it could own the address.
     pub candidates: Vec<CandidateExplanation>,
-    /// How many more voters may fail with a quorum left. `None` when this node does not lead.
+    /// Number of further voter failures that the quorum survives. `None` on a follower.
     pub tolerated_failures: Option<u32>,
 }
 
-/// The owner, and why.
+/// The owner of an address, and how it became the owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OwnerExplanation {
     /// The node.
@@ -39,55 +39,55 @@ pub struct OwnerExplanation {
     pub site: Option<SiteName>,
     /// Its token.
     pub token: Token,
-    /// Since when.
+    /// Time at which it became the owner.
     pub since: WallTime,
-    /// Whether its right to renew was taken away.
+    /// Whether its right to renew was revoked.
     pub revoked: bool,
-    /// The operation that made it the owner, if it is remembered, with its kind and reason.
+    /// The operation that made it the owner, with its kind and reason, if still in the history.
     pub made_by: Option<(OperationId, OperationKind, Reason)>,
-    /// How long ago this leader last granted it time. `None`: not in this leader's term.
+    /// Time since this leader last granted its lease. `None` if there was no grant in this term.
     pub last_grant_age: Option<Duration>,
     /// Whether its reports are fresh.
     pub heard: bool,
 }
 
-/// The move under way.
+/// The running move of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MovingExplanation {
     /// The operation.
     pub operation: OperationId,
-    /// What kind.
+    /// The kind of move.
     pub kind: OperationKind,
-    /// Why.
+    /// The reason for the move.
     pub reason: Reason,
-    /// Who shall own the address.
+    /// The intended owner.
     pub target: NodeId,
-    /// The step under way.
+    /// The current step.
     pub step: Option<Step>,
-    /// What is being waited for.
+    /// Description of the condition that the move is waiting for.
     pub waiting_for: String,
 }
 
-/// Why nothing is being moved.
+/// Reason why an address is not being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum QuietReason {
-    /// This node does not lead: it decides nothing.
+    /// This node is not the leader, so it makes no decisions.
     NotLeader,
     /// The owner renews its lease, and its site has healthy upstreams.
     OwnerWell,
-    /// The owner has been silent, and its lease may still hold for so long.
+    /// The owner is silent, but its lease may still be valid.
     LeaseMayHold {
-        /// The longest that it may.
+        /// Maximum remaining validity.
         remaining: Duration,
     },
-    /// This leader is so young that it has not heard everybody.
+    /// This leader is new and has not received all reports yet.
     LeaderYoung {
-        /// For how long it still waits.
+        /// Remaining wait.
         remaining: Duration,
     },
-    /// The address has its agreed owner, and its provider does not route it there (yet).
+    /// The address has a committed owner, but the provider does not route it there yet.
     FailoverPending {
-        /// Why.
+        /// The reason for the delay.
         why: String,
     },
     /// The owner's site has no healthy upstream, and no other site is demonstrably better.
@@ -103,39 +103,39 @@ pub enum QuietReason {
         /// The rules.
         rules: Vec<RuleResult>,
     },
-    /// There is a reason to move, and nobody to move to.
+    /// There is a reason to move, but no candidate.
     NoCandidate {
         /// The reason to move.
         reason: Reason,
     },
     /// Moves are only logged.
     ObserveOnly,
-    /// A person called the last move off a short while ago.
+    /// An operator recently aborted the last move.
     AbortedByHand,
-    /// A proposal is under way.
+    /// A proposal is pending.
     Proposing,
 }
 
-/// Whether, to whom and how fast an address could fail over.
+/// Whether an address could fail over, to which node and how fast.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Forecast {
-    /// Yes.
+    /// A failover is possible.
     Possible {
-        /// To whom.
+        /// The node that would take over.
         target: NodeId,
-        /// If the owner's process crashed and its guardian said so.
+        /// Predicted outage if the owner's process crashes and its guardian reports that.
         after_crash: Prediction,
-        /// If the owner's whole machine fell silent.
+        /// Predicted outage if the owner's whole machine goes silent.
         after_silence: Prediction,
     },
-    /// No.
+    /// A failover is not possible.
     Impossible {
-        /// The rules that forbid it, asked of the best candidate; empty when there is none.
+        /// The rule results for the best candidate; empty if there is none.
         rules: Vec<RuleResult>,
-        /// Why, a line each.
+        /// The reasons, one per line.
         why: Vec<String>,
     },
-    /// Only the leader can tell.
+    /// Unknown, because this node is not the leader.
     Unknown,
 }
 
@@ -144,8 +144,8 @@ pub enum Forecast {
 pub struct CandidateExplanation {
     /// The node.
     pub node: NodeId,
-    /// Its rank among the candidates, 0 the best; `None` when it is none.
+    /// Rank among the candidates, with 0 the best; `None` if the node is not a candidate.
     pub rank: Option<u32>,
-    /// Why it is none.
+    /// Reason why the node is not a candidate.
     pub unfit: Option<String>,
 }

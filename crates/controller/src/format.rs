@@ -4,13 +4,13 @@ use crate::tenure::Subject;
 use crate::view::View;
 use twinsite_model::{Command, Fault, Faults, Format};
 
-/// The encoding is raised when every member reads the newer one.
+/// Raises the format when every member can read the newer one.
 pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
     let format = common_format(view, Format::NEWEST)?;
     (format > view.state.format).then_some((Subject::Format, Command::RaiseFormat { format }))
 }
 
-/// The newest format that every member reads, and this program too.
+/// Returns the newest format that every member and this program can read.
 fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
     if Faults::here().has(Fault::FormatRaisedTooEarly) {
         return Some(newest);

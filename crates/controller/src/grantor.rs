@@ -1,4 +1,4 @@
-//! The leader's side of the lease: who may go on acting (design section 5).
+//! The leader's side of the lease protocol: decides which owner may keep serving. See `docs/how-it-works.md`.
 
 use crate::input::{CallId, RoundFailed, RoundId, Ticket};
 use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
@@ -8,49 +8,51 @@ use twinsite_model::{
     BootTime, Fault, Faults, FloatingIpName, Incarnation, LeaseBound, NodeId, Owner, State, Timing, Token,
 };
 
-/// Renewals that wait at once. Far above one for each address and retry; more are refused, and come again.
+/// Maximum number of queued renewals, far above one per address and retry. Further renewals are rejected, and
+/// their senders retry.
 const WAITING_MAX: usize = 4_096;
 
-/// Grants leases during one tenure. What a leader knows of grants dies with its tenure; the next one waits instead.
+/// Grants leases during one leader term. The record of grants is lost with the term, so the next leader waits
+/// for them to expire.
 #[derive(Debug, Clone)]
 pub(crate) struct Grantor {
-    /// Every grant of earlier leaders followed a quorum round that preceded the election.
+    /// Time of the election. Every grant of an earlier leader followed a quorum round before it.
     elected_at: BootTime,
-    /// When no grant of an earlier leader can be valid by this leader's clock.
+    /// Time at which all grants of earlier leaders have expired by this leader's clock.
     earlier_ended: BootTime,
-    /// When no clock within the bound can show such a grant as valid.
+    /// Time at which those grants have expired on every clock within the drift bound.
     earlier_fenced: BootTime,
-    /// Renewals that arrived after the running round began: they need the next one.
+    /// Renewals that arrived after the running round began, and need the next one.
     waiting: Vec<(CallId, Renewal)>,
     round: Option<Round>,
     addresses: BTreeMap<FloatingIpName, Memory>,
     faults: Faults,
 }
 
-/// The running round.
+/// The running quorum round.
 #[derive(Debug, Clone)]
 struct Round {
     id: RoundId,
     began: BootTime,
-    /// The renewals that arrived before it began.
+    /// The renewals that arrived before the round began.
     judged: Vec<(CallId, Renewal)>,
 }
 
-/// What this tenure knows of one address.
+/// Lease state of one address in this term.
 #[derive(Debug, Clone, Default)]
 struct Memory {
     grant: Option<Grant>,
-    /// When the owner's renewal that is still unanswered arrived.
+    /// Arrival times of the owner's unanswered renewals.
     asked: BTreeMap<CallId, BootTime>,
-    /// Since when the owner has said that it does not hold, although it was granted time.
+    /// Time since which the owner has been reporting no lease despite a grant.
     deaf_since: Option<BootTime>,
     released: BTreeMap<(Token, Incarnation), ReleasedBy>,
-    /// Revocations handed out of which it is not known that they were refused, or that the state shows them.
+    /// Proposed revocations, neither applied nor rejected yet.
     proposed: BTreeSet<Ticket>,
 }
 
-/// The grants of this tenure for one address, by the timing under which each was given: a specification that shortens
-/// the lease must not shorten the wait for what was granted before.
+/// The latest grant for one address, with the latest expiry of all grants in this term. A specification that
+/// shortens the lease must not shorten the wait for earlier grants.
 #[derive(Debug, Clone, Copy)]
 struct Grant {
     token: Token,
@@ -59,7 +61,7 @@ struct Grant {
     fenced: BootTime,
 }
 
-/// What a renewal or a round leads to.
+/// Responses and follow-up actions that result from a renewal or a round.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Granting {
     pub(crate) answers: Vec<(CallId, RenewalAnswer)>,
@@ -68,7 +70,7 @@ pub(crate) struct Granting {
     pub(crate) nearly: Vec<Nearly>,
 }
 
-/// An owner that renewed in time after a silence of more than half of a lease, within one tenure.
+/// An owner that renewed in time after being silent for more than half a lease, within one term.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Nearly {
     pub(crate) ip: FloatingIpName,
@@ -84,7 +86,7 @@ impl Granting {
 }
 
 impl Grantor {
-    /// A new tenure. `bound` is the longest lease that any leader may have granted.
+    /// Creates the state for a new term. `bound` is the longest lease that any leader may have granted.
     pub(crate) fn new(elected_at: BootTime, bound: LeaseBound, faults: Faults) -> Self {
         let mut grantor = Self {
             elected_at,
@@ -99,8 +101,8 @@ impl Grantor {
         grantor
     }
 
-    /// An earlier leader may have granted so long a lease. The specification that allowed it may have been agreed
-    /// before the election and applied here only after it.
+    /// Extends the wait for earlier leaders' grants to `bound`. The specification that allowed such a lease
+    /// may have been committed before the election, but applied here only after it.
     pub(crate) fn outwait(&mut self, bound: LeaseBound) {
         if self.faults.has(Fault::NewTermDoesNotWait) {
             return;
@@ -110,8 +112,8 @@ impl Grantor {
         self.earlier_fenced = self.earlier_fenced.max(self.elected_at + wait);
     }
 
-    /// A renewal arrived. It is judged after a round that begins from here on; `round` is the id of that round, if
-    /// one has to begin now.
+    /// Queues a renewal. It is decided after a quorum round that begins after its arrival. `round` is the ID
+    /// to use if a round must begin now.
     pub(crate) fn renew(
         &mut self,
         now: BootTime,
@@ -157,7 +159,8 @@ impl Grantor {
         Some(id)
     }
 
-    /// A round ended; `state` includes everything up to it. `next` is the id of the next one, if one has to begin.
+    /// Handles the end of a round; `state` is applied up to its read index. `next` is the ID to use if
+    /// another round must begin.
     pub(crate) fn round_done(
         &mut self,
         now: BootTime,
@@ -168,7 +171,7 @@ impl Grantor {
     ) -> Granting {
         let mut granting = Granting::default();
         let Some(done) = self.round.take_if(|running| running.id == round) else {
-            return granting; // given up, or of an earlier tenure
+            return granting; // The round was abandoned or belongs to an earlier term.
         };
         for (call, renewal) in done.judged {
             self.forget_call(&renewal.ip, call);
@@ -181,7 +184,7 @@ impl Grantor {
         granting
     }
 
-    /// A round that has not ended for two leases will not: whoever waits for it asks again.
+    /// Abandons a round that has run for two leases. Its renewals are rejected, and their senders retry.
     pub(crate) fn give_up_round(&mut self, now: BootTime, timing: &Timing, next: RoundId) -> Granting {
         let mut granting = Granting::default();
         let overdue = |round: &mut Round| now.since(round.began) >= 2 * timing.lease;
@@ -200,7 +203,7 @@ impl Grantor {
         }
     }
 
-    /// Grants or refuses, by the state as a quorum knows it.
+    /// Grants or rejects a renewal, based on the quorum-confirmed state.
     fn answer(
         &mut self,
         now: BootTime,
@@ -258,29 +261,29 @@ impl Grantor {
         }
     }
 
-    /// A holder, or its guardian, has let go for good. Says whether that is news.
+    /// Records a final release by an owner or its guardian. Returns whether it was new.
     pub(crate) fn released(&mut self, release: &Release) -> bool {
         let memory = self.addresses.entry(release.ip.clone()).or_default();
-        // Of one that let go in good order the guardian tells, too, when its process has ended: the first word counts.
+        // After a graceful release, the guardian also reports when the process exits. The first report counts.
         let life = (release.token, release.incarnation);
         let is_news = !memory.released.contains_key(&life);
         memory.released.entry(life).or_insert(release.by);
         is_news
     }
 
-    /// A revocation is about to be proposed: from here on nothing is granted.
+    /// Records that a revocation is about to be proposed. No lease is granted from now on.
     pub(crate) fn revocation_proposed(&mut self, ip: &FloatingIpName, ticket: Ticket) {
         self.addresses.entry(ip.clone()).or_default().proposed.insert(ticket);
     }
 
-    /// The state shows the revocation, or it certainly never will.
+    /// Records that the revocation was applied, or certainly never will be.
     pub(crate) fn revocation_settled(&mut self, ip: &FloatingIpName, ticket: Ticket) {
         if let Some(memory) = self.addresses.get_mut(ip) {
             memory.proposed.remove(&ticket);
         }
     }
 
-    /// Forgets what no longer matters once an address has an owner with this token.
+    /// Drops obsolete records once the address has an owner with this token.
     pub(crate) fn owner_is(&mut self, ip: &FloatingIpName, token: Token) {
         if let Some(memory) = self.addresses.get_mut(ip) {
             memory.deaf_since = None;
@@ -288,23 +291,23 @@ impl Grantor {
         }
     }
 
-    /// Whether the owner's token has ended for good.
+    /// Whether the owner's token was released.
     pub(crate) fn is_released(&self, ip: &FloatingIpName, owner: &Owner) -> bool {
         self.released_by(ip, owner).is_some()
     }
 
-    /// Who said that the owner's token has ended for good.
+    /// Returns the source of the release of the owner's token, if any.
     pub(crate) fn released_by(&self, ip: &FloatingIpName, owner: &Owner) -> Option<ReleasedBy> {
         self.addresses.get(ip)?.released.get(&(owner.token, owner.incarnation)).copied()
     }
 
-    /// When the last grant of this token in this tenure was given.
+    /// Returns the time of this term's last grant for the token.
     pub(crate) fn last_grant(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
         let grant = self.addresses.get(ip)?.grant?;
         (grant.token == token).then_some(grant.at)
     }
 
-    /// When no clock within the bound can show a valid lease any more, if nothing is granted from now on.
+    /// Returns the time at which every lease has expired on every clock within the drift bound, assuming no further grants.
     pub(crate) fn fence_at(&self, ip: &FloatingIpName) -> BootTime {
         if self.faults.has(Fault::SkipWait) {
             return self.elected_at;
@@ -313,9 +316,9 @@ impl Grantor {
         granted.map_or(self.earlier_fenced, |grant| grant.fenced.max(self.earlier_fenced))
     }
 
-    /// When the owner counts as silent: by this leader's clock no grant can be valid, and it is not asking. An owner
-    /// that asks and goes on saying that it does not hold hears nothing: it is as good as silent. `seen` is when this
-    /// tenure first saw it as the owner.
+    /// Returns the time at which the owner counts as silent: all grants have expired by this leader's clock,
+    /// and no renewal is pending. An owner that keeps renewing but reports no lease is not receiving the
+    /// responses, and also counts as silent. `seen` is the time at which this term first saw it as the owner.
     pub(crate) fn silent_at(
         &self,
         ip: &FloatingIpName,
@@ -334,7 +337,7 @@ impl Grantor {
         asked.map_or(ended, |asked| ended.max(*asked + timing.lease)).max(unborn)
     }
 
-    /// Everybody who still waits is told to ask elsewhere.
+    /// Rejects all waiting renewals, so that their senders retry at the new leader.
     pub(crate) fn end(&mut self) -> Granting {
         let mut granting = Granting::default();
         let judged = self.round.take().map(|round| round.judged).unwrap_or_default();
@@ -349,7 +352,7 @@ fn is_owner(owner: &Owner, renewal: &Renewal) -> bool {
     owner.node == renewal.node && owner.incarnation == renewal.incarnation && owner.token == renewal.token
 }
 
-/// `W`, or what a seeded mistake makes of it.
+/// Returns the fencing wait `W`, or just the lease if a seeded fault disables the drift margin.
 fn wait(timing: &Timing, faults: &Faults) -> Duration {
     if faults.has(Fault::WaitWithoutDrift) { timing.lease } else { timing.wait() }
 }

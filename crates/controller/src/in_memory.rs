@@ -1,4 +1,5 @@
-//! A cluster in memory, for `twinsite shadow` and for tests: proposals commit at once, and quorum rounds succeed.
+//! An in-memory cluster, for `twinsite shadow` and for tests. Proposals commit immediately, and quorum rounds
+//! always succeed.
 
 use crate::controller::Controller;
 use crate::input::{CallId, Effect, Input};
@@ -32,7 +33,7 @@ pub enum Output {
 }
 
 impl InMemoryCluster {
-    /// Founds a cluster without a leader. The first incarnation of a node is 100 times its position in the specification.
+    /// Creates a cluster without a leader. The first incarnation of a node is 100 times its position in the specification.
     pub fn new(spec: ClusterSpec, wall: WallTime) -> Self {
         let leader = Controller::new(NodeId(1));
         let mut cluster = Self { state: State::default(), leader, term: 0, index: 0, sequence: 0 };
@@ -110,7 +111,7 @@ impl InMemoryCluster {
         }
     }
 
-    /// The report of a node that has applied the whole log, holds its addresses, and drains them at once.
+    /// Returns the report of a node that has applied the whole log, holds its addresses, and drains them immediately.
     pub fn basic_report(&mut self, node: NodeId) -> NodeReport {
         let incarnation = self.state.nodes.get(&node).map_or(Incarnation(0), |life| life.incarnation);
         let mut report = NodeReport::empty(node, incarnation, self.next_number());

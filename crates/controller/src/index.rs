@@ -1,11 +1,10 @@
-//! What is looked up again and again, prepared once for each specification and each revision, so that no decision
-//! walks over everything.
+//! Lookup tables, rebuilt once per specification and revision, so that no decision scans everything.
 
 use std::collections::BTreeMap;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, Revision, SiteName, State, UpstreamName, Verdict};
 
-/// How many upstreams of a site are in which state.
+/// Number of a site's upstreams in each health state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct SiteHealth {
     pub(crate) upstreams: u32,
@@ -15,7 +14,7 @@ pub(crate) struct SiteHealth {
 }
 
 impl SiteHealth {
-    /// Whether the site has upstreams and every single one is found bad.
+    /// Whether the site has upstreams and all of them are unhealthy.
     pub(crate) fn all_bad(self) -> bool {
         self.upstreams > 0 && self.unhealthy == self.upstreams
     }
@@ -34,17 +33,17 @@ pub(crate) struct Index {
     owned: BTreeMap<SiteName, u32>,
 }
 
-/// What became different.
+/// Changes found by a refresh.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
-    /// The specification.
+    /// Whether the specification changed.
     pub(crate) spec: bool,
-    /// These upstreams' agreed health.
+    /// Upstreams whose committed verdict changed.
     pub(crate) verdicts: Vec<UpstreamName>,
 }
 
 impl Index {
-    /// Brings it up to date.
+    /// Updates the index from the state.
     pub(crate) fn refresh(&mut self, state: &State) -> Changes {
         let mut changes = Changes::default();
         let Some(spec) = &state.spec else { return changes };
@@ -98,27 +97,27 @@ impl Index {
         }
     }
 
-    /// A node of the specification.
+    /// Returns a node of the specification.
     pub(crate) fn node<'s>(&self, spec: &'s ClusterSpec, id: NodeId) -> Option<&'s NodeSpec> {
         spec.nodes.get(*self.nodes.get(&id)?)
     }
 
-    /// The place of an address in the specification.
+    /// Returns the position of an address in the specification.
     pub(crate) fn ip(&self, name: &FloatingIpName) -> Option<usize> {
         self.ips.get(name).copied()
     }
 
-    /// The site of an upstream.
+    /// Returns the site of an upstream.
     pub(crate) fn upstream_site(&self, name: &UpstreamName) -> Option<&SiteName> {
         self.upstream_sites.get(name)
     }
 
-    /// The upstreams of a site, counted.
+    /// Returns the upstream counts of a site.
     pub(crate) fn health(&self, site: &SiteName) -> SiteHealth {
         self.health.get(site).copied().unwrap_or_default()
     }
 
-    /// How many addresses are owned at a site.
+    /// Returns the number of addresses owned at a site.
     pub(crate) fn owned(&self, site: &SiteName) -> u32 {
         self.owned.get(site).copied().unwrap_or_default()
     }

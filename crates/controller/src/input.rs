@@ -1,4 +1,4 @@
-//! What goes into the controller and what comes out of it.
+//! Inputs and effects of the controller.
 
 use crate::lease_messages::{Release, Renewal, RenewalAnswer};
 use crate::notice::Notice;
@@ -6,120 +6,121 @@ use crate::operator::{OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::report::NodeReport;
 use twinsite_model::{Applied, NodeId, Proposal};
 
-/// A question that waits for its answer. Drawn by the driver; never used twice in the life of a process.
+/// ID of a request that awaits a response. Assigned by the caller, and unique within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// A quorum round. Drawn by the controller; never used twice in its life.
+/// ID of a quorum round. Assigned by the controller, and unique within its lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RoundId(pub u64);
 
-/// A proposal under way. Drawn by the controller; never used twice in its life.
+/// ID of a pending proposal. Assigned by the controller, and unique within its lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// A quorum round did not succeed: no quorum, or not the leader. Nothing follows from it.
+/// A quorum round failed, because there is no quorum or this node is not the leader. No conclusion follows from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no quorum confirmed this leader")]
 pub struct RoundFailed;
 
-/// Why the fate of a proposal is not "applied".
+/// Reason why a proposal is not known to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeFailed {
-    /// It certainly was not and will not be carried out.
+    /// The command was not applied and never will be.
     #[error("the command was not carried out")]
     NotDone,
-    /// It may be carried out, now or later.
+    /// The command may be applied, now or later.
     #[error("it is unknown whether the command was carried out")]
     Unknown,
 }
 
-/// What the controller is told.
+/// An input to the controller.
 #[derive(Debug, Clone)]
 pub enum Input {
-    /// This node leads from here on, in this term. A leader that was re-elected is told so again.
+    /// This node has become the leader in this term. Sent again after a re-election.
     BecameLeader {
-        /// The term; larger than every one before.
+        /// The term; greater than all earlier ones.
         term: u64,
     },
-    /// This node does not lead any more, as far as it knows.
+    /// This node is no longer the leader, as far as it knows.
     LostLeadership,
-    /// The state has changed. Told on every node, leader or not.
+    /// The state has changed. Sent on every node, including followers.
     Applied,
-    /// What a node observed, this one included.
+    /// A report from any node, including this one.
     Report(NodeReport),
-    /// An owner asks for more time.
+    /// An owner renews its lease.
     Renew {
-        /// For the answer.
+        /// ID for the response.
         call: CallId,
-        /// What it asks.
+        /// The renewal request.
         renewal: Renewal,
     },
-    /// A quorum round ended. If it succeeded, the `state` given along is applied at least up to its read index.
+    /// A quorum round ended. On success, the accompanying `state` is applied at least up to its read index.
     RoundDone {
-        /// Which one.
+        /// The round.
         round: RoundId,
-        /// How.
+        /// Its outcome.
         outcome: Result<(), RoundFailed>,
     },
-    /// A holder, or its guardian, has let go for good.
+    /// An owner or its guardian has released a token permanently.
     Released(Release),
-    /// A proposal's fate is known. If it was applied, the `state` given along has it.
+    /// A proposal has completed. If it was applied, the accompanying `state` includes it.
     ProposalDone {
-        /// Which one.
+        /// The proposal.
         ticket: Ticket,
-        /// Its fate.
+        /// Its outcome.
         outcome: Result<Applied, ProposeFailed>,
     },
-    /// A person asks for something.
+    /// An operator request.
     Operator {
-        /// For the answer.
+        /// ID for the response.
         call: CallId,
-        /// What.
+        /// The request.
         request: OperatorRequest,
     },
     /// Time has passed: [`crate::Controller::next_wake`] is due.
     Tick,
 }
 
-/// What the controller wants done.
+/// An action that the controller asks its caller to perform.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Effect {
-    /// Write a command to the log. Each is answered by one [`Input::ProposalDone`]. Those of one step should enter
-    /// the log in the order given; where they do not, the model refuses the early one and it is repeated.
+    /// Write a command to the log, and respond with one [`Input::ProposalDone`]. The commands of one step
+    /// should enter the log in order. Otherwise the model rejects the early one, and it is retried.
     Propose {
-        /// For the answer.
+        /// ID for the response.
         ticket: Ticket,
-        /// The term in which it was decided. The log must refuse it in any other (openraft: `with_leader`): a
-        /// decision rests on evidence of one term, and this node may have lost and regained the lead unnoticed.
+        /// The term of the decision. The log must reject the command in any other term (openraft:
+        /// `with_leader`). A decision rests on one term's evidence, and this node may have lost and regained
+        /// the leadership unnoticed.
         term: u64,
         /// The command.
         proposal: Proposal,
     },
-    /// Begin a quorum round *now*, and answer with [`Input::RoundDone`].
+    /// Begin a quorum round *now*, and respond with [`Input::RoundDone`].
     StartRound {
-        /// For the answer.
+        /// ID for the response.
         round: RoundId,
     },
-    /// Answer a renewal.
+    /// Respond to a renewal.
     AnswerRenewal {
-        /// Which.
+        /// ID of the request.
         call: CallId,
-        /// The answer.
+        /// The response.
         answer: RenewalAnswer,
     },
-    /// Answer a person.
+    /// Respond to an operator request.
     AnswerOperator {
-        /// Which.
+        /// ID of the request.
         call: CallId,
-        /// The answer.
+        /// The response.
         answer: Result<OperatorAnswer, OperatorRefusal>,
     },
-    /// Hand leadership to another voter. Whether that worked shows in who leads.
+    /// Transfer the leadership to another voter. Success shows only as a change of leader.
     TransferLeadership {
-        /// To whom.
+        /// The new leader.
         to: NodeId,
     },
-    /// Something that people should know.
+    /// Publish a notice for operators.
     Notice(Notice),
 }

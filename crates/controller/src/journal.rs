@@ -1,5 +1,5 @@
-//! The journal of a move: which commands come next, given where it stands. Level-triggered, so that a new leader
-//! resumes at the recorded step as if it had been there from the start.
+//! The journal of a move: derives the next commands from the recorded step. The logic is level-triggered, so
+//! that a new leader can resume at any step.
 
 use crate::errands::{self, Route};
 use crate::next::Next;
@@ -14,22 +14,22 @@ use twinsite_model::{
     Reason, SafetyRule, Step, StepResult,
 };
 
-/// Time that connections get to end at an owner that no stranger reaches.
+/// Drain timeout for an owner that external clients cannot reach.
 const SHORT_DRAIN: Duration = Duration::from_secs(1);
 
-/// How long the target may take to be seen with the address before the journal goes on without.
+/// Timeout for the target to report that it holds the address. The move then continues anyway.
 pub(crate) fn observe_limit(view: &View<'_>, routed: bool) -> Duration {
     let held = (2 * view.timing.lease).max(Duration::from_secs(2));
-    // A provider's tasks take about a minute, and sometimes several (see its documentation); a call takes seconds.
+    // A provider's routing task takes about a minute, sometimes several (see its documentation). A call takes seconds.
     if routed { held.max(12 * view.timing.provider_call) } else { held }
 }
 
-/// How long announcements may take to settle before the journal goes on without.
+/// Timeout for the announcements to settle. The move then continues anyway.
 pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
     (2 * view.timing.lease).max(Duration::from_secs(2))
 }
 
-/// What a running operation needs now.
+/// Returns the next action for a running operation.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> Next {
     let journal = Journal { view, ip, operation };
     if operation.token.is_some() { journal.after_assignment() } else { journal.before_assignment() }
@@ -80,7 +80,7 @@ impl Journal<'_> {
         }
     }
 
-    /// Planned moves: the old owner finishes what runs, under its lease.
+    /// Drain step of a planned move: the old owner finishes its running requests under its lease.
     fn drain(&self) -> Next {
         let begin_fence = |result, detail: &str| {
             Next::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
@@ -157,7 +157,7 @@ impl Journal<'_> {
         })
     }
 
-    /// Another node reached the address from outside and saw the new token.
+    /// Verify step: waits until another node's external probe sees the new token.
     fn verify(&self) -> Next {
         let target = self.operation.target;
         self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
@@ -178,7 +178,7 @@ impl Journal<'_> {
         })
     }
 
-    /// Ends a step when what it is for is seen, or when its time is over; then begins the next one, or closes.
+    /// Finishes a step when its condition holds or its time is up. Then starts the next step or closes the operation.
     fn settle(
         &self,
         step: Step,
@@ -213,7 +213,7 @@ impl Journal<'_> {
         }
         let ended = self.view.tenure.has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
-        // A target that would probably not serve is left while the owner still does, or if another one is better.
+        // Abandon an unready target if the owner still serves, or if another candidate is ready.
         let unready = rules::unready(self.view, self.ip, node)
             .filter(|_| draining || self.other_target(OldSite::Left).is_some_and(|(_, _, ready)| ready));
         match rules::absent(self.view, node).or(unready) {
@@ -226,12 +226,12 @@ impl Journal<'_> {
         }
     }
 
-    /// What to do when the target is gone before it had the token: call a move off whose owner is well, and find
-    /// another target for one whose owner is not.
+    /// Handles a target that is lost before it gets the token. Aborts the move if the owner is healthy, and
+    /// picks another target otherwise.
     fn other_way(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
         if !self.view.settled() {
-            return None; // nobody knows yet who else is there
+            return None; // The new leader does not know yet which other nodes are available.
         }
         let other = self.other_target(OldSite::Left);
         if drains || (other.is_none() && self.owner_is_well()) {
@@ -241,7 +241,8 @@ impl Journal<'_> {
                 detail: format!("the target is gone before the owner was touched: {why}"),
             });
         }
-        // Dark, and nobody anywhere else: the site that it left may be well again, and if not, nothing is lost.
+        // The address is unserved and no other site has a candidate. The old site may have recovered, and
+        // trying it costs no service.
         let (target, target_incarnation, _) = other.or_else(|| self.other_target(OldSite::Allowed))?;
         Some(Command::Retarget {
             ip: self.ip.name.clone(),
@@ -252,14 +253,14 @@ impl Journal<'_> {
         })
     }
 
-    /// Whether the old owner could go on if the move were called off.
+    /// Whether the old owner could continue if the move were aborted.
     fn owner_is_well(&self) -> bool {
         let Some(from) = &self.operation.from else { return false };
         self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
     }
 
-    /// The best node that could take the address instead, and whether it is ready to: one that every rule allows, or, since the
-    /// address is dark already, one that is there at all.
+    /// Returns the best alternative target and whether it is ready. Prefers a node that passes all rules.
+    /// Falls back to any live node, because the address is already unserved.
     fn other_target(&self, old_site: OldSite) -> Option<(NodeId, Incarnation, bool)> {
         let view = self.view;
         let old = self.operation.from.as_ref();
@@ -294,7 +295,7 @@ impl Journal<'_> {
         Some((best.node, best.incarnation, ready))
     }
 
-    /// The owner under the new token is gone in its turn: this move ends, so that the next can begin.
+    /// Returns the evidence if the new owner has failed too. This move then ends, so that the next can begin.
     fn new_owner_gone(&self) -> Option<String> {
         let owner: Option<&Owner> = self.view.owner(&self.ip.name);
         let Some(owner) = owner.filter(|owner| Some(owner.token) == self.operation.token) else {
@@ -304,7 +305,7 @@ impl Journal<'_> {
         Some(gone.evidence.join("; "))
     }
 
-    /// When this tenure first saw the present step.
+    /// Returns the time at which this leader first saw the current step.
     fn since(&self) -> BootTime {
         self.view.tenure.step_since(&self.ip.name).unwrap_or(self.view.now)
     }
@@ -333,12 +334,12 @@ impl Journal<'_> {
     }
 }
 
-/// What becomes of the site that an address leaves because its upstreams are sick.
+/// Whether an address may return to the site that it left because of unhealthy upstreams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum OldSite {
-    /// It is left.
+    /// The old site is excluded.
     Left,
-    /// The address may stay there, on whichever node.
+    /// The address may stay at the old site, on any node.
     Allowed,
 }
 
@@ -346,12 +347,12 @@ enum OldSite {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Fitness {
     Fit,
-    /// This leader is young and has not heard it; until then it is waited for.
+    /// This leader is new and has no report from the target. It waits until this time.
     Unheard(BootTime),
     Gone(String),
 }
 
-/// How the old owner of an address is fenced, or when it will be and what that waits for.
+/// Returns how the old owner was fenced. If it is not fenced yet, returns the expected time and the awaited condition.
 pub(crate) fn fenced(
     view: &View<'_>,
     ip: &FloatingIpName,
@@ -379,12 +380,12 @@ pub(crate) fn fenced(
     Ok((Fence::LeaseEnded, format!("every lease of token {} has ended", from.token)))
 }
 
-/// Whether a command takes the owner's right to renew.
+/// Whether a command revokes the owner's right to renew.
 pub(crate) fn revokes(command: &Command) -> bool {
     matches!(command, Command::BeginOperation { .. } | Command::StartStep { step: Step::Fence, .. })
 }
 
-/// Instances that are read back to announce something else than they should, a line each.
+/// Returns one line for each instance that announces the wrong address.
 pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
     let heard = view.tenure.reports().filter_map(|(_, report)| view.heard(report.node));
     let announced = heard.flat_map(|report| &report.announced);

@@ -1,4 +1,4 @@
-//! Where the Raft leader should live: away from the owner's site, so that the owner's death needs no election.
+//! Leader placement. The Raft leader should be outside the owner's site, so that the owner's failure needs no election.
 
 use crate::reachability::silence_limit;
 use crate::view::View;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use twinsite_model::spec::{NodeKind, NodeSpec};
 use twinsite_model::{BootTime, FloatingIpName, NodeId, State, Token};
 
-/// The order in which voters stand for election. Every node that has applied the same state computes the same; nothing but
-/// speed depends on that. Empty without a spec.
+/// Returns the order in which voters stand for election. Nodes with the same state compute the same order,
+/// which only affects speed. Empty without a specification.
 pub fn election_order(state: &State) -> Vec<NodeId> {
     let Some(spec) = &state.spec else { return Vec::new() };
     let owned = |node: &NodeSpec| {
@@ -15,38 +15,37 @@ pub fn election_order(state: &State) -> Vec<NodeId> {
         sites.filter(|site| **site == node.site).count()
     };
     let mut voters: Vec<_> = spec.nodes.iter().filter(|node| node.kind.votes()).collect();
-    // A witness has the least to offer: it would hand leadership on at once.
+    // A witness comes last, because it would transfer the leadership immediately.
     voters.sort_by_key(|node| (node.kind == NodeKind::Witness, owned(node), node.id));
     voters.iter().map(|voter| voter.id).collect()
 }
 
-/// How long a tenure must have lasted, and how long lies between two attempts. A transfer that fails costs an
-/// election.
+/// Minimum age of a term before a transfer, and minimum time between attempts. A failed transfer costs an election.
 pub(crate) fn patience(view: &View<'_>) -> Duration {
     (5 * view.timing.lease).max(Duration::from_secs(5))
 }
 
-/// A better place for leadership, and why.
+/// A better leader, with the reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Transfer {
     pub(crate) to: NodeId,
     pub(crate) why: String,
 }
 
-/// How unsuited a node is: by the addresses owned at its site, then by being a witness (which has the least to
-/// offer), the smaller the better.
+/// Returns a node's cost as leader; lower is better. It compares the number of addresses owned at its site,
+/// then whether it is a witness.
 fn unsuited(view: &View<'_>, node: &NodeSpec) -> (u32, bool) {
     (view.index.owned(&node.site), node.kind == NodeKind::Witness)
 }
 
-/// The node to which leadership should go now, if any; or when to look again.
+/// Returns the node that should take over the leadership now. Otherwise returns the time of the next check, if any.
 pub(crate) fn transfer(
     view: &View<'_>,
     me: NodeId,
     tried: Option<BootTime>,
 ) -> Result<Transfer, Option<BootTime>> {
     let timing = view.timing;
-    // A failed transfer leaves a hole of up to two elections; it must fit into a lease.
+    // A failed transfer leaves the cluster leaderless for up to two elections, which must fit into a lease.
     let worst_hole = 2 * timing.election_max + timing.renew + timing.slack;
     if worst_hole >= timing.lease {
         return Err(None);
@@ -71,8 +70,9 @@ pub(crate) fn transfer(
     Ok(Transfer { to: best.id, why })
 }
 
-/// Whether every owner has a fresh grant, no address moves, and no silence is being measured: a new leader would start that again. An
-/// address that was taken out of the specification has no owner that renews.
+/// Whether every owner has a fresh grant, no address is moving, and no probe failure is being timed. A new
+/// leader would restart that timer. Addresses removed from the specification are skipped, because their
+/// owners do not renew.
 fn owners_are_well(view: &View<'_>) -> bool {
     let measures = |(ip, (_, since)): (&FloatingIpName, &(Token, BootTime))| {
         view.spec.floating_ip(ip).is_some_and(|ip| view.now < *since + silence_limit(view.timing, ip))
@@ -90,8 +90,8 @@ fn owners_are_well(view: &View<'_>) -> bool {
     })
 }
 
-/// Heard, caught up, itself in touch with a quorum, and with everybody with whom this leader is: over a network that is
-/// cut in part, a leader that hears less would take those for dead whom it cannot hear.
+/// Whether a node is live, caught up, and reaches a quorum and every voter that this leader reaches. In a
+/// partial partition, a leader that reaches fewer nodes would consider the others dead.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
     let Some(report) = view.heard(node) else { return false };
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);

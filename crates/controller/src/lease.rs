@@ -1,115 +1,118 @@
-//! The owner's side of the lease: a pure machine that says when a node may act for a floating IP, and when it must
-//! stop (design section 5).
+//! The owner's side of the lease protocol: a pure state machine that decides when a node may serve a floating
+//! IP and when it must stop. See `docs/how-it-works.md`.
 
 use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{BootTime, Fault, Faults, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token};
 
-/// Renewals whose answers are awaited at most; older ones are forgotten, and their answers mean nothing.
+/// Maximum number of unanswered renewals. Older ones are dropped, and their responses are ignored.
 const OUTSTANDING_MAX: usize = 64;
 
-/// What a holder is told.
+/// An input to the lease client.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HolderInput {
-    /// The state's owner of the address, whenever the state changed.
+    /// The committed owner of the address, sent on every state change.
     State {
-        /// The owner, whoever it is.
+        /// The owner, which may be another node.
         owner: Option<Owner>,
     },
     /// The leader granted a renewal.
     Granted {
         /// The renewal's token.
         token: Token,
-        /// Its number.
+        /// The renewal's sequence number.
         seq: u64,
-        /// How long, from its send time.
+        /// Lease duration, counted from the time the renewal was sent.
         lease: Duration,
     },
     /// The leader refused a renewal.
     Refused {
         /// The renewal's token.
         token: Token,
-        /// Its number.
+        /// The renewal's sequence number.
         seq: u64,
-        /// Why.
+        /// The reason for the rejection.
         why: RenewalRefusal,
     },
-    /// The machine stood still for so long just now and its clock did not count it (a guest that was paused with its
-    /// clocks). Stand-stills that the clock counted need no word: the lease runs on through them. Linux gives no sign of
-    /// it (`CLOCK_BOOTTIME` counts a suspended host, and no clock of a guest counts a pause that stopped them all), so
-    /// nobody says this today: that it does not happen within a lease is an assumption.
+    /// The machine was paused for this long and its clock did not count it, as in a guest paused together
+    /// with its clocks. Pauses that the clock counts need no input, because the lease keeps running.
+    ///
+    /// Production never sends this input, because Linux gives no sign of such a pause. `CLOCK_BOOTTIME`
+    /// counts a suspended host, but no guest clock counts a pause that stopped them all. The protocol assumes
+    /// that this does not happen within a lease.
     Suspended {
-        /// How long, as far as can be told.
+        /// Estimated length of the pause.
         gap: Duration,
     },
-    /// Everything of this token is gone: listeners closed, address read back absent. Answers [`HolderOutput::Stop`].
+    /// The token is fully stopped: listeners are closed and the address is verified to be gone. Responds to
+    /// [`HolderOutput::Stop`].
     Stopped {
         /// The token.
         token: Token,
-        /// Which stop was carried out. Between an earlier one and the newest the address may have been held again.
+        /// Number of the completed stop. The address may have been held again between an earlier stop and the latest one.
         number: u64,
     },
-    /// Another node leads: whoever it is has heard nothing of this holder yet, and an election has used up a good part of
-    /// the lease.
+    /// The leader has changed. The new leader has no renewal from this client yet, and the election has used
+    /// up much of the lease.
     NewLeader,
-    /// The address cannot be held here (any more): give the token up. Another one may come later.
+    /// The address cannot be held here, so give up the token. A new token may be assigned later.
     LetGo,
-    /// The node is being shut down: let go of what is held.
+    /// The node is shutting down, so release the address.
     Shutdown,
     /// Time has passed: [`Holder::next_wake`] is due.
     Tick,
 }
 
-/// What a holder wants done.
+/// An action that the lease client asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum HolderOutput {
-    /// Send this to the leader, at once: its lease counts from now.
+    /// Send this renewal to the leader immediately, because the lease counts from now.
     SendRenew(Renewal),
-    /// Act for the address under this token, until then at most.
+    /// Serve the address under this token, no longer than `until`.
     Hold {
         /// The token.
         token: Token,
-        /// The end, on this machine's clock.
+        /// End of the lease, on this machine's clock.
         until: BootTime,
     },
-    /// Stop acting, and answer with [`HolderInput::Stopped`] when everything is gone.
+    /// Stop serving, and respond with [`HolderInput::Stopped`] when all resources are released.
     Stop {
         /// The token.
         token: Token,
-        /// Which stop this is.
+        /// Sequence number of this stop.
         number: u64,
-        /// Why.
+        /// The reason for the stop.
         why: StopReason,
     },
-    /// Tell the leader. Comes again until the state shows another owner.
+    /// Send this release to the leader. Repeated until the state shows another owner.
     SendReleased(Release),
 }
 
-/// Why a holder stops.
+/// Reason why an owner stops serving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum StopReason {
-    /// The cluster took the address away, or the node shuts down: there is time for a clean end.
+    /// The cluster revoked the address, or the node is shutting down. There is time for a graceful stop.
     Planned,
-    /// The lease is over: now, at any price.
+    /// The lease has expired. The stop must be immediate.
     Involuntary,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
-    /// The address is somebody else's.
+    /// This node does not own the address.
     Idle,
-    /// Ours by the state, not yet (or no longer) by a lease. `lit`: something of a former lease may not be gone yet.
+    /// This node is the committed owner, but has no valid lease. With `lit`, resources of an earlier lease may remain.
     Acquiring { token: Token, lit: bool },
-    /// Ours until then.
+    /// This node holds a lease until `until`.
     Holding { token: Token, until: BootTime },
-    /// Told to stop for good; waiting until everything is gone. Nothing is asked for any more.
+    /// The final stop is in progress. No more renewals are sent.
     Ending { token: Token },
-    /// Gone for good: the leader is told until it knows.
+    /// The token is released. The release is repeated until the state shows another owner.
     Released { token: Token },
 }
 
-/// The owner's side of one floating IP's lease on one node, for one life of the process.
+/// Lease client for one floating IP, for one incarnation of a node.
 #[derive(Debug, Clone)]
 pub struct Holder {
     ip: FloatingIpName,
@@ -117,10 +120,10 @@ pub struct Holder {
     incarnation: Incarnation,
     timing: Timing,
     phase: Phase,
-    /// The highest token that this life has given up: never asked for again.
+    /// The highest token that this incarnation has given up. It is never renewed again.
     ended: Option<Token>,
     seq: u64,
-    /// When each unanswered renewal was sent.
+    /// Send times of the unanswered renewals.
     sent: BTreeMap<u64, BootTime>,
     last_sent: Option<BootTime>,
     /// The number of the newest stop.
@@ -130,7 +133,7 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// A holder that holds nothing, whatever a former life held.
+    /// Creates a client without a lease, regardless of any lease of a previous incarnation.
     pub fn new(ip: FloatingIpName, node: NodeId, incarnation: Incarnation, timing: Timing) -> Self {
         Self {
             ip,
@@ -148,15 +151,15 @@ impl Holder {
         }
     }
 
-    /// Uses other timings from here on. What was granted stays as it was granted.
+    /// Sets the timing. Leases already granted are unchanged.
     pub fn set_timing(&mut self, timing: Timing) {
         self.timing = timing;
     }
 
-    /// Something happened. `now` is this machine's clock, and never goes back.
+    /// Processes one input and returns the resulting actions. `now` is this machine's monotonic clock.
     pub fn step(&mut self, now: BootTime, input: HolderInput) -> Vec<HolderOutput> {
         let mut out = Vec::new();
-        // A lease that has ended ends the right to act before anything else is considered.
+        // Check for expiry before handling any input.
         let ignores = self.faults.has(Fault::IgnoreSuspend) && !matches!(input, HolderInput::Tick);
         if !ignores {
             self.expire(now, &mut out);
@@ -183,13 +186,13 @@ impl Holder {
         if let Phase::Holding { token, until } = self.phase
             && now >= until
         {
-            // The token may still be ours: the state decides, and a new grant may follow.
+            // This node may still own the token, so a new grant may follow.
             self.phase = Phase::Acquiring { token, lit: true };
             self.stop(token, StopReason::Involuntary, out);
         }
     }
 
-    /// The token, if the state says that it is this life's.
+    /// Returns the owner if it is this incarnation.
     fn mine<'o>(&self, owner: Option<&'o Owner>) -> Option<&'o Owner> {
         let any_life = self.faults.has(Fault::OldIncarnationRenews);
         owner.filter(|owner| owner.node == self.node && (any_life || owner.incarnation == self.incarnation))
@@ -200,7 +203,7 @@ impl Holder {
         if let Some(held) = self.token()
             && newest.is_some_and(|newest| newest < held)
         {
-            return; // an older state than the one that gave us the token
+            return; // This state is older than the one that assigned the token.
         }
         match self.mine(owner) {
             Some(owner) if self.token() == Some(owner.token) => {
@@ -229,7 +232,7 @@ impl Holder {
         }
     }
 
-    /// Another owner is known: whatever is still here under the former token has no right to be.
+    /// Stops immediately because there is a new owner. Resources under the former token must not remain.
     fn let_go_at_once(&mut self, out: &mut Vec<HolderOutput>) {
         if let Phase::Holding { token, .. }
         | Phase::Acquiring { token, lit: true }
@@ -245,10 +248,10 @@ impl Holder {
         out.push(HolderOutput::Stop { token, number: self.stops, why });
     }
 
-    /// Gives the token up for good: first everything stops, then it is released.
+    /// Gives up the token permanently: first stops serving, then releases it.
     fn end(&mut self, out: &mut Vec<HolderOutput>) {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else { return };
-        // Even what never held is read back, so that `Released` always rests on an observation.
+        // Stop even if the address was never held, so that `Released` always rests on an observation.
         self.stop(token, StopReason::Planned, out);
         self.ended = self.ended.max(Some(token));
         self.last_sent = None;
@@ -268,7 +271,7 @@ impl Holder {
         lease: Duration,
         out: &mut Vec<HolderOutput>,
     ) {
-        // An answer to a renewal of a former token, a repeated one, or a forgotten one means nothing.
+        // Ignore responses that are duplicates, or belong to a former token or a dropped renewal.
         let Some(sent) = self.sent.remove(&seq) else { return };
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else { return };
         if token != granted {
@@ -295,15 +298,15 @@ impl Holder {
         }
     }
 
-    /// The rest of the world lived through what this clock missed.
+    /// Accounts for time that passed elsewhere while this clock was paused.
     fn suspended(&mut self, now: BootTime, gap: Duration, out: &mut Vec<HolderOutput>) {
         if self.faults.has(Fault::IgnoreSuspend) {
             return;
         }
-        self.sent.clear(); // the send times are too late by the gap
+        self.sent.clear(); // The recorded send times are too late by the gap.
         self.last_sent = None;
         if let Phase::Ending { token } = self.phase {
-            // There was time for a clean end, and it may be over: what is left of it cannot be told.
+            // The time for a graceful stop may have run out during the pause.
             self.stop(token, StopReason::Involuntary, out);
         }
         if let Phase::Holding { token, until } = self.phase {
@@ -368,7 +371,7 @@ impl Holder {
         }
     }
 
-    /// When [`HolderInput::Tick`] is due at the latest.
+    /// Returns the deadline for the next [`HolderInput::Tick`].
     pub fn next_wake(&self) -> Option<BootTime> {
         let next = self.last_sent.map_or(BootTime::default(), |sent| sent + self.timing.renew);
         match self.phase {
@@ -378,7 +381,7 @@ impl Holder {
         }
     }
 
-    /// The token under which this node may act at this instant, and the end of that right.
+    /// Returns the token and the end of the lease, if this node may serve at `now`.
     pub fn holding(&self, now: BootTime) -> Option<(Token, BootTime)> {
         match self.phase {
             Phase::Holding { token, until } if now < until => Some((token, until)),
@@ -386,7 +389,7 @@ impl Holder {
         }
     }
 
-    /// The token that this life has to do with, in whatever way.
+    /// Returns this incarnation's current token, in any phase.
     pub fn token(&self) -> Option<Token> {
         match self.phase {
             Phase::Idle => None,
@@ -427,7 +430,7 @@ mod tests {
         BootTime(Duration::from_millis(millis))
     }
 
-    /// What cannot be held is given up for good, and the next token is taken all the same.
+    /// A token that cannot be held is given up permanently, but the next token is still accepted.
     #[test]
     fn an_address_that_is_let_go_is_released_only_once_it_is_gone() {
         let (mut holder, token) = (holder(), Token::new(1, 1));

@@ -3,61 +3,61 @@
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, Incarnation, NodeId, Token};
 
-/// An owner asks for more time.
+/// An owner's request to renew its lease.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Renewal {
     /// The address.
     pub ip: FloatingIpName,
     /// The owner.
     pub node: NodeId,
-    /// Its life.
+    /// The owner's incarnation.
     pub incarnation: Incarnation,
-    /// Its token.
+    /// The owner's token.
     pub token: Token,
-    /// Grows with every renewal of this life: the answer names it, and the owner knows when it sent it.
+    /// Sequence number within this incarnation. The response repeats it, so that the owner can look up the send time.
     pub seq: u64,
-    /// Whether its lease runs as it asks. An owner that goes on saying no does not hear the answers.
+    /// Whether the owner has a valid lease when it sends this. If that stays false, the responses are not reaching it.
     pub holding: bool,
 }
 
-/// The leader's answer.
+/// The leader's response to a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RenewalAnswer {
-    /// The owner may act for so long *from the moment at which it sent the renewal*.
+    /// The owner may serve for this long, *counted from the time it sent the renewal*.
     Granted {
-        /// The renewal's number.
+        /// The renewal's sequence number.
         seq: u64,
-        /// `L`.
+        /// The lease duration `L`.
         lease: Duration,
     },
     /// Not granted.
     Refused {
-        /// The renewal's number.
+        /// The renewal's sequence number.
         seq: u64,
-        /// Why.
+        /// The reason for the rejection.
         why: RenewalRefusal,
     },
 }
 
-/// Why a renewal was not granted.
+/// Reason why a renewal was rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum RenewalRefusal {
-    /// Another node leads; ask it.
+    /// Another node is the leader; retry there.
     #[error("this node does not lead")]
     NotLeader,
     /// No quorum confirmed the leader.
     #[error("no quorum confirmed the leader")]
     NoQuorum,
-    /// A move of the address has been proposed, and its fate is open.
+    /// A move of the address has been proposed, and its outcome is not known yet.
     #[error("a move of the address is under way")]
     MoveProposed,
     /// The leader has too many renewals waiting.
     #[error("the leader is busy")]
     Busy,
-    /// A quorum agrees that the asker does not own the address under this token in this life.
+    /// A quorum confirms that this incarnation does not own the address under this token.
     #[error("the owner is another, or of another life")]
     NotOwner,
-    /// A quorum agrees that the right to renew is gone.
+    /// A quorum confirms that the right to renew was revoked.
     #[error("the token is revoked")]
     Revoked,
     /// The token was released, which is final.
@@ -66,35 +66,36 @@ pub enum RenewalRefusal {
 }
 
 impl RenewalRefusal {
-    /// Whether this token will never be granted again: the asker must stop. Otherwise it may go on to the end of
-    /// its lease, and ask again.
+    /// Whether this token will never be granted again, so that the caller must stop. Otherwise it may serve
+    /// until its lease ends, and retry.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::NotOwner | Self::Revoked | Self::Released)
     }
 
-    /// Whether asking again, here or at the leader, may succeed.
+    /// Whether a retry, here or at the leader, may succeed.
     pub const fn retryable(self) -> bool {
         !self.is_final()
     }
 }
 
-/// A holder, or the guardian after its process had ended, has let go: no socket, address or element is left. Final
-/// for the token. Sent again until the state shows another owner.
+/// Notice that an owner, or its guardian after the process exited, has released the address. No socket,
+/// address or element is left. A release is final for its token, and is repeated until the state shows
+/// another owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Release {
     /// The address.
     pub ip: FloatingIpName,
     /// The node.
     pub node: NodeId,
-    /// The life that held it.
+    /// The incarnation that held the address.
     pub incarnation: Incarnation,
     /// The token.
     pub token: Token,
-    /// Who says so.
+    /// The sender of the release.
     pub by: ReleasedBy,
 }
 
-/// Who says that an owner has let go.
+/// Sender of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum ReleasedBy {
     /// The owner itself.

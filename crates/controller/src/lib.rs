@@ -1,7 +1,7 @@
-//! The leader's brain, and the owner's side of the lease.
+//! The leader's decision logic, and the owner's side of the lease protocol.
 //!
-//! Pure: the state, observations and the time come in; commands and effects come out. No I/O, no clock, no async, no
-//! randomness, no unordered map. See `OVERVIEW.md`.
+//! The crate is pure: it takes the state, observations and the time, and returns commands and effects. It
+//! uses no I/O, clock, async, randomness or unordered map. See `OVERVIEW.md`.
 
 mod alarms;
 mod breaker;

@@ -2,14 +2,14 @@
 
 use twinsite_model::{BootTime, Command};
 
-/// What a running operation needs now.
+/// The next action of a running operation.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(crate) struct Next {
-    /// Commands to propose, in this order. Each is refused by the model if it comes before its turn.
+    /// Commands to propose, in this order. The model rejects a command that arrives out of order.
     pub(crate) commands: Vec<Command>,
-    /// When time alone makes the next one due.
+    /// Time at which the next action is due without further input.
     pub(crate) wake: Option<BootTime>,
-    /// What is being waited for.
+    /// Description of the awaited condition.
     pub(crate) waiting_for: String,
 }
 

@@ -1,4 +1,4 @@
-//! What people should know: decisions, and alarms with their end.
+//! Notices for operators: decisions, and alarms that are raised or cleared.
 
 use crate::rule_result::RuleResult;
 use std::time::Duration;
@@ -12,34 +12,34 @@ use twinsite_model::{
 pub struct Decision {
     /// The address.
     pub ip: FloatingIpName,
-    /// What kind of move.
+    /// The kind of move.
     pub kind: OperationKind,
-    /// Why.
+    /// The reason for the move.
     pub reason: Reason,
     /// The token that is revoked.
     pub from: Option<Token>,
-    /// Who shall hold it.
+    /// The intended owner.
     pub target: NodeId,
-    /// What was seen.
+    /// The observations behind the decision.
     pub evidence: Vec<String>,
 }
 
-/// Something that people should know.
+/// An event that operators should know about.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Notice {
     /// A move was decided and proposed.
     Decided(Decision),
-    /// A move would have been decided, were the policy not `observe_only`. Said once for each decision.
+    /// A move would have been decided without the `observe_only` policy. Emitted once per decision.
     WouldHave(Decision),
-    /// There is a reason to move an address, and something forbids it. Said once for each change of it.
+    /// An address should move but is blocked. Emitted once per change of the cause.
     Blocked {
         /// The address.
         ip: FloatingIpName,
         /// The reason to move.
         reason: Reason,
-        /// The rules that were asked of the best candidate; empty when there is no candidate.
+        /// The rule results for the best candidate; empty if there is no candidate.
         rules: Vec<RuleResult>,
-        /// One line for each node that is no candidate.
+        /// One line for each node that is not a candidate.
         unfit: Vec<String>,
     },
     /// The owner was silent for more than half of a lease, and renewed in time: it was nearly replaced.
@@ -50,16 +50,16 @@ pub enum Notice {
         owner: NodeId,
         /// Its token.
         token: Token,
-        /// From the last grant before the silence to the first one after it.
+        /// Time between the last grant before the silence and the first one after it.
         silent_for: Duration,
-        /// After how long it would have been replaced.
+        /// The lease duration, after which the owner would have been replaced.
         lease: Duration,
     },
-    /// Leadership is handed over.
+    /// The leadership is being transferred.
     LeadershipMoves {
-        /// To whom.
+        /// The new leader.
         to: NodeId,
-        /// Why.
+        /// The reason for the transfer.
         why: String,
     },
     /// An alarm began.
@@ -68,14 +68,14 @@ pub enum Notice {
     AlarmCleared(Alarm),
 }
 
-/// A condition that needs a person.
+/// A condition that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Alarm {
     /// No further failure of a voter is tolerated, or a voter is missing.
     RedundancyLost {
-        /// Voters that are not heard.
+        /// Voters without a fresh report.
         missing: Vec<NodeId>,
-        /// How many more may fail.
+        /// Number of further voter failures that the quorum survives.
         tolerated: u32,
     },
     /// No other node could take this address.
@@ -92,43 +92,43 @@ pub enum Alarm {
     },
     /// Too many automatic failovers: the address no longer leaves a live owner automatically.
     BreakerOpen {
-        /// When it closes by itself.
+        /// Time at which the breaker closes automatically.
         until: WallTime,
     },
-    /// A move was not seen to work from outside.
+    /// No external probe has confirmed a move.
     NotVerified {
         /// The address.
         ip: FloatingIpName,
         /// The operation.
         operation: OperationId,
     },
-    /// What is agreed, held, seen from outside and announced do not fit together.
+    /// The committed owner, the held address, the external probes and the announcements are inconsistent.
     Drift {
         /// The address.
         ip: FloatingIpName,
-        /// Where.
+        /// The inconsistency.
         what: Drift,
     },
-    /// A host that is no node answers for an address too.
+    /// A host outside the cluster also answers for an address.
     AddressConflict {
         /// The address.
         ip: FloatingIpName,
-        /// The host.
+        /// The host's hardware address.
         hardware: HardwareAddress,
     },
-    /// A provider does not route an address to its agreed owner: whoever had it before serves on, if it can.
+    /// The provider does not route an address to its committed owner. The previous owner keeps serving if it can.
     FailoverPending {
         /// The address.
         ip: FloatingIpName,
     },
-    /// A node has credentials at the provider of an address, and could not move it.
+    /// A node has provider credentials for an address, but could not move it.
     ProviderUnable {
         /// The address.
         ip: FloatingIpName,
         /// The node.
         node: NodeId,
     },
-    /// A node may own an address, and could not serve it now.
+    /// A node may own an address, but could not serve it now.
     NodeUnable {
         /// The address.
         ip: FloatingIpName,
@@ -137,11 +137,11 @@ pub enum Alarm {
         /// The problem and its remedy, in one line.
         why: String,
     },
-    /// Media that comes to an address does not reach all instances, or the wrong ones.
+    /// Media sent to an address misses some instances, or reaches the wrong ones.
     MediaLost {
         /// The address.
         ip: FloatingIpName,
-        /// The instances, as many as are told.
+        /// The affected instances, as far as they are reported.
         upstreams: Vec<UpstreamName>,
     },
     /// No upstream of a site is healthy.
@@ -151,20 +151,20 @@ pub enum Alarm {
     },
     /// No server of the managed Redis can be used: meeting servers wait, and then get errors.
     RedisMissing,
-    /// The primary of the managed Redis has no replica: what it is told is lost with it.
+    /// The primary of the managed Redis has no replica, so its data would be lost with it.
     RedisAlone {
-        /// The node beside which it runs.
+        /// The node that hosts the primary.
         node: NodeId,
     },
     /// The renewal of certificates is due.
     CertificateEnds {
-        /// Begin of the day on which the first one ends.
+        /// Start of the day on which the first certificate expires.
         day: WallTime,
     },
 }
 
 impl Alarm {
-    /// Every name that there is.
+    /// The names of all alarms.
     pub const NAMES: [&'static str; 15] = [
         "redundancy-lost",
         "no-standby",
@@ -183,7 +183,7 @@ impl Alarm {
         "certificate-ends",
     ];
 
-    /// Its name in metrics, logs and messages.
+    /// Returns the alarm's name for metrics, logs and messages.
     pub const fn as_str(&self) -> &'static str {
         match self {
             Self::RedundancyLost { .. } => "redundancy-lost",
@@ -208,46 +208,46 @@ impl Alarm {
 /// Reason that an unserved address is not assigned to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Obstacle {
-    /// A person paused automatic moves.
+    /// An operator paused automatic moves.
     Paused,
-    /// The policy leaves failovers to people.
+    /// The policy leaves failovers to operators.
     Policy,
-    /// No node is there that could take it.
+    /// No available node could take the address.
     NoCandidate,
-    /// Every node that was given the address did not serve it.
+    /// Every node that was assigned the address failed to serve it.
     OwnersFailed {
         /// The specification that was applied shortly before, if there is one.
         applied: Option<Revision>,
     },
 }
 
-/// Two of the four truths about an address that differ.
+/// An inconsistency between the committed owner, the held address, the external probes and the announcements.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Drift {
-    /// The agreed owner does not hold it.
+    /// The committed owner does not hold the address.
     OwnerDoesNotHold {
         /// The owner.
         owner: NodeId,
     },
-    /// A node that is not the owner holds it.
+    /// A node other than the owner holds the address.
     HeldByOther {
         /// The node.
         node: NodeId,
         /// Its token.
         token: Token,
     },
-    /// From outside another node answers.
+    /// External probes reach another node.
     OutsideSeesOther {
         /// The node that answers.
         node: NodeId,
         /// Its token.
         token: Token,
     },
-    /// From outside nothing answers.
+    /// External probes get no response.
     OutsideSilent,
-    /// A meeting instance announces an address that the owner's place does not explain.
+    /// A meeting instance announces an address that does not match the owner's location.
     AnnouncedDiffers {
-        /// How many instances.
+        /// Number of such instances.
         instances: u32,
     },
 }

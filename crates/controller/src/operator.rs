@@ -1,4 +1,4 @@
-//! What people may ask of the controller, and what it answers.
+//! Operator requests to the controller, and their responses.
 
 use crate::rule_result::RuleResult;
 use std::sync::Arc;
@@ -9,36 +9,36 @@ use twinsite_model::{
     OperationId, Refusal, RequestId, Revision, SiteName, UpstreamName,
 };
 
-/// A person's request, with what surrounds it.
+/// An operator's request with its metadata.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OperatorRequest {
-    /// The person's certificate name.
+    /// The name in the operator's certificate.
     pub by: String,
-    /// The caller's id of the request, so that a repetition is recognised.
+    /// The caller's request ID, used to detect a retry.
     pub request: Option<RequestId>,
     /// Refuse unless the state is at this revision.
     pub expected_revision: Option<Revision>,
-    /// What is wanted.
+    /// The requested action.
     pub action: OperatorAction,
 }
 
-/// What a person may want.
+/// An action that an operator can request.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorAction {
     /// Move a floating IP.
     Move(MoveRequest),
-    /// Call the running move of an address off.
+    /// Abort the running move of an address.
     Abort {
         /// The address.
         ip: FloatingIpName,
-        /// Why.
+        /// The reason for the abort.
         detail: String,
     },
     /// Stop automatic moves for a while.
     Pause {
-        /// For how long; the policy's default if not said.
+        /// Length of the pause; `None` selects the policy's default.
         duration: Option<Duration>,
-        /// Why.
+        /// The reason for the pause.
         reason: String,
     },
     /// End the pause.
@@ -47,20 +47,20 @@ pub enum OperatorAction {
     SetDrain {
         /// The upstream.
         upstream: UpstreamName,
-        /// Whether it shall drain.
+        /// Whether the upstream should drain.
         draining: bool,
-        /// By when it should be empty.
+        /// Time within which the drain should finish.
         within: Option<Duration>,
     },
-    /// Close the breaker by hand.
+    /// Close the breaker manually.
     ResetBreaker,
-    /// Replace the specification, which was validated.
+    /// Replace the specification with a validated one.
     ApplySpec(Arc<ClusterSpec>),
     /// Add or change a node of the specification.
     PutNode(NodeSpec),
-    /// Take a node out of the specification for good.
+    /// Remove a node from the specification permanently.
     RetireNode(NodeId),
-    /// Withdraw a certificate before its end.
+    /// Revoke a certificate before it expires.
     WithdrawCertificate {
         /// Its serial number.
         serial: CertificateSerial,
@@ -69,56 +69,56 @@ pub enum OperatorAction {
     },
     /// Make another server of the managed Redis primary.
     SwitchRedis {
-        /// The node beside which it runs.
+        /// The node that hosts the new primary.
         to: NodeId,
-        /// Why.
+        /// The reason for the switch.
         why: String,
     },
-    /// Begin a drill, which a node runs for a person.
+    /// Begin a drill that a node runs on behalf of an operator.
     BeginDrill {
         /// The scenario's name.
         name: String,
-        /// The person.
+        /// The operator.
         person: String,
         /// The node that runs it.
         runner: NodeId,
-        /// The life of it.
+        /// The runner's incarnation.
         incarnation: Incarnation,
-        /// How long it may last.
+        /// Maximum duration of the drill.
         within: Duration,
     },
-    /// Ask for the end of the drill that runs.
+    /// Request that the running drill stops.
     StopDrill {
-        /// Why.
+        /// The reason for the stop.
         reason: String,
     },
-    /// Note how a drill ended.
+    /// Record the outcome of a drill.
     EndDrill {
         /// The drill.
         drill: DrillId,
-        /// How.
+        /// Its outcome.
         outcome: DrillOutcome,
         /// Its report as JSON.
         summary: String,
     },
 }
 
-/// What came of a request that was carried out.
+/// Result of a successful request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OperatorAnswer {
-    /// It changed the state, which is now at this revision.
+    /// The request changed the state.
     Done {
         /// The revision.
         revision: Revision,
     },
-    /// Things were already so.
+    /// The state was already as requested.
     Unchanged {
         /// The revision of the state.
         revision: Revision,
     },
     /// The same request was carried out before.
     Repeated {
-        /// At this revision.
+        /// The revision at which it was carried out.
         revision: Revision,
     },
     /// A move began; follow the operation.
@@ -130,7 +130,7 @@ pub enum OperatorAnswer {
     },
 }
 
-/// Why a request was not carried out.
+/// Reason why a request was not carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OperatorRefusal {
     /// Another node leads.
@@ -151,11 +151,11 @@ pub enum OperatorRefusal {
     /// The address is being moved already.
     #[error("operation {0} is moving this address already; follow it, or abort it")]
     OperationRunning(OperationId),
-    /// A decision about the address is on its way to the log.
+    /// A decision about the address is waiting to be committed.
     #[error("a decision about `{0}` is on its way to the log; look again in a moment")]
     Deciding(FloatingIpName),
-    /// Nothing is moving the address.
-    #[error("nothing is moving `{0}`")]
+    /// The address has no running move.
+    #[error("no operation is moving `{0}`")]
     NoOperation(FloatingIpName),
     /// The target holds the address already.
     #[error("node {0} owns this address already")]
@@ -166,33 +166,33 @@ pub enum OperatorRefusal {
         /// One line for each node that cannot.
         Vec<String>,
     ),
-    /// The owner is not heard: a planned move would wait for nobody.
-    #[error("the owner, node {0}, is not heard, so it cannot drain: use failover")]
+    /// The owner is not reporting, so it cannot drain for a planned move.
+    #[error("the owner, node {0}, is not reporting, so it cannot drain: use failover")]
     OwnerNotHeard(NodeId),
     /// Safety rules forbid it.
     #[error("forbidden by {}; name a rule to override it", failing(.0))]
     RulesFailed(
-        /// All rules that were asked, the failing ones among them.
+        /// The results of all evaluated rules, including the failing ones.
         Vec<RuleResult>,
     ),
     /// Forced moves only follow a forced recovery: the owner's token must be of an older generation.
     #[error("the owner's token is of the present generation: use failover, which needs no force")]
     NotRecovered,
-    /// A node whose power-off was attested is heard.
-    #[error("node {0} is heard, so it is not switched off")]
+    /// A node that was attested to be powered off is still reporting.
+    #[error("node {0} is still reporting, so it is not switched off")]
     AttestedNodeHeard(NodeId),
     /// No drill runs.
     #[error("no drill runs")]
     NoDrill,
-    /// A drill is for a cluster that is well.
+    /// A drill requires a cluster without alarms.
     #[error("no drill may begin: the cluster has alarms ({}); `twinsite status` shows them", .0.join(", "))]
     Unwell(
-        /// Their names.
+        /// The names of the alarms.
         Vec<&'static str>,
     ),
     /// The server could not take over from the primary Redis without a loss.
     #[error(
-        "the Redis beside {node} cannot become primary now: {why}; `twinsite redis show` tells when it can"
+        "the Redis beside {node} cannot become primary now: {why}; `twinsite redis show` shows when it can"
     )]
     RedisNotReady {
         /// The name of its node.
@@ -200,22 +200,22 @@ pub enum OperatorRefusal {
         /// Reason for the refusal.
         why: &'static str,
     },
-    /// The leader has not heard everybody yet.
-    #[error("the leader is new, and has not heard everybody yet; try again in a moment")]
+    /// The leader has not received all reports yet.
+    #[error("the leader is new and has not received all reports yet; try again in a moment")]
     LeaderYoung,
     /// The model refused the command.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// It certainly was not carried out; try again.
+    /// The command was not applied; retry it.
     #[error("the command was not carried out; try again")]
     NotDone,
-    /// It may or may not have been carried out: look, or repeat it with the same request id.
+    /// The command may or may not have been applied. Check the state, or retry with the same request ID.
     #[error("it is unknown whether the command was carried out: look, or repeat it with the same request id")]
     OutcomeUnknown,
 }
 
 impl OperatorRefusal {
-    /// Whether the same request may succeed later, or at the leader, without anything being changed in it.
+    /// Whether the unchanged request may succeed later, or at the leader.
     pub fn retryable(&self) -> bool {
         match self {
             Self::NotLeader

@@ -1,4 +1,4 @@
-//! Who should own an address, and why a move should begin.
+//! Placement: decides which node should own an address, and why a move should begin.
 
 use crate::lease_messages::ReleasedBy;
 use crate::notice::Decision;
@@ -15,13 +15,13 @@ use twinsite_model::{
     SafetyRule, SiteName, Step, StepRecord, StepResult, Verdict,
 };
 
-/// For how long what does not press is left alone after a person called a move off.
+/// Time for which non-urgent moves are suppressed after an operator aborted a move.
 pub(crate) const CALLED_OFF: Duration = Duration::from_mins(10);
 
-/// Time that a service manager takes at most to start a node again after a crash.
+/// Maximum time that a service manager takes to restart a node after a crash.
 const RESTART: Duration = Duration::from_secs(10);
 
-/// A reason to move, with what was seen.
+/// A reason to move, with its evidence.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Cause {
     pub(crate) reason: Reason,
@@ -42,7 +42,7 @@ impl Cause {
     }
 }
 
-/// A node that may own an address and is fit to, in this life, by a move of this kind.
+/// A node incarnation as the possible target of a move of this kind, with its rule results.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Candidate {
     pub(crate) node: NodeId,
@@ -66,32 +66,32 @@ pub(crate) struct Move {
     pub(crate) target: Candidate,
 }
 
-/// A reason to move that cannot be followed.
+/// A needed move that is blocked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Blocked {
     pub(crate) cause: Cause,
-    /// What the rules said about the best candidate; empty if there is none.
+    /// The rule results for the best candidate; empty if there is none.
     pub(crate) rules: Vec<RuleResult>,
-    /// Why the other nodes are no candidates.
+    /// Reasons why the other nodes are not candidates.
     pub(crate) unfit: Vec<String>,
 }
 
-/// What should be done about an address that nothing is moving.
+/// Placement decision for an address without a running move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Outlook {
-    /// Nothing, until then at the earliest (if time alone can change it).
+    /// No move is needed. Holds the earliest time at which that may change without new input.
     Stay(Option<BootTime>),
-    /// There is a reason, and the leader has not heard everybody yet.
+    /// A move is needed, but the leader waits for more reports until this time.
     Listen(BootTime),
-    /// There is a reason that does not press, and a person called the last move off.
+    /// A non-urgent move is needed, but an operator aborted the last one.
     CalledOff(BootTime),
-    /// Move.
+    /// Begin this move.
     Move(Box<Move>),
-    /// There is a reason, and nothing can be done.
+    /// A move is needed, but not possible.
     Blocked(Box<Blocked>),
 }
 
-/// In which order candidates are preferred.
+/// Preferences for ranking the candidates.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Preference<'a> {
     /// The site to stay at.
@@ -100,11 +100,11 @@ pub(crate) struct Preference<'a> {
     pub(crate) first: Option<NodeId>,
     /// The node that comes after all others.
     pub(crate) last: Option<NodeId>,
-    /// A version of the program that ends its nodes: others come first.
+    /// A program version that crashes its nodes. Nodes with other versions come first.
     pub(crate) fatal_version: Option<&'a str>,
 }
 
-/// Decides about one address that nothing is moving.
+/// Decides the placement of an address without a running move.
 pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> Outlook {
     let owner = view.owner(&ip.name);
     let cause = match cause(view, ip, owner) {
@@ -150,8 +150,8 @@ fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bo
     view.now < view.ready_at() && (is_founding || view.node(target.node).is_some_and(is_starting))
 }
 
-/// A routed address waits a while for the next life of its node after a crash: that one needs no call at the provider, which takes
-/// longer than a restart. Returns when it has waited long enough.
+/// Delays the move of a routed address after a crash, to wait for the node's restart. The new incarnation
+/// needs no provider call, which takes longer than a restart. Returns the end of the wait as the error.
 fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause) -> Result<Cause, BootTime> {
     if !ip.provider.is_routed() || cause.reason != Reason::OwnerReleased {
         return Ok(cause);
@@ -165,14 +165,14 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
 }
 
-/// Whether every node that may own the address has reported, or is known to have ended: nobody waits for that one.
+/// Whether every node that may own the address has reported or is known to have exited.
 fn everybody_heard(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     let sites = view.spec.owner_sites(ip);
     let mut nodes = view.spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
     nodes.all(|node| view.heard(node.id).is_some() || view.has_ended(node.id))
 }
 
-/// Why the address should move, or when time alone may give a reason.
+/// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
 fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<Cause, Option<BootTime>> {
     let Some(owner) = owner else {
         let reason = if view.state.generation.0 > 1 && view.state.history.is_empty() {
@@ -201,7 +201,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     Err([Some(silent_at), attached_by, reached_by].into_iter().flatten().min())
 }
 
-/// Why the owner can no longer act, or when it will count as silent.
+/// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
 pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Result<Cause, BootTime> {
     let name = view.name(owner.node);
     match view.tenure.grantor.released_by(&ip.name, owner) {
@@ -227,7 +227,7 @@ pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) ->
     Err(silent_at)
 }
 
-/// How long an owner may hold a lease without the address before it is replaced.
+/// Time for which an owner may have a lease without holding the address before it is replaced.
 pub(crate) fn unattached_limit(view: &View<'_>) -> Duration {
     5 * view.timing.lease
 }
@@ -246,14 +246,14 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
         .then(|| Cause::dark(Reason::OwnerIneligible, format!("{name} holds the lease and not the address")))
 }
 
-/// Strangers have not been served for a while, though the owner lives.
+/// Returns a cause if external probes have been failing for a while although the owner is alive.
 fn unreachable(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let (_, since) = view.tenure.unreached.get(&ip.name).filter(|(token, _)| *token == owner.token)?;
     let line = reachability::unreached(view, ip, owner)?;
     (view.now >= *since + silence_limit(view.timing, ip)).then(|| Cause::lit(Reason::Unreachable, line))
 }
 
-/// Every upstream of the owner's site is bad by agreed verdict, and another site is demonstrably better.
+/// Returns a cause if every upstream at the owner's site has an unhealthy verdict and another site is demonstrably better.
 fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let site = view.site_of(owner.node)?;
     if !view.health(site).all_bad() || site_health::reason_to_stay(view, owner).is_some() {
@@ -268,7 +268,7 @@ fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option
     Some(Cause::lit(Reason::SiteUnhealthy, line))
 }
 
-/// A site that is demonstrably better than one without healthy upstreams.
+/// Returns a site that is demonstrably better than one without healthy upstreams.
 pub(crate) fn better_site<'a>(
     view: &View<'a>,
     ip: &'a FloatingIpSpec,
@@ -278,7 +278,8 @@ pub(crate) fn better_site<'a>(
     view.spec.owner_sites(ip).into_iter().find(|site| *site != than && view.health(site).healthy >= wanted)
 }
 
-/// The preferred site has been entirely well for the agreed time. Wall-clock time: nothing safe hangs on it.
+/// Returns a cause if the preferred site has been fully healthy for the configured time. This uses the wall
+/// clock, because safety does not depend on it.
 fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
     let Failback::After(stable) = ip.failback else { return None };
     let preferred = *view.spec.owner_sites(ip).first()?;
@@ -304,7 +305,7 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
     })
 }
 
-/// Nodes that may own the address, in the order in which they are preferred: the best first.
+/// Returns the nodes that may own the address, best first.
 ///
 /// A drawback ranks a node behind the others. The rules decide whether it forbids a move.
 pub(crate) fn ranked<'a>(
@@ -341,7 +342,8 @@ pub(crate) fn ranked<'a>(
     ranked.into_iter().map(|(_, node)| node).collect()
 }
 
-/// The owners that failed, the present one included if it is gone and did not serve: the state notes that with the next move.
+/// Returns the failed owners. This includes the current owner if it is gone without having served, which the
+/// state records only with the next move.
 fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
     let Some(entry) = view.state.floating_ips.get(&ip.name) else { return FailedOwners::default() };
     let mut failures = entry.failed_owners.clone();
@@ -356,15 +358,15 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
     failures
 }
 
-/// Whether the present life of a node is among those that failed.
+/// Whether the current incarnation of a node is among the failed owners.
 fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
     let life = view.state.nodes.get(&node.id).map(|life| life.incarnation);
     life.is_some_and(|life| failures.contains(node.id, life))
         && !Faults::here().has(Fault::FailedOwnersForgotten)
 }
 
-/// The best node for a move with this cause, or what the rules say about the best candidate and why the others are
-/// none.
+/// Returns the best target for a move with this cause. Otherwise returns the rule results of the best
+/// candidate, and the reasons that exclude the other nodes.
 fn choose(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -377,7 +379,7 @@ fn choose(
     let preferred = view.spec.owner_sites(ip).first().copied();
     let preference = Preference {
         near: owner_site.filter(|_| !leaves && cause.reason != Reason::Preference),
-        // A node that only lives anew gets its address back; one that was seen to end is the last choice.
+        // A restarted node gets its address back. An owner that failed in another way is the last choice.
         first: owner_node.filter(|_| cause.reason == Reason::OwnerRestarted),
         last: owner_node.filter(|_| cause.reason != Reason::OwnerRestarted),
         fatal_version: owner.and_then(|owner| crash_loop::fatal_version(view, ip, owner, cause.reason)),
@@ -401,7 +403,7 @@ fn choose(
             continue;
         }
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
-        // An address that no stranger reaches is as good as dark.
+        // An address that external clients cannot reach counts as unserved.
         let dark = cause.dark || cause.reason == Reason::Unreachable;
         let urgency = Urgency { automatic: true, dark, reason: cause.reason };
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
@@ -413,8 +415,8 @@ fn choose(
     Err((best.unwrap_or_default(), unfit))
 }
 
-/// Why a node that did not serve the address is left alone for now. All others come before it, so that an address that no node can
-/// hold is tried in rounds, with a pause between them that grows.
+/// Returns the reason for skipping a node that recently failed to serve the address. All other nodes come
+/// first. An address that no node can hold is therefore retried in rounds, with a growing back-off.
 fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &NodeSpec) -> Option<String> {
     if cause.dark && can_hold(view, ip, node) {
         return None;
@@ -426,8 +428,9 @@ fn failed_lately(view: &View<'_>, ip: &FloatingIpSpec, cause: &Cause, node: &Nod
     })
 }
 
-/// Whether a node is ready, and either held the address at its last attempt or was repaired a moment ago. An unserved address goes
-/// there without a pause: the earlier failure may be over, and no client loses by the attempt.
+/// Whether a node is ready, and either held the address at its last attempt or was repaired recently. An
+/// unserved address moves there without back-off, because the failure may be over and the attempt harms no
+/// client.
 fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     let mut attempts =
         view.state.history.iter().rev().filter(|made| made.ip == ip.name && made.token.is_some());
@@ -444,7 +447,8 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     (held || repaired) && rules::unready(view, ip, node).is_none()
 }
 
-/// A life that hears nothing is no candidate for the address that it lost by that, however well it is heard.
+/// Skips an incarnation that lost the address because it receives no responses from the leader. It would lose
+/// the address again, even though its reports arrive.
 fn same_life(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
     let report = view.heard(node.id)?;
@@ -457,13 +461,13 @@ fn kind_of(reason: Reason, same_node: bool) -> OperationKind {
         Reason::Recovery => OperationKind::Forced,
         Reason::Preference => OperationKind::Failback,
         Reason::Unreachable => OperationKind::Switchover,
-        // A node that gets its own address back is no failover: pause and breaker have no say.
+        // Returning an address to the same node is not a failover, so the pause and the breaker do not apply.
         _ if same_node => OperationKind::Placement,
         _ => OperationKind::Failover,
     }
 }
 
-/// A node as the target of a move; `None` if its life is not recorded.
+/// Evaluates a node as the target of a move. Returns `None` if its incarnation is not recorded.
 pub(crate) fn candidate(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -482,7 +486,7 @@ pub(crate) fn candidate(
 }
 
 impl Move {
-    /// What people are told.
+    /// Returns the decision for the notice to operators.
     pub(crate) fn decision(&self, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Decision {
         Decision {
             ip: ip.name.clone(),
@@ -494,7 +498,7 @@ impl Move {
         }
     }
 
-    /// The command that begins it.
+    /// Returns the command that begins the move.
     pub(crate) fn command(
         &self,
         ip: &FloatingIpSpec,

@@ -1,4 +1,4 @@
-//! `--plan`: what a move would do, without doing it.
+//! `--plan`: a dry run of a move.
 
 use crate::operator::OperatorRefusal;
 use crate::prediction::{self, Prediction};
@@ -9,24 +9,24 @@ use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{FloatingIpName, Ledger, MoveKind, MoveRequest, NodeId, OperationKind, Step};
 
-/// What a move would do.
+/// Result of the dry run of a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Plan {
     /// The address.
     pub ip: FloatingIpName,
-    /// What kind of move.
+    /// The kind of move.
     pub kind: OperationKind,
-    /// Who owns it now.
+    /// The current owner.
     pub from: Option<NodeId>,
-    /// Who would own it; `None` when nobody can.
+    /// The new owner; `None` if there is no candidate.
     pub target: Option<NodeId>,
     /// The steps, in order.
     pub steps: Vec<PlannedStep>,
-    /// The rules, as asked now.
+    /// The current rule results.
     pub rules: Vec<RuleResult>,
-    /// Why it would be refused; `None` when it would begin.
+    /// Reason why the move would be rejected; `None` if it would begin.
     pub refusal: Option<OperatorRefusal>,
-    /// How long new connections would find nobody, as far as can be told.
+    /// Estimated time during which new connections would fail.
     pub predicted_outage: Prediction,
     /// Rooms whose participants would reconnect; `None` when the owner has not reported.
     pub rooms: Option<u32>,
@@ -39,13 +39,13 @@ pub struct Plan {
 pub struct PlannedStep {
     /// The step.
     pub step: Step,
-    /// What happens in it.
+    /// Description of the step.
     pub what: String,
-    /// The longest that it takes when all goes well.
+    /// Maximum duration if no failure occurs.
     pub at_most: Duration,
 }
 
-/// What a move would do. An error: there is nothing to plan.
+/// Plans a move. Fails if the request names an invalid address or target.
 pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
@@ -70,7 +70,8 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
     })
 }
 
-/// What past planned moves took tells what the next one takes; one from a silent owner waits for the lease that is left.
+/// Predicts the outage. A planned move is estimated from earlier ones; a move from a silent owner waits for
+/// the rest of the lease.
 fn outage(view: &View<'_>, kind: OperationKind, by_timings: Duration) -> Prediction {
     if kind.drains() {
         prediction::planned(&Ledger::of(view.state), by_timings)
@@ -79,7 +80,7 @@ fn outage(view: &View<'_>, kind: OperationKind, by_timings: Duration) -> Predict
     }
 }
 
-/// How long one command takes to be agreed and noticed, when all goes well.
+/// Time to commit and apply one command if no failure occurs.
 fn commit(view: &View<'_>) -> Duration {
     view.timing.heartbeat
 }

@@ -1,22 +1,22 @@
-//! How long an address will be away, foretold: from the ledger of past moves where it has enough of them, and from the
-//! timings where it has not.
+//! Predicts the outage of an address: from the statistics of past moves if there are enough, and otherwise
+//! from the timings.
 
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::Ledger;
 use twinsite_model::ledger::{Spread, Way};
 
-/// How long something will take, and on what that rests.
+/// A predicted duration and its basis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Prediction {
-    /// About so long.
+    /// The estimated duration.
     pub about: Duration,
-    /// On so many past moves, by their median; on the timings alone if 0.
+    /// Number of past moves whose median gave the estimate; 0 if it is based on the timings alone.
     pub moves: u32,
 }
 
 impl Prediction {
-    /// What the timings allow at most when all goes well.
+    /// Creates a prediction from the upper bound that the timings give if no failure occurs.
     pub(crate) const fn by_timings(about: Duration) -> Self {
         Self { about, moves: 0 }
     }
@@ -26,7 +26,7 @@ impl Prediction {
     }
 }
 
-/// The owner's process crashes, and its guardian says so.
+/// Predicts the outage when the owner's process crashes and its guardian reports that.
 pub(crate) fn after_crash(view: &View<'_>, ledger: &Ledger) -> Prediction {
     match ledger.handover(Way::Released) {
         Some(handover) => Prediction::measured(handover, Duration::ZERO),
@@ -34,7 +34,8 @@ pub(crate) fn after_crash(view: &View<'_>, ledger: &Ledger) -> Prediction {
     }
 }
 
-/// The owner's host falls silent: every lease of it is waited out, whatever past moves took.
+/// Predicts the outage when the owner's host goes silent. It always includes the full wait for the lease,
+/// regardless of past moves.
 pub(crate) fn after_silence(view: &View<'_>, ledger: &Ledger) -> Prediction {
     match ledger.arrival() {
         Some(arrival) => Prediction::measured(arrival, view.timing.wait()),
@@ -42,7 +43,7 @@ pub(crate) fn after_silence(view: &View<'_>, ledger: &Ledger) -> Prediction {
     }
 }
 
-/// A planned move; `by_timings` is what its plan allows at most.
+/// Predicts the outage of a planned move. `by_timings` is the upper bound from its plan.
 pub(crate) fn planned(ledger: &Ledger, by_timings: Duration) -> Prediction {
     match ledger.handover(Way::Planned) {
         Some(handover) => Prediction::measured(handover, Duration::ZERO),

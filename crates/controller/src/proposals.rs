@@ -1,5 +1,4 @@
-//! Commands on their way to the log: handed out with a ticket, taken back with their fate; and people's requests,
-//! which are commands with somebody who waits.
+//! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting caller.
 
 use crate::controller::Controller;
 use crate::input::{CallId, Effect, ProposeFailed, Ticket};
@@ -13,8 +12,8 @@ use twinsite_model::{
 };
 
 impl Controller {
-    /// Hands commands about one thing out, in order, unless something about it is under way or was refused a moment
-    /// ago. Says whether it did.
+    /// Proposes commands for one subject, in order. Skips them if the subject has a pending proposal or is
+    /// backing off. Returns whether they were proposed.
     pub(crate) fn propose_own(
         &mut self,
         now: BootTime,
@@ -50,7 +49,7 @@ impl Controller {
         effects.push(Effect::Propose { ticket, term: tenure.term, proposal });
     }
 
-    /// The fate of a proposal is known, or known to be unknown.
+    /// Handles the outcome of a proposal, which may be "unknown".
     pub(crate) fn proposal_done(
         &mut self,
         now: BootTime,
@@ -91,7 +90,8 @@ impl Controller {
         }
     }
 
-    /// What follows from the newest report of a node beside decisions: its life, and what it read back.
+    /// Proposes the records that follow from a node's latest report: its incarnation and the announcements
+    /// that it read back.
     pub(crate) fn propose_upkeep_of(
         &mut self,
         now: BootTime,
@@ -109,7 +109,7 @@ impl Controller {
         }
     }
 
-    /// A person asks for something.
+    /// Handles an operator request.
     pub(crate) fn operator(
         &mut self,
         now: BootTime,
@@ -123,7 +123,7 @@ impl Controller {
             Ok(Prepared::Known(answer)) => {
                 effects.push(Effect::AnswerOperator { call, answer: Ok(answer) });
             }
-            // The state would refuse it, but a member with an older program could not read it in its log any more.
+            // Reject the command before it enters the log, because a member with an older version could not decode it.
             Ok(Prepared::Propose(_, command)) if command.required_format() > state.format => {
                 let refusal = Refusal::FormatTooNew(command.required_format()).into();
                 effects.push(Effect::AnswerOperator { call, answer: Err(refusal) });
@@ -162,7 +162,7 @@ impl Controller {
                 let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 let command = by_hand::begin(&view, wanted)?;
                 let attests = matches!(wanted.kind, MoveKind::Forced { attested: true });
-                // Under the journal's subject, so that no decision of the controller's own overtakes it.
+                // Use the journal's subject, so that no automatic decision overtakes the request.
                 let pending = Pending {
                     subject: Subject::Journal(wanted.ip.clone()),
                     revokes: Some(wanted.ip.clone()),
@@ -232,11 +232,11 @@ impl Controller {
     }
 }
 
-/// What is to be done about a request.
+/// Result of validating an operator request.
 enum Prepared {
-    /// It was carried out before.
+    /// The response is known without a proposal.
     Known(OperatorAnswer),
-    /// This is to be proposed.
+    /// This command must be proposed.
     Propose(Box<Pending>, Box<Command>),
 }
 

@@ -7,24 +7,25 @@ use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{Fault, Faults, Format, Outcome, Owner, Reason, Timing};
 
-/// Time for which a routed address must be silent before it moves, without a client at its owner.
+/// Time for which a routed address must be unreachable, with no client at its owner, before it moves.
 const ROUTED_SILENCE: Duration = Duration::from_mins(1);
-/// Longest time for which a client that the owner accepted shows that strangers arrive.
+/// Maximum age at which an accepted client proves that the owner is reachable from outside.
 const CLIENT_COUNTS: Duration = Duration::from_secs(1);
-/// Time between two moves of a routed address that is not reached. Each takes calls at its provider.
+/// Minimum time between moves of an unreachable routed address, because each move needs provider calls.
 const ROUTED_PAUSE: Duration = Duration::from_hours(1);
 
-/// Time for which an address must be silent before it moves.
+/// Returns the time for which an address must be unreachable before it moves.
 pub(crate) fn silence_limit(timing: &Timing, ip: &FloatingIpSpec) -> Duration {
     if ip.provider.is_routed() { ROUTED_SILENCE } else { timing.detection_time() }
 }
 
-/// Whether a node can look at an address from outside. Nodes that may own a routed address carry it themselves.
+/// Whether a node can probe an address from outside. Candidates for a routed address cannot, because they
+/// have it bound locally.
 pub(crate) fn can_look(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     !ip.provider.is_routed() || view.spec.candidates(ip).all(|candidate| candidate.id != node.id)
 }
 
-/// Reason why clients are not served at the owner, by its own report or by those of the other nodes.
+/// Returns the reason why clients are not served at the owner, according to its own report or those of other nodes.
 pub(crate) fn unreached(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<String> {
     if view.state.format < Format::AVAILABILITY || Faults::here().has(Fault::SilenceMovesNothing) {
         return None;
@@ -43,11 +44,11 @@ pub(crate) fn unreached(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> 
     Some(format!("{name} serves the address, and no other node reaches it there: {silent}"))
 }
 
-/// Observers without an answer, if they are as many as a majority of the voters and no observer at another site has one. For a routed
-/// address one observer is enough.
+/// Returns the observers whose probes fail, if they amount to a majority of the voters and no probe from
+/// another site succeeds. For a routed address one observer is enough.
 ///
-/// An observer counts while it hears the owner, and only for an address that was reached before: in some networks the nodes do not
-/// reach the public side.
+/// An observer counts only while it reaches the owner as a peer. The address must also have been reached
+/// before, because in some networks the nodes cannot reach the public side.
 fn silent_observers(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -85,7 +86,7 @@ fn silent_observers(
 
 /// Whether clients still arrive at this port of the owner, or at any port if none is given.
 fn has_clients(view: &View<'_>, served: &FloatingIpView, port: Option<u16>) -> bool {
-    // Every client restarts the measurement of the silence, so a short window is enough.
+    // Every client restarts the failure timer, so a short window is enough.
     let window = view.timing.lease.min(CLIENT_COUNTS);
     served.last_clients.iter().any(|(at, age)| port.is_none_or(|port| port == *at) && *age < window)
 }

@@ -5,19 +5,19 @@ use crate::tenure::Subject;
 use crate::view::View;
 use twinsite_model::Command;
 
-/// What follows from one node's report.
+/// Returns the commands that record one node's report.
 pub(crate) fn from_report(view: &View<'_>, report: &NodeReport) -> Vec<(Subject, Command)> {
     life(view, report).into_iter().chain(announced(view, report)).collect()
 }
 
-/// A life that is not yet the recorded one. A report of an earlier life than the recorded one is late.
+/// Returns the command that records a new incarnation. A report from an earlier incarnation is stale and is ignored.
 fn life(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     view.node(report.node)?;
     if view.state.retired_nodes.contains(&report.node) {
         return None;
     }
     if report.format_max < view.state.format {
-        return None; // it would be refused; `rules::unfit` says so to people
+        return None; // The command would be rejected; `rules::unfit` explains that to operators.
     }
     let known = view.state.nodes.get(&report.node);
     known.is_none_or(|life| life.incarnation < report.incarnation).then(|| {
@@ -31,8 +31,8 @@ fn life(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     })
 }
 
-/// What instances announce, where the state says something else. An instance may be read back by several nodes of its
-/// site, one a moment before a change and one after it: only what all of them say is recorded.
+/// Returns the command that records announcements which differ from the state. Several nodes may read an
+/// instance back, before and after a change. A value is therefore recorded only if all of them agree.
 fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     view.heard(report.node)?;
     let differs = |seen: &&AnnouncedView| {

@@ -1,7 +1,8 @@
-//! Which server of the managed Redis is primary.
+//! Selects the primary of the managed Redis.
 //!
-//! Giving one up costs little: commands wait at the endpoints. So it is done as soon as it is not seen, and if it turns out to
-//! be well, it is named again. Naming another one waits until nobody can use the last one (see `twinsite_model::redis`).
+//! Revoking a primary is cheap, because commands wait at the endpoints. It is therefore revoked as soon as it
+//! is not seen, and appointed again if it turns out to be healthy. Another server is appointed only when no
+//! endpoint can use the last one (see `twinsite_model::redis`).
 
 use crate::next::Next;
 use crate::notice::Alarm;
@@ -16,15 +17,15 @@ use twinsite_model::{
     RedisPrimary, RedisSwitch, Token,
 };
 
-/// How long two servers may take to change their parts in good order, before the first one goes on. With what comes before, commands
-/// then wait no longer than they do by default: a change that does not come about is no error to anybody.
+/// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
+/// earlier steps it stays within the default wait for commands, so a failed swap causes no client errors.
 const CHANGE_MAX: Duration = Duration::from_secs(3);
 /// Time that an owner must hold the floating IP after an automatic move before the primary follows. Each change pauses all commands.
 const FOLLOW_DELAY: Duration = Duration::from_mins(10);
-/// A replica that has said nothing for longer does not count for its primary (`min-replicas-max-lag`).
+/// A replica that has been silent for longer does not count for its primary (`min-replicas-max-lag`).
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
-/// What is to be done now.
+/// Returns the next action for the managed Redis.
 pub(crate) fn next(view: &View<'_>) -> Next {
     if view.spec.redis.servers.is_empty() || view.state.format < Format::REDIS {
         return Next::default();
@@ -38,11 +39,11 @@ pub(crate) fn next(view: &View<'_>) -> Next {
     }
 }
 
-/// Whether a person's wish for another primary would change anything. Refused while the present one is well and the other one has
-/// not all that it has. Without a primary any server is better than none.
+/// Returns whether an operator's request for another primary would change the state. Fails if the current
+/// primary is healthy and the target is not a linked replica. Without a primary, any server is accepted.
 pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRefusal> {
     let (Some(_), Some(primary)) = (view.spec.redis_server(to), view.state.redis.usable()) else {
-        return Ok(true); // the model says what is wrong with it
+        return Ok(true); // The model validates the command.
     };
     if server(view, primary.node).is_none_or(|server| server.life != primary.life) {
         return Ok(true);
@@ -58,13 +59,13 @@ pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRe
     Err(OperatorRefusal::RedisNotReady { node: view.name(to), why })
 }
 
-/// What people should know of it.
+/// Returns the current Redis alarm, if any.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     let servers = view.spec.redis.servers.len();
     if servers == 0 || view.state.format < Format::REDIS {
         return None;
     }
-    // As long as there is no better one, a primary that is gone stays the primary.
+    // A lost primary stays the primary until there is a better one.
     let answers = |primary: &&RedisPrimary| {
         server(view, primary.node).is_some_and(|server| server.life == primary.life)
     };
@@ -73,7 +74,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
     is_alone.then_some(Alarm::RedisAlone { node: primary.node })
 }
 
-/// The server beside a node, as the node sees it now.
+/// Returns a node's Redis server from its fresh report.
 fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
     view.spec.redis_server(node)?;
     view.heard(node)?.redis.server
@@ -83,14 +84,14 @@ fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerV
     view.spec.nodes.iter().filter_map(|node| Some((node.id, server(view, node.id)?)))
 }
 
-/// Whether a node is at the site of the first floating IP: the meetings are there.
+/// Whether a node is at the site of the first floating IP's owner, where the meetings are.
 fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
     let owner = view.spec.floating_ips.first().and_then(|ip| view.owner(&ip.name));
     owner.is_some_and(|owner| view.site_of(owner.node) == view.site_of(node))
 }
 
-/// The server with the most data: the last primary itself; else a replica that followed it closely, the one that came farthest;
-/// else the last one's disk, for replicas of one that was alone are old.
+/// Returns the server with the most data. First choice is the last primary, then the most advanced replica
+/// that followed it closely. Next is the last primary's disk, because replicas of a solo primary are stale.
 fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
     let rank = |(node, server): &(NodeId, RedisServerView)| {
         let kind = match (last, server.part) {
@@ -111,8 +112,8 @@ fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisSe
     servers(view).max_by_key(rank)
 }
 
-/// Whether a replica has had anything of this primary, or until shortly before. Else how far it is means nothing: that is another
-/// one's history.
+/// Whether a replica received data during this primary's time, or within `shortly` before it. Otherwise its
+/// offset belongs to another primary's history and is meaningless.
 fn has_followed(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -124,7 +125,7 @@ fn has_followed(
     server.offset > 0 && heard.is_some_and(|heard| view.now.since(heard) < primary_for)
 }
 
-/// When a replica last heard of its primary, at the earliest: it has whatever that one was told before.
+/// Returns a lower bound on a replica's last contact with its primary. The replica has all earlier writes.
 fn heard_of_primary(view: &View<'_>, node: NodeId, server: RedisServerView) -> Option<BootTime> {
     let (seen, server) = view.tenure.redis_last_seen(node, server.life)?;
     Some(seen - server.silence?)
@@ -136,7 +137,7 @@ fn appoint(
     (node, server): (NodeId, RedisServerView),
     loss: Option<RedisLoss>,
 ) -> Next {
-    // Alone, until a replica is seen to follow it.
+    // Start in solo mode until a replica is seen to follow.
     let (mode, permit) = (RedisMode::Solo, view.timing.permit());
     let appoint = RedisCommand::Appoint { after, node, life: server.life, mode, permit, loss };
     Next::propose([Command::Redis(appoint)])
@@ -185,7 +186,7 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> Next {
     }
 }
 
-/// What became of the primary, in a line.
+/// Describes in one line how the primary was lost.
 fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
     let node = view.name(primary.node);
     match view.heard(primary.node).map(|report| report.redis.server) {
@@ -199,8 +200,8 @@ fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> Next {
     Next::propose([Command::Redis(RedisCommand::Begin { from: Some(primary.token), to, why })])
 }
 
-/// A replica at the site to which the floating IP has moved since there is this primary: sessions follow the meetings. What a
-/// person or a loss has moved elsewhere stays there.
+/// Returns a replica at the site to which the floating IP moved after this primary's appointment, so that
+/// sessions follow the meetings. A primary that an operator or a failover moved elsewhere stays there.
 fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     let ip = view.spec.floating_ips.first()?;
     let is_moving = view.operation(&ip.name).is_some();
@@ -214,7 +215,8 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
     successors(view).find(|node| is_at_owner(view, *node))
 }
 
-/// The nodes that can take the primary over without loss: their server is a linked replica, and they are not stopping.
+/// Returns the nodes that can take over as primary without loss: their server is a linked replica, and they
+/// are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
     let linked = servers(view).filter(|(_, server)| server.part == RedisPart::Replica { linked: true });
     linked.map(|(node, _)| node).filter(|node| view.heard(*node).is_some_and(|report| !report.draining))
@@ -229,7 +231,7 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> Next {
         Some(EndpointView::None) | None => node.kind.serves(),
     };
     let wait = view.timing.outlast(primary.permit);
-    // Every permit follows from a question that was asked before the primary was given up.
+    // Every permit stems from a request made before the primary was revoked.
     let ended = view.tenure.redis_since() + wait;
     if view.now < ended && !Faults::here().has(Fault::RedisNotWaitedFor) {
         if let Some(node) = view.spec.nodes.iter().find(may_use) {
@@ -258,7 +260,7 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {
             return Next::wait(Some(limit), "the servers to change their parts");
         }
     }
-    // One that was alone has more on its disk than any other, and is started anew in a moment if its host lives.
+    // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
     let limit = view.tenure.redis_since() + CHANGE_MAX;
     let may_return = last.mode == RedisMode::Solo && view.heard(last.node).is_some() && view.now < limit;
     match best(view, Some(last)) {
@@ -270,17 +272,17 @@ fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {
     }
 }
 
-/// Whether the last primary has made its replica primary, which then has all that it had. That the other server leads is no proof:
-/// its node may have been away, and not know yet that it was replaced.
+/// Whether the last primary has promoted its replica, which then has all of its data. The other server's
+/// primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
     view.tenure.redis_last_seen(last.node, last.life).is_some_and(|(at, server)| {
-        // It was a replica before it became primary, too. In a pair it was seen to lead since.
+        // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
         let has_led = last.mode == RedisMode::Paired || at >= view.tenure.redis_since();
         has_led && matches!(server.part, RedisPart::Replica { .. })
     })
 }
 
-/// What the next primary may not have: the last one answered before a replica had a write.
+/// Estimates the writes that the next primary may lack, because the last one acknowledged writes before replicating them.
 fn loss(
     view: &View<'_>,
     last: &RedisPrimary,
@@ -290,16 +292,17 @@ fn loss(
         return None;
     }
     if node == last.node {
-        // What is on its disk was a second old at most when the server ended (`appendfsync everysec`).
+        // The data on disk was at most a second old when the server exited (`appendfsync everysec`).
         return Some(RedisLoss { last: Some(Duration::from_secs(1)), bytes: 0 });
     }
     let Some(heard) = heard_of_primary(view, node, server) else {
         return Some(RedisLoss { last: None, bytes: 0 });
     };
     let over = view.tenure.redis_since();
-    // What it heard last may have been on its way for long; a primary whose replica is later than that takes no writes.
+    // The last data that the replica received may have been delayed. A primary accepts no writes once its
+    // replica lags by more than this.
     let followed = over.since(heard) + COUNTS_WITHIN;
-    // More exactly, if this leader has seen the last one.
+    // Use a tighter estimate if this leader has seen the last primary.
     let seen = view.tenure.redis_last_seen(last.node, last.life);
     let seen = seen.filter(|_| has_followed(view, last, (node, server), Duration::ZERO));
     // One node's link may be slower than a quorum's. Its reports time out only after a lease.

@@ -1,4 +1,4 @@
-//! What a node tells the leader: its observations, never its conclusions.
+//! A node's report to the leader. It carries observations, never conclusions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,77 +8,77 @@ use twinsite_model::{
     RedisLife, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
 };
 
-/// The longest line of detail that is kept from a report, in characters.
+/// Maximum length of a detail line that is kept from a report, in characters.
 pub const DETAIL_LENGTH_MAX: usize = 160;
 /// Length of [`FloatingIpView::unable`] that is kept from a report, in characters.
 pub const UNABLE_LENGTH_MAX: usize = 400;
-/// Rooms in use that one report names at most; a node with more names them in turn.
+/// Maximum number of rooms in use per report. A node with more rotates through them.
 pub const REPORT_ROOMS_MAX: usize = 2_048;
 
-/// How often a node reports, when nothing changes. A node reports at once when what it holds, has drained, saw from
-/// outside or announces changes: failovers wait for that.
+/// Returns the interval between periodic reports. A node also reports immediately when its held addresses,
+/// drains, external probes or announcements change, because failovers wait for those.
 pub fn report_interval(timing: &Timing) -> Duration {
     (timing.lease / 5).clamp(Duration::from_millis(20), Duration::from_secs(1))
 }
 
-/// How long a report counts. Shorter than a lease, so that when an owner's silence is noticed, its neighbours that
-/// died with it are no candidates any more.
+/// Returns the time for which a report stays fresh. It is shorter than a lease, so that nodes which failed
+/// together with an owner are no longer candidates when its silence is detected.
 pub fn report_freshness(timing: &Timing) -> Duration {
     timing.lease / 4 * 3
 }
 
-/// What a node observes, sent to the leader.
+/// A node's observations, sent to the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeReport {
-    /// Who reports.
+    /// The reporting node.
     pub node: NodeId,
-    /// Its present life.
+    /// The node's current incarnation.
     pub incarnation: Incarnation,
-    /// Grows with every report of this life; an older one than the newest seen is ignored.
+    /// Sequence number within this incarnation. The leader ignores a report older than the latest one.
     pub seq: u64,
-    /// The newest format that it reads.
+    /// The newest format that the node can read.
     pub format_max: Format,
-    /// The program's version, for people.
+    /// The program's version, for display.
     pub version: String,
-    /// The revision of its state: shows whether it is caught up.
+    /// Revision of the node's state, which shows whether it has caught up.
     pub applied: Revision,
-    /// Why it cannot take an address now (certificate missing, no upstream pool yet ...); `None` when it can.
+    /// Reason why the node cannot take an address now, such as a missing certificate or upstream pool; `None` if it can.
     pub not_ready: Option<String>,
-    /// It is being shut down or emptied by a person, and wants no address.
+    /// Whether the node is shutting down or being drained by an operator, and must get no address.
     pub draining: bool,
-    /// Whether it reaches the session store.
+    /// Whether the node reaches the session store.
     pub store: StoreView,
-    /// The other nodes that it hears, by its own probes or by the traffic between them.
+    /// The other nodes that this node reaches, according to its own probes or the traffic between them.
     pub peers_heard: BTreeSet<NodeId>,
-    /// Its settled opinion (rise and fall applied) of every upstream that it has one of. `None`: as in its last
-    /// report that had a list. A full list goes at least with every tenth report and with the first to each leader.
+    /// The node's health votes for upstreams, with rise and fall applied. `None` means unchanged since the
+    /// last list. At least every tenth report, and the first to each leader, carries the full list.
     pub upstreams: Option<Vec<UpstreamView>>,
-    /// What it observes of floating IPs. Those that it has nothing to say about are left out.
+    /// Observations of floating IPs. Addresses without observations are omitted.
     pub floating_ips: BTreeMap<FloatingIpName, FloatingIpView>,
-    /// What meeting instances of its site were read back to announce.
+    /// Announcements read back from the meeting instances of the node's site.
     pub announced: Vec<AnnouncedView>,
     /// Instances of its site that announce no address: with their invalid text, or `None` if they do not report one.
     pub unannounced: BTreeMap<UpstreamName, Option<String>>,
     /// Whether an upstream of its own site accepts connections, healthy or not.
     pub site_reachable: bool,
-    /// Rooms of the embedded store that are in use here, to be kept from expiring.
+    /// Rooms of the embedded store that are in use on the node and must not expire.
     pub rooms_in_use: Vec<RoomKey>,
-    /// How much work is on it.
+    /// The node's load.
     pub load: LoadView,
-    /// What it sees of the managed Redis.
+    /// Observations of the managed Redis.
     pub redis: RedisView,
     /// The certificate that the node uses; `None` if it is not reported.
     pub certificate: Option<CertificateView>,
 }
 
-/// What a node sees of the managed Redis.
+/// A node's observations of the managed Redis.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RedisView {
-    /// What its endpoint does.
+    /// State of the node's endpoint.
     pub endpoint: EndpointView,
-    /// The server beside it, if that answers and has all its data.
+    /// The node's Redis server, if it responds and has loaded all of its data.
     pub server: Option<RedisServerView>,
-    /// Reason why the server beside it is unusable, with the remedy.
+    /// Reason why the node's Redis server is unusable, with the remedy.
     pub server_error: Option<String>,
     /// Whether its endpoint has no server that responds, managed or not.
     pub endpoint_waits: bool,
@@ -87,55 +87,56 @@ pub struct RedisView {
 /// Whether a node's endpoint may use a primary.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum EndpointView {
-    /// The node knows of none. One may run all the same, with permits from other nodes.
+    /// The node knows of no endpoint. One may still be running, with permits from other nodes.
     #[default]
     None,
-    /// It may, or nobody can tell.
+    /// The endpoint may be using a primary, or its state is unknown.
     InUse,
-    /// It has stopped for good to use any primary up to this token.
+    /// The endpoint has permanently stopped using primaries up to this token.
     Stopped(Token),
 }
 
 /// A server of the managed Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisServerView {
-    /// Its life.
+    /// The server's incarnation.
     pub life: RedisLife,
-    /// Its part.
+    /// The server's role.
     pub part: RedisPart,
-    /// How far it is in the history that it shares with the primary, in bytes.
+    /// Replication offset, in bytes.
     pub offset: u64,
-    /// How many keys it has.
+    /// Number of keys.
     pub keys: u64,
-    /// How long ago all this was seen.
+    /// Age of this observation.
     pub age: Duration,
-    /// For how long a replica had heard nothing of its primary then, at most; none: it has not heard of it yet.
+    /// Upper bound on the time since a replica's last contact with its primary, when observed; `None` if
+    /// there was no contact yet.
     pub silence: Option<Duration>,
 }
 
-/// The part that a server plays, by its own word.
+/// The role that a Redis server reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RedisPart {
-    /// Primary, with so many replicas that follow closely.
+    /// Primary.
     Primary {
-        /// How many.
+        /// Number of replicas that follow closely.
         replicas: u32,
     },
     /// Replica.
     Replica {
-        /// Whether it follows somebody now.
+        /// Whether the replica is connected to a primary.
         linked: bool,
     },
 }
 
-/// A node's settled opinion of one upstream.
+/// A node's health vote for one upstream, with rise and fall applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UpstreamView {
-    /// Which.
+    /// The upstream.
     pub upstream: UpstreamName,
-    /// Whether it is good.
+    /// Whether the upstream is healthy.
     pub healthy: bool,
-    /// One line: what the last probe said.
+    /// Result of the last probe, in one line.
     pub detail: String,
     /// Time since that probe.
     pub age: Duration,
@@ -144,100 +145,101 @@ pub struct UpstreamView {
 /// Whether a node reaches the session store.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum StoreView {
-    /// There is none to reach: the embedded store is used.
+    /// The embedded store is used, so there is no external one to reach.
     #[default]
     Embedded,
-    /// It answers.
+    /// The store responds.
     Reachable,
-    /// It does not.
+    /// The store does not respond.
     Unreachable {
-        /// One line about it.
+        /// The error, in one line.
         detail: String,
     },
 }
 
-/// What a node observes of one floating IP.
+/// A node's observations of one floating IP.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FloatingIpView {
-    /// The token under which this node answers for it now: read back from the kernel or provider, not intended.
+    /// The token under which this node serves the address, as read back from the kernel or provider.
     pub held: Option<Token>,
-    /// The token under which it has finished draining: nothing is in flight any more.
+    /// The token for which the drain has completed, with no traffic left in flight.
     pub drained: Option<Token>,
-    /// What its provider says about where it is routed, where there is one and it answered.
+    /// The provider's routing, if the address is routed and the provider responded.
     pub routing: Option<RoutingView>,
-    /// The last errand of this life that has ended, and how.
+    /// This incarnation's last finished provider call and its outcome.
     pub errand: Option<(ErrandId, ErrandEnd)>,
-    /// Whether it could move the address at its provider; none: it has no credentials there.
+    /// Whether the node could move the address at its provider; `None` if it has no credentials.
     pub provider: Option<ProviderView>,
-    /// What a request through the address, as a stranger makes it, was answered by.
+    /// Result of probing the address like an external client.
     pub outside: Option<OutsideView>,
-    /// A host that is no node and answers for the address too, as its holder sees it.
+    /// A host outside the cluster that also answers for the address, as detected by the owner.
     pub stranger: Option<HardwareAddress>,
-    /// Time since this node last accepted a client at each port of the address. Nodes of the cluster are no clients.
+    /// Time since this node last accepted a client at each port of the address. Cluster nodes do not count as clients.
     pub last_clients: BTreeMap<u16, Duration>,
-    /// Which instances media that comes to it reaches, where nodes send it on and this one has asked from outside.
+    /// Instances that media sent to this address reaches, if media forwarding is on and this node has probed
+    /// it from outside.
     pub media: Option<MediaView>,
     /// Why this node could not serve this address now: one line with the remedy. `None`: it could, or does not know. It is
     /// found by inspecting certificates, ports and interface, without an attempt to hold the address.
     pub unable: Option<String>,
 }
 
-/// Instances whose lost media one report names at most.
+/// Maximum number of instances with lost media per report.
 pub const REPORT_MEDIA_MAX: usize = 16;
 
 /// Whether media reaches instances through an address.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MediaView {
-    /// How many were reached.
+    /// Number of instances reached.
     pub reached: u32,
-    /// The others, [`REPORT_MEDIA_MAX`] of them, with a line about what happened instead.
+    /// Up to [`REPORT_MEDIA_MAX`] instances that were not reached, each with a line about the failure.
     pub lost: BTreeMap<UpstreamName, String>,
 }
 
-/// How a node gets on with the provider of an address.
+/// Whether a node can use the provider of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProviderView {
-    /// It could move the address, as far as it knows.
+    /// The node expects to be able to move the address.
     Able,
-    /// It could not, or not for long.
+    /// The node could not move the address, or soon will not be able to.
     Unable {
-        /// One line: why, and what to do.
+        /// The reason and the remedy, in one line.
         why: String,
     },
 }
 
-/// What a provider says about an address.
+/// The provider's routing of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RoutingView {
-    /// The node to which it routes it; none: to something that is no node.
+    /// Node that the provider routes the address to; `None` if the target is not in the cluster.
     pub to: Option<NodeId>,
-    /// Whether it still works on something that it was told.
+    /// Whether the provider is still processing an earlier request.
     pub busy: bool,
-    /// The newest errand that had ended, as far as the node knew, before it asked.
+    /// The latest provider call that the node knew to have ended before its query.
     pub after: ErrandId,
 }
 
-/// What the address answered to a probe from outside.
+/// Result of an external probe of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutsideView {
-    /// A node answered and named itself.
+    /// A node responded and identified itself.
     Answered {
         /// The node.
         node: NodeId,
         /// Its token.
         token: Token,
     },
-    /// Nothing usable came back.
+    /// There was no valid response.
     Silent {
         /// The silent port, if the observer names one.
         port: Option<u16>,
-        /// One line about it.
+        /// The error, in one line.
         detail: String,
     },
 }
 
 impl OutsideView {
-    /// The token that was seen.
+    /// Returns the token in the response.
     pub fn token(&self) -> Option<Token> {
         match self {
             Self::Answered { token, .. } => Some(*token),
@@ -246,18 +248,18 @@ impl OutsideView {
     }
 }
 
-/// What one meeting instance was read back to announce.
+/// The announcement read back from one meeting instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AnnouncedView {
     /// The instance.
     pub upstream: UpstreamName,
-    /// The address that it gives to its clients for media.
+    /// The media address that the instance gives to its clients.
     pub address: IpAddr,
     /// The token under which that was derived ([`State::session_token`](twinsite_model::State::session_token)).
     pub token: Token,
 }
 
-/// How much work is on a node.
+/// A node's load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LoadView {
     /// Rooms with participants through this node.
@@ -267,7 +269,7 @@ pub struct LoadView {
 }
 
 impl NodeReport {
-    /// A report that says only who it is from: the start from which a node fills in the rest.
+    /// Creates a report with only the sender's identity, for the node to fill in.
     pub fn empty(node: NodeId, incarnation: Incarnation, seq: u64) -> Self {
         Self {
             node,

@@ -2,21 +2,21 @@
 
 use twinsite_model::SafetyRule;
 
-/// What came of asking one rule about one move.
+/// Result of evaluating one rule for one move.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RuleResult {
     /// The rule.
     pub rule: SafetyRule,
     /// Whether it is satisfied.
     pub satisfied: bool,
-    /// Whether the person overrode it by name.
+    /// Whether the operator overrode the rule by name.
     pub overridden: bool,
-    /// One line: what was found.
+    /// The finding, in one line.
     pub detail: String,
 }
 
 impl RuleResult {
-    /// Whether the move may go on as far as this rule is concerned.
+    /// Whether this rule allows the move.
     pub fn holds(&self) -> bool {
         self.satisfied || self.overridden
     }

@@ -1,4 +1,4 @@
-//! The safety rules that guard every move (design section 6).
+//! The safety rules that guard every move. See `docs/how-it-works.md`.
 
 use crate::report::StoreView;
 use crate::rule_result::RuleResult;
@@ -7,10 +7,10 @@ use crate::{breaker, errands};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
 use twinsite_model::{Fault, Faults, Format, OperationKind, Reason, SafetyRule};
 
-/// Whether a move that is asked about presses, and who wants it.
+/// Urgency and origin of the move that the rules evaluate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Urgency {
-    /// The controller's own decision, not a person's.
+    /// Whether the controller decided the move, rather than an operator.
     pub(crate) automatic: bool,
     /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
     pub(crate) dark: bool,
@@ -18,7 +18,7 @@ pub(crate) struct Urgency {
     pub(crate) reason: Reason,
 }
 
-/// Asks every rule about a move of this kind to this node.
+/// Evaluates every rule for a move of this kind to this node.
 pub(crate) fn ask(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -93,12 +93,12 @@ fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: Urgency) ->
     }
 }
 
-/// Why a node should not take an address now.
+/// Returns the reason why a node should not take an address now.
 pub(crate) fn unfit(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
     absent(view, node).or_else(|| unready(view, ip, node))
 }
 
-/// Why a node cannot be given any address now.
+/// Returns the reason why a node cannot be given any address now.
 pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     let name = &node.name;
     if !node.kind.may_own() {
@@ -119,7 +119,7 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
     None
 }
 
-/// Why a node that is there would probably not serve this address. It is the last choice, but a choice.
+/// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
 pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
     let (name, report) = (&node.name, view.heard(node.id)?);
     if let Some(why) = &report.not_ready {
@@ -147,7 +147,8 @@ fn not_paused(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, 
     }
 }
 
-/// Too many failovers hold back what can wait: moves away from an owner that lives, holds the address and is reached.
+/// After too many failovers, blocks the moves that can wait: those away from an owner that is alive, holds
+/// the address and is reachable.
 fn breaker_closed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
@@ -165,7 +166,7 @@ fn breaker_closed(
         return (true, detail);
     }
     let owner = view.owner(&ip.name);
-    // A policy of no automatic failover at all is a person's decision.
+    // A limit of zero is an operator's decision, so it blocks every automatic failover.
     let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
         || policy.failovers_max == 0
         || Faults::here().has(Fault::LostOwnerWaitsForBreaker)
@@ -178,8 +179,8 @@ fn breaker_closed(
     }
 }
 
-/// Whoever drains an address first and then finds that nobody can move it has made the outage. One that nobody answers for
-/// has nothing to lose: it is agreed on, and moved as soon as the provider answers.
+/// Draining an address that no node can then move at the provider would cause an outage. An unserved address
+/// is exempt: its move is committed, and completes as soon as the provider responds.
 fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: Urgency) -> (bool, String) {
     match errands::unmovable(view, ip) {
         Some(why) if urgency.dark => (true, format!("{why}; nobody answers for the address as it is")),

@@ -23,7 +23,7 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
         || redis::alarm(view) == Some(Alarm::RedisMissing)
 }
 
-/// The reason to stay. There is none if the owner finds all upstreams of its site gone.
+/// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its site.
 pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<QuietReason> {
     if !view.tenure.report(owner.node)?.1.site_reachable {
         return None;

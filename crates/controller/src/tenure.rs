@@ -1,4 +1,4 @@
-//! What a leader knows in one term. All of it is evidence that a later leader must gather anew.
+//! The evidence that a leader collects in one term. A later leader must collect it again.
 
 use crate::grantor::Grantor;
 use crate::input::{CallId, Ticket};
@@ -12,120 +12,121 @@ use twinsite_model::{
     State, Step, Timing, Token, WallTime,
 };
 
-/// The pause before a proposal about the same thing is repeated, at first and at most.
+/// Initial and maximum back-off before a proposal on the same subject is retried.
 const RETRY_MIN: Duration = Duration::from_millis(5);
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// One term of this node's leadership.
+/// State of one term in which this node is the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct Tenure {
     pub(crate) term: u64,
-    /// When this node learnt of its election: not before it.
+    /// Time at which this node learnt of its election, which is never before the election itself.
     pub(crate) elected_at: BootTime,
     pub(crate) grantor: Grantor,
-    /// Whether the state at hand surely has everything that was agreed before the election, among it the longest lease
-    /// that an earlier leader may have granted.
+    /// Whether the local state includes everything committed before the election, in particular the longest
+    /// lease that an earlier leader may have granted.
     pub(crate) caught_up: bool,
     reports: BTreeMap<NodeId, (BootTime, NodeReport)>,
-    /// The newest life of each node that its guardian saw end.
+    /// The latest incarnation of each node whose exit its guardian reported.
     ended_lives: BTreeMap<NodeId, Incarnation>,
     pub(crate) opinions: Opinions,
     proposals: BTreeMap<Ticket, Pending>,
     busy: BTreeMap<Subject, u32>,
     retries: BTreeMap<Subject, Retry>,
-    /// Revocations that were applied, until the state at hand shows them.
+    /// Applied revocations that the local state does not show yet.
     settling: Vec<(Revision, FloatingIpName, Ticket)>,
-    /// Revocations of unknown fate, each with the first ticket whose fate settles it.
+    /// Revocations with an unknown outcome, each with the first proposal whose outcome settles it.
     unknown: Vec<(FloatingIpName, Ticket, Ticket)>,
     owners: BTreeMap<FloatingIpName, (Token, BootTime)>,
     steps: BTreeMap<FloatingIpName, (OperationId, Step, BootTime)>,
-    /// How many errands an address had, the one under way and whether it was recalled, and since when.
+    /// Provider call state of each address, and the time of its last change. The state is the latest call ID
+    /// and whether a pending call is cancelled.
     errands: BTreeMap<FloatingIpName, (ErrandSeen, BootTime)>,
-    /// How the managed Redis stands, and since when.
+    /// State of the managed Redis, and the time of its last change.
     redis: (RedisSeen, BootTime),
     /// Last time at which the Redis of the meeting servers was seen to be down.
     pub(crate) redis_down_at: Option<BootTime>,
     /// Last time at which each node reported open tunnels.
     pub(crate) tunnels_at: BTreeMap<NodeId, BootTime>,
-    /// Number of removed nodes, and the time at which this tenure saw it grow.
+    /// Number of removed nodes, and the time at which this leader saw it grow.
     pub(crate) removals: (usize, Option<BootTime>),
-    /// What was last seen of each of its servers, and when, at the earliest.
+    /// The last observation of each Redis server, with a lower bound on its time.
     redis_servers: BTreeMap<NodeId, (BootTime, RedisServerView)>,
-    /// The last gap in each node's reports: from, to.
+    /// Start and end of the last gap in each node's reports.
     report_gaps: BTreeMap<NodeId, (BootTime, BootTime)>,
     /// Time at which each node last reported the end of a fault that kept it from serving.
     pub(crate) repaired: BTreeMap<NodeId, BootTime>,
     /// Two revisions of the state, at least a lease apart. A node that follows the leader must have applied the older
     /// one.
     revisions: [(BootTime, Revision); 2],
-    /// Since when an owner that holds a lease has been seen without the address.
+    /// Time since which an owner with a lease has been reporting that it does not hold the address.
     pub(crate) unattached: BTreeMap<FloatingIpName, (Token, BootTime)>,
-    /// Since when the observers of an address have got no answer, under which token.
+    /// Time since which the external probes of an address have been failing, with the token.
     pub(crate) unreached: BTreeMap<FloatingIpName, (Token, BootTime)>,
-    /// Addresses whose machines a person attested to be off, with the operation.
+    /// Addresses whose old owner an operator attested to be powered off, with the operation.
     pub(crate) attested: BTreeMap<FloatingIpName, OperationId>,
-    /// Moves that a person called off: what does not press is left alone for a while.
+    /// Times at which an operator aborted a move. Non-urgent moves are suppressed for a while afterwards.
     pub(crate) called_off: BTreeMap<FloatingIpName, BootTime>,
-    /// What was said about an address, so that it is said once.
+    /// The last notice for each address, used to suppress duplicates.
     said: BTreeMap<FloatingIpName, String>,
-    /// Alarms that are raised, and conditions that may become one, with their beginning.
+    /// The raised alarms. `brewing` holds the conditions that may become alarms, with their start times.
     pub(crate) alarms: BTreeSet<Alarm>,
     pub(crate) brewing: BTreeMap<Alarm, BootTime>,
-    /// When conditions were last weighed.
+    /// Time of the last evaluation of the alarm conditions.
     pub(crate) weighed: Option<BootTime>,
     pub(crate) rooms_in_use: BTreeSet<RoomKey>,
     pub(crate) rooms_tended: BootTime,
-    /// When something becomes due by time alone.
+    /// Time of the next scheduled evaluation.
     pub(crate) wake: Option<BootTime>,
 }
 
-/// What a proposal is about.
+/// Subject of a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Subject {
     /// The journal of an address.
     Journal(FloatingIpName),
-    /// Where a provider routes an address.
+    /// The provider's routing of an address.
     Routing(FloatingIpName),
-    /// Which Redis is primary.
+    /// The choice of the primary Redis.
     Redis,
-    /// A node's life.
+    /// A node's incarnation.
     Life(NodeId),
     /// Verdicts.
     Verdicts,
-    /// What is announced.
+    /// The announced addresses.
     Announced,
     /// The end of a pause.
     Pause,
-    /// The end of a drill that nobody ends.
+    /// The end of an abandoned drill.
     Drill,
-    /// The encoding.
+    /// The storage format.
     Format,
     /// Rooms of the embedded store.
     Rooms,
-    /// Nothing: its fate tells the fate of what was proposed before it.
+    /// A no-op whose outcome settles all earlier proposals.
     Barrier,
-    /// A person's request.
+    /// An operator request.
     Request(CallId),
 }
 
-/// A proposal under way.
+/// A pending proposal.
 #[derive(Debug, Clone)]
 pub(crate) struct Pending {
     pub(crate) subject: Subject,
-    /// The address whose owner it takes the right to renew from.
+    /// The address whose owner loses the right to renew.
     pub(crate) revokes: Option<FloatingIpName>,
     /// Whether it begins an automatic failover, which the breaker counts.
     pub(crate) fails_over: bool,
-    /// The person who waits for its fate.
+    /// The operator request that waits for the outcome.
     pub(crate) call: Option<CallId>,
-    /// The address whose old owner the person attested to be off.
+    /// The address whose old owner the operator attested to be powered off.
     pub(crate) attests: Option<FloatingIpName>,
-    /// The address whose move the person calls off.
+    /// The address whose move the operator aborts.
     pub(crate) calls_off: Option<FloatingIpName>,
 }
 
 impl Pending {
-    /// A proposal of the controller's own.
+    /// Creates an automatic proposal of the controller.
     pub(crate) fn own(subject: Subject) -> Self {
         Self { subject, revokes: None, fails_over: false, call: None, attests: None, calls_off: None }
     }
@@ -133,7 +134,7 @@ impl Pending {
 
 type ErrandSeen = (ErrandId, Option<bool>);
 
-/// The token of the last primary, and while another one is chosen, whether nobody can use it any more.
+/// The token of the last primary and, during a switch, whether that primary is fenced.
 type RedisSeen = (Option<Token>, Option<bool>);
 
 #[derive(Debug, Clone, Copy)]
@@ -142,14 +143,14 @@ struct Retry {
     pause: Duration,
 }
 
-/// What a report changed.
+/// The change that a report caused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum News {
-    /// It was an old one.
+    /// The report was stale.
     None,
-    /// Observations, but not whether the node can own.
+    /// Only observations changed, not the node's fitness as an owner.
     Observations,
-    /// Whether the node can own an address, or it was not heard before.
+    /// The node's fitness as an owner changed, or it had no fresh report before.
     Fitness,
 }
 
@@ -193,7 +194,7 @@ impl Tenure {
         }
     }
 
-    /// Takes a report in, unless a newer one of the same life, or one of a later life, is known.
+    /// Stores a report, unless a newer report or a later incarnation of the node is known.
     pub(crate) fn take_report(&mut self, now: BootTime, timing: &Timing, mut report: NodeReport) -> News {
         let known = self.reports.get(&report.node);
         if let Some((_, known)) = known
@@ -202,7 +203,7 @@ impl Tenure {
             return News::None;
         }
         self.opinions.take(now, &report);
-        report.upstreams = None; // kept once, as votes
+        report.upstreams = None; // The list is stored only once, as votes.
         self.rooms_in_use.extend(std::mem::take(&mut report.rooms_in_use));
         let same = known.is_some_and(|(at, known)| {
             now < *at + report_freshness(timing)
@@ -234,28 +235,28 @@ impl Tenure {
         if same { News::Observations } else { News::Fitness }
     }
 
-    /// A guardian saw a life end.
+    /// Records that a guardian reported the exit of an incarnation.
     pub(crate) fn life_ended(&mut self, node: NodeId, life: Incarnation) {
         let newest = self.ended_lives.entry(node).or_insert(life);
         *newest = life.max(*newest);
     }
 
-    /// Whether a guardian saw this life end.
+    /// Whether a guardian reported the exit of this incarnation.
     pub(crate) fn has_ended(&self, node: NodeId, life: Incarnation) -> bool {
         self.ended_lives.get(&node).is_some_and(|ended| life <= *ended)
     }
 
-    /// The newest report of a node, and when it came.
+    /// Returns the latest report of a node, with its arrival time.
     pub(crate) fn report(&self, node: NodeId) -> Option<(BootTime, &NodeReport)> {
         self.reports.get(&node).map(|(at, report)| (*at, report))
     }
 
-    /// All newest reports, and when they came.
+    /// Returns the latest report of every node, with its arrival time.
     pub(crate) fn reports(&self) -> impl Iterator<Item = (BootTime, &NodeReport)> {
         self.reports.values().map(|(at, report)| (*at, report))
     }
 
-    /// Notes the revision of the state, once in a lease.
+    /// Samples the revision of the state once per lease.
     pub(crate) fn note_revision(&mut self, now: BootTime, state: &State, timing: &Timing) {
         let [_, newer] = self.revisions;
         if now.since(newer.0) >= timing.lease {
@@ -263,14 +264,14 @@ impl Tenure {
         }
     }
 
-    /// Whether the newest report of a node lacks what was agreed a lease before it came.
+    /// Whether a node's latest report lacks a revision that was committed a lease before it arrived.
     pub(crate) fn lags(&self, node: NodeId, timing: &Timing) -> bool {
         let [(agreed_at, agreed), _] = self.revisions;
         self.report(node)
             .is_some_and(|(at, report)| at >= agreed_at + timing.lease && report.applied < agreed)
     }
 
-    /// Notes who owns what, and where the journals stand, so that time can be counted on this node's own clock.
+    /// Records when owners and journal steps change, so that their ages can be measured on this node's clock.
     pub(crate) fn look_at(&mut self, now: BootTime, state: &State) {
         self.settling.retain(|(revision, ip, ticket)| {
             let shown = state.revision >= *revision;
@@ -322,27 +323,28 @@ impl Tenure {
         }
     }
 
-    /// When this tenure first saw the owner under this token.
+    /// Returns the time at which this leader first saw the owner with this token.
     pub(crate) fn owner_seen(&self, ip: &FloatingIpName, token: Token) -> Option<BootTime> {
         self.owners.get(ip).filter(|(seen, _)| *seen == token).map(|(_, at)| *at)
     }
 
-    /// When this tenure first saw the journal of an address at its present step. A new leader begins to count anew.
+    /// Returns the time at which this leader first saw the current step of an address's move. A new leader
+    /// restarts the timer.
     pub(crate) fn step_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
         self.steps.get(ip).map(|(_, _, at)| *at)
     }
 
-    /// Since when, as far as this tenure saw, the errands of an address stand as they do.
+    /// Returns the time at which this leader last saw the provider call state of an address change.
     pub(crate) fn errand_since(&self, ip: &FloatingIpName) -> Option<BootTime> {
         self.errands.get(ip).map(|(_, at)| *at)
     }
 
-    /// Since when, as far as this tenure saw, the managed Redis stands as it does.
+    /// Returns the time at which this leader last saw the state of the managed Redis change.
     pub(crate) fn redis_since(&self) -> BootTime {
         self.redis.1
     }
 
-    /// What a server of the managed Redis was when it was last seen in this life, and when that was, at the earliest.
+    /// Returns the last observation of this incarnation of a Redis server, with a lower bound on its time.
     pub(crate) fn redis_last_seen(
         &self,
         node: NodeId,
@@ -351,27 +353,27 @@ impl Tenure {
         self.redis_servers.get(&node).copied().filter(|(_, server)| server.life == life)
     }
 
-    /// Whether something about this may be proposed now.
+    /// Whether a proposal on this subject is allowed now.
     pub(crate) fn may_propose(&self, now: BootTime, subject: &Subject) -> bool {
         !self.busy.contains_key(subject) && self.retries.get(subject).is_none_or(|retry| now >= retry.at)
     }
 
-    /// Whether a proposal about this is under way.
+    /// Whether a proposal on this subject is pending.
     pub(crate) fn is_busy(&self, subject: &Subject) -> bool {
         self.busy.contains_key(subject)
     }
 
-    /// Whether nothing at all is under way.
+    /// Whether no proposal is pending.
     pub(crate) fn is_idle(&self) -> bool {
         self.proposals.is_empty()
     }
 
-    /// When the next repetition is due.
+    /// Returns the time of the next retry.
     pub(crate) fn next_retry(&self, now: BootTime) -> Option<BootTime> {
         self.retries.values().map(|retry| retry.at).filter(|at| *at > now).min()
     }
 
-    /// Notes that a proposal is handed out.
+    /// Registers a submitted proposal.
     pub(crate) fn hand_out(&mut self, ticket: Ticket, pending: Pending) {
         *self.busy.entry(pending.subject.clone()).or_default() += 1;
         if let Some(ip) = &pending.revokes {
@@ -380,7 +382,7 @@ impl Tenure {
         self.proposals.insert(ticket, pending);
     }
 
-    /// A proposal's fate is known, or known to be unknown. `None`: it was of an earlier tenure.
+    /// Removes and returns a completed proposal. Returns `None` if it belongs to an earlier term.
     pub(crate) fn take_back(&mut self, ticket: Ticket) -> Option<Pending> {
         let pending = self.proposals.remove(&ticket)?;
         if let Some(count) = self.busy.get_mut(&pending.subject) {
@@ -392,29 +394,31 @@ impl Tenure {
         Some(pending)
     }
 
-    /// It worked: the next one about this need not wait.
+    /// Resets the back-off of a subject after a success.
     pub(crate) fn succeeded(&mut self, subject: &Subject) {
         self.retries.remove(subject);
     }
 
-    /// It did not: the next one about this waits, each time longer.
+    /// Increases the back-off of a subject after a failure.
     pub(crate) fn failed(&mut self, now: BootTime, subject: &Subject) {
         let pause = self.retries.get(subject).map_or(RETRY_MIN, |retry| (2 * retry.pause).min(RETRY_MAX));
         self.retries.insert(subject.clone(), Retry { at: now + pause, pause });
     }
 
-    /// A revocation was applied at this revision.
+    /// Records that a revocation was applied at this revision.
     pub(crate) fn revocation_applied(&mut self, ip: FloatingIpName, ticket: Ticket, revision: Revision) {
         self.settling.push((revision, ip, ticket));
     }
 
-    /// The fate of a revocation is unknown. It goes on blocking grants until the fate of a proposal handed out from
-    /// `next` on is known: that one is behind it in the log, if it is there at all.
+    /// Records a revocation with an unknown outcome. It blocks grants until proposal `next` or a later one
+    /// has a known outcome. That proposal follows the revocation in the log, if the revocation is there at
+    /// all.
     pub(crate) fn revocation_unknown(&mut self, ip: FloatingIpName, ticket: Ticket, next: Ticket) {
         self.unknown.push((ip, ticket, next));
     }
 
-    /// The fate of this proposal is known: so is that of unknown ones before it, and the state shows it.
+    /// Records that this proposal has a known outcome. That settles earlier unknown ones, because the state
+    /// now shows their effect.
     pub(crate) fn conclusive(&mut self, done: Ticket) {
         self.caught_up = true;
         let grantor = &mut self.grantor;
@@ -427,19 +431,19 @@ impl Tenure {
         });
     }
 
-    /// Automatic failovers that may have begun and that the state at hand need not show yet. Rather one too many for a
-    /// moment than one too few.
+    /// Returns the number of automatic failovers that may have begun but are not in the local state yet. It
+    /// errs on the high side.
     pub(crate) fn failovers_under_way(&self) -> usize {
         let proposed = self.proposals.values().filter(|pending| pending.fails_over).count();
         proposed + self.settling.len() + self.unknown.len()
     }
 
-    /// Whether a barrier is needed: to learn the fate of a revocation, or to have all that earlier terms agreed on.
+    /// Whether a barrier is needed, to settle a revocation or to catch up with earlier terms.
     pub(crate) fn needs_barrier(&self) -> bool {
         !self.unknown.is_empty() || !self.caught_up
     }
 
-    /// Whether this has not been said of this address last.
+    /// Records a notice for an address. Returns whether it differs from the last one.
     pub(crate) fn say_once(&mut self, ip: &FloatingIpName, what: String) -> bool {
         if self.said.get(ip) == Some(&what) {
             return false;
@@ -448,23 +452,23 @@ impl Tenure {
         true
     }
 
-    /// There is nothing to say about an address any more.
+    /// Clears the last notice of an address.
     pub(crate) fn nothing_to_say(&mut self, ip: &FloatingIpName) {
         self.said.remove(ip);
     }
 
-    /// The persons who still wait for an answer.
+    /// Returns the operator requests that still wait for a response.
     pub(crate) fn waiting_calls(&self) -> impl Iterator<Item = CallId> {
         self.proposals.values().filter_map(|pending| pending.call)
     }
 }
 
-/// The point before which a room must have been touched to be forgotten.
+/// Returns the cut-off time: rooms last touched before it expire.
 pub(crate) fn rooms_before(wall: WallTime, ttl: Duration) -> Option<WallTime> {
     wall.0.checked_sub(u64::try_from(ttl.as_millis()).ok()?).map(WallTime)
 }
 
-/// Addresses that a node could not serve, by its own word.
+/// Returns the addresses that a node reports it could not serve.
 fn unable(report: &NodeReport) -> impl Iterator<Item = &FloatingIpName> {
     report.floating_ips.iter().filter(|(_, view)| view.unable.is_some()).map(|(ip, _)| ip)
 }

@@ -1,8 +1,8 @@
-//! From opinions to verdicts: a majority of the observers that can be heard. One node's bad cable takes out nothing.
+//! Derives verdicts from health votes, by a majority of the live observers. One node's bad link therefore
+//! ejects no upstream.
 //!
-//! Damping (so many good or bad probes in a row) is the probes' work; here votes are counted. Only upstreams about
-//! which somebody changed its mind, or whose verdict changed, are counted again, and all of them when the set of
-//! observers changed.
+//! The probes apply rise and fall; this module only counts votes. It recounts an upstream when one of its
+//! votes or its verdict changes, and all upstreams when the set of observers changes.
 
 use crate::report::{DETAIL_LENGTH_MAX, NodeReport, UpstreamView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,16 +10,16 @@ use std::time::Duration;
 use twinsite_model::state::EVIDENCE_MAX;
 use twinsite_model::{BootTime, NewVerdict, NodeId, UpstreamName, Verdict};
 
-/// What the observers say, and which upstreams must be counted again.
+/// The observers' health votes, and the upstreams that need a recount.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Opinions {
     votes: BTreeMap<UpstreamName, BTreeMap<NodeId, Vote>>,
-    /// What each observer has an opinion of, so that what it leaves out can be withdrawn.
+    /// The upstreams that each observer has voted on, so that an omitted vote can be withdrawn.
     voted: BTreeMap<NodeId, BTreeSet<UpstreamName>>,
     changed: BTreeSet<UpstreamName>,
-    /// Whose opinions counted the last time.
+    /// The observers of the last count.
     observers: BTreeSet<NodeId>,
-    /// Votes looked at since the beginning: the work done, for the tests of growth.
+    /// Total number of votes examined, for the scaling tests.
     pub(crate) work: u64,
 }
 
@@ -35,12 +35,12 @@ struct Vote {
 pub struct ProbeEvidence {
     /// One line for each observer.
     pub lines: Vec<String>,
-    /// Age of the oldest of them.
+    /// Age of the oldest probe.
     pub age: Duration,
 }
 
 impl Opinions {
-    /// Takes the opinions of a report in.
+    /// Stores the votes of a report.
     pub(crate) fn take(&mut self, received: BootTime, report: &NodeReport) {
         let Some(views) = &report.upstreams else { return };
         let before = self.voted.remove(&report.node).unwrap_or_default();
@@ -68,18 +68,19 @@ impl Opinions {
         }
     }
 
-    /// What is agreed of these upstreams has changed, perhaps by a command that was given up as of unknown fate and came
-    /// to pass after the votes had been counted.
+    /// Schedules a recount of upstreams whose committed verdict changed. A command with an unknown outcome
+    /// may have been applied after the last count.
     pub(crate) fn count_again(&mut self, upstreams: Vec<UpstreamName>) {
         self.changed.extend(upstreams);
     }
 
-    /// Everything must be counted again: the state may differ from what was counted.
+    /// Schedules a full recount, because the state may differ from the last count.
     pub(crate) fn count_all_again(&mut self) {
         self.observers.clear();
     }
 
-    /// The verdicts that differ from `known`, given who is heard. `name` gives names for the evidence.
+    /// Returns the verdicts that differ from `known`, counting only `observers`. `name` supplies node names
+    /// for the evidence.
     pub(crate) fn due(
         &mut self,
         observers: &BTreeSet<NodeId>,
@@ -122,7 +123,7 @@ impl Opinions {
         Some(NewVerdict { upstream: upstream.clone(), health, evidence: evidence(votes, observers, name) })
     }
 
-    /// The newest probe results of these observers, for each upstream.
+    /// Returns the latest probe results of these observers, for each upstream.
     pub(crate) fn evidence(
         &self,
         now: BootTime,
@@ -140,7 +141,7 @@ impl Opinions {
     }
 }
 
-/// One line for each observer.
+/// Returns one line for each observer.
 fn evidence(
     votes: &BTreeMap<NodeId, Vote>,
     observers: &BTreeSet<NodeId>,
@@ -153,8 +154,8 @@ fn evidence(
     votes.iter().filter(|(node, _)| observers.contains(node)).take(EVIDENCE_MAX).map(line).collect()
 }
 
-/// The opinion of a majority of the observers that can be heard; none while there is no majority either way, and
-/// then the verdict stays what it was.
+/// Returns the majority vote of the live observers. Returns `None` without a majority, and the verdict then
+/// stays unchanged.
 fn verdict(observers: usize, good: usize, bad: usize) -> Option<Verdict> {
     let quorum = observers / 2 + 1;
     if good >= quorum {

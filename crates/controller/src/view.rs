@@ -1,4 +1,4 @@
-//! Everything that a decision may look at, in one place.
+//! A read-only view of all inputs to a decision.
 
 use crate::index::{Index, SiteHealth};
 use crate::report::NodeReport;
@@ -13,7 +13,7 @@ use twinsite_model::{
 /// Longest time that a new leader gives nodes to probe their upstreams.
 const READY_MAX: Duration = Duration::from_secs(10);
 
-/// What a decision may look at.
+/// The inputs that a decision may read.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub(crate) tenure: &'a Tenure,
@@ -26,7 +26,7 @@ pub(crate) struct View<'a> {
 }
 
 impl<'a> View<'a> {
-    /// The newest report of a node, if it is fresh and of the life that the cluster has recorded.
+    /// Returns the latest report of a node, if it is fresh and comes from the recorded incarnation.
     pub(crate) fn heard(&self, node: NodeId) -> Option<&'a NodeReport> {
         let (at, report) = self.tenure.report(node)?;
         let fresh = self.now < at + crate::report::report_freshness(self.timing);
@@ -40,13 +40,13 @@ impl<'a> View<'a> {
         self.heard(node).is_some() && self.tenure.lags(node, self.timing)
     }
 
-    /// Whether the life that the cluster has recorded of a node was seen to end.
+    /// Whether the recorded incarnation of a node is known to have exited.
     pub(crate) fn has_ended(&self, node: NodeId) -> bool {
         let life = self.state.nodes.get(&node).map(|life| life.incarnation);
         life.is_some_and(|life| self.tenure.has_ended(node, life))
     }
 
-    /// The serving nodes that are heard: their opinions count.
+    /// Returns the serving nodes with a fresh report. Only their votes count.
     pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).map(|node| node.id);
         serving.filter(|node| self.heard(*node).is_some()).collect()
@@ -56,7 +56,7 @@ impl<'a> View<'a> {
         self.index.node(self.spec, node)
     }
 
-    /// A node's name for people.
+    /// Returns a node's display name.
     pub(crate) fn name(&self, node: NodeId) -> String {
         self.node(node).map_or_else(|| format!("node {node}"), |spec| spec.name.to_string())
     }
@@ -81,22 +81,22 @@ impl<'a> View<'a> {
         self.index.health(site)
     }
 
-    /// How many healthy upstreams make a site good enough.
+    /// Returns the minimum number of healthy upstreams for a site to count as healthy.
     pub(crate) fn healthy_min(&self) -> u32 {
         self.spec.policy.healthy_upstreams_min
     }
 
-    /// When everybody who lives has had the time to report since the election.
+    /// Returns the time by which every live node can have reported since the election.
     pub(crate) fn settled_at(&self) -> BootTime {
         self.tenure.elected_at + crate::report::report_freshness(self.timing)
     }
 
-    /// Whether everybody who lives has had the time to report since the election.
+    /// Whether every live node has had time to report since the election.
     pub(crate) fn settled(&self) -> bool {
         self.now >= self.settled_at()
     }
 
-    /// When a node that started with this leader's term has had the time to probe its upstreams.
+    /// Returns the time by which a node that started with this term can have probed its upstreams.
     pub(crate) fn ready_at(&self) -> BootTime {
         let health = &self.spec.health;
         let probes = health.rise.max(health.fall) + 1;
@@ -104,13 +104,13 @@ impl<'a> View<'a> {
         self.tenure.elected_at + time.min(READY_MAX)
     }
 
-    /// When the owner counts as silent.
+    /// Returns the time at which the owner counts as silent.
     pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
         let seen = self.tenure.owner_seen(ip, owner.token).unwrap_or(self.now);
         self.tenure.grantor.silent_at(ip, owner, seen, self.timing)
     }
 
-    /// The wall clock as the state will clamp it.
+    /// Returns the wall clock, clamped as the state will clamp it.
     pub(crate) fn wall(&self) -> WallTime {
         self.wall.max(self.state.wall)
     }

@@ -1,6 +1,6 @@
-//! Addresses that the specification changes or does not name any more, while a node may still answer for them. The journal of
-//! a move fences the last token. Then the specification comes into force for the address: a changed one goes to its target, and
-//! the move of one that is gone is called off.
+//! Withdraws addresses that the specification changes or removes while a node may still serve them. A move
+//! first fences the last token. The specification then takes effect: a changed address goes to its target,
+//! and the move of a removed address is aborted.
 
 use crate::next::Next;
 use crate::placement::{self, Preference};
@@ -31,7 +31,7 @@ impl Wanted<'_> {
     }
 }
 
-/// The change that the specification requires of an address, if the present holder blocks it.
+/// Returns the change that the specification requires of an address, if the current owner blocks it.
 fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
     let Some(in_force) = view.ip(ip) else { return Some(Wanted::Gone) };
     let pending = view.state.pending_spec.as_ref()?;
@@ -42,20 +42,20 @@ fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
     }
 }
 
-/// Whether an address is taken from its holder because of a change to the specification.
+/// Whether an address must be withdrawn from its owner because the specification changed.
 pub(crate) fn concerns(view: &View<'_>, ip: &FloatingIpName) -> bool {
     let entry = view.state.floating_ips.get(ip);
     let in_use = entry.is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some());
     in_use && wanted(view, ip).is_some()
 }
 
-/// The addresses that are taken from their holders.
+/// Returns the addresses that must be withdrawn from their owners.
 pub(crate) fn due<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a FloatingIpName, &'a FloatingIpState)> {
     let view = *view;
     view.state.floating_ips.iter().filter(move |(ip, _)| concerns(&view, ip))
 }
 
-/// What such an address needs now.
+/// Returns the next action for an address that is being withdrawn.
 pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState) -> Next {
     let Some(wanted) = wanted(view, ip) else { return Next::default() };
     match (&entry.operation, &entry.owner) {
@@ -65,7 +65,7 @@ pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState
     }
 }
 
-/// The right to renew is taken away.
+/// Begins the withdrawal by revoking the right to renew.
 fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: Wanted<'_>) -> Next {
     let target = match wanted {
         Wanted::Changed(new) => successor(view, new, owner).or_else(|| stand_in(view, owner)),
@@ -104,7 +104,7 @@ fn successor(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<(Nod
     there.find_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)))
 }
 
-/// A move needs a target by name. This one is never given the address.
+/// Picks a placeholder target, because a move must name one. That node is never given the address.
 fn stand_in(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarnation)> {
     let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
     let living = owners.filter_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)));
@@ -122,7 +122,7 @@ fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation, wanted: Want
         detail: why.to_owned(),
     };
     if operation.token.is_some() {
-        // Its target has the address: the move ends, and the address is taken from that one.
+        // The target already has the address. End this move, then withdraw the address from the target.
         let close = Command::CloseOperation { ip: ip.clone(), operation: id, outcome: Outcome::Unverified };
         return Next::propose(operation.current().map(finish).into_iter().chain([close]).collect::<Vec<_>>());
     }
@@ -132,8 +132,8 @@ fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation, wanted: Want
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             Ok((fence, detail)) => {
-                // Alone: a move that was called off before its fence was complete would begin again without end. The journal
-                // of a changed address goes on from here.
+                // Propose only the fence, because a move aborted before its fence completes would restart
+                // endlessly. The journal of a changed address continues from here.
                 Next::propose([Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail }])
             }
             Err((at, what)) => Next::wait(Some(at), what),

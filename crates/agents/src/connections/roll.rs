@@ -1,9 +1,10 @@
-//! The roll of an address under one token: the connections that its holder has, as a set that changes step by step. And
-//! the copy of it that another node has. Pure: what is sent and what is lost is decided elsewhere.
+//! The connection log of one address and token, and its replica on a peer. The log is a set of connections
+//! with a history of changes. This module is pure and does no I/O.
 //!
-//! Every change has a number. Another node says up to which number it has the roll, and is told the changes since then, or
-//! all of it where they are not kept any more. So whatever is lost, doubled or late on its way is told again or passed
-//! over. A sum over all connections goes along, and a copy that has another one begins anew.
+//! Every change has a sequence number. A peer reports the last number that it has. It then receives the later
+//! changes, or a full snapshot if those are no longer kept. Lost messages are therefore sent again, and
+//! duplicate or late ones are ignored. Changes carry a checksum of all connections, and a replica with a
+//! different checksum is reset.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::Hasher;
@@ -11,41 +12,41 @@ use std::ops::Bound;
 use twinsite_floating_ip::Connection;
 use xxhash_rust::xxh64::Xxh64;
 
-/// Connections on one roll at most. Above it new ones are left out: those that have been open for longer are the tunnels.
+/// Maximum number of connections in a log. New connections are left out above it, because the older ones are the tunnels.
 pub(super) const ROLL_MAX: usize = 100_000;
-/// Changes that are kept. Whoever is farther behind is told everything.
+/// Number of changes kept. A peer that lags further receives a snapshot.
 const CHANGES_KEPT: usize = 32_768;
-/// Connections that one message carries at most, in which each takes some twenty bytes.
+/// Maximum number of connections per message. Each takes about twenty bytes.
 pub const PIECE_MAX: usize = 2_048;
 
-/// What one message says of a roll.
+/// Payload of one replication message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece {
-    /// What became of connections, in this order.
+    /// Changes to connections, in order.
     Changes {
-        /// The number of the last change before these; zero: of none.
+        /// Number of the change that precedes these; zero if there is none.
         from: u64,
-        /// Each connection, and whether it is open since.
+        /// Each connection, and whether it was opened or closed.
         changes: Vec<(Connection, bool)>,
-        /// The sum over all connections after these changes.
+        /// Checksum of all connections after these changes.
         sum: u64,
     },
-    /// A part of all of it.
+    /// One part of a snapshot.
     Part {
-        /// The number of the change from which on more has to be told when all parts have come.
+        /// Number of the last change when the snapshot began. Replication continues from there after the last part.
         at: u64,
-        /// Counted from zero.
+        /// Index of this part, starting at zero.
         number: u32,
         /// Open connections.
         connections: Vec<Connection>,
-        /// Up to which change this part is of.
+        /// Number of the last change when this part was read.
         until: u64,
-        /// Whether it is the last one.
+        /// Whether this is the last part.
         last: bool,
     },
 }
 
-/// A set of connections with the sum over them.
+/// A set of connections with its checksum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Open {
     connections: BTreeSet<Connection>,
@@ -53,7 +54,7 @@ struct Open {
 }
 
 impl Open {
-    /// Notes what became of a connection; whether that changed anything.
+    /// Adds or removes a connection. Returns whether the set changed.
     fn set(&mut self, connection: Connection, is_open: bool) -> bool {
         let changed =
             if is_open { self.connections.insert(connection) } else { self.connections.remove(&connection) };
@@ -65,7 +66,7 @@ impl Open {
     }
 }
 
-/// The same number on every node and in every version.
+/// Hashes a connection. The result must be the same on every node and in every version.
 fn digest(connection: &Connection) -> u64 {
     let mut hasher = Xxh64::new(0);
     match connection.client {
@@ -77,7 +78,7 @@ fn digest(connection: &Connection) -> u64 {
     hasher.finish()
 }
 
-/// How much is kept, and told at a time.
+/// Limits on the retained changes and on the connections per message.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Limits {
     pub(super) changes: usize,
@@ -90,19 +91,19 @@ impl Default for Limits {
     }
 }
 
-/// The holder's own.
+/// The owner's connection log.
 #[derive(Debug, Default)]
 pub(super) struct Roll {
     pub(super) limits: Limits,
     open: Open,
     /// The number of the last change.
     number: u64,
-    /// The last changes, and the sum after each.
+    /// The most recent changes, each with the checksum after it.
     changes: VecDeque<(Connection, bool, u64)>,
 }
 
 impl Roll {
-    /// Notes what became of a connection; false when there is no room for it.
+    /// Records that a connection opened or closed. Returns false if the log is full.
     pub(super) fn note(&mut self, connection: Connection, is_open: bool) -> bool {
         if is_open && self.open.connections.len() >= ROLL_MAX && !self.open.connections.contains(&connection)
         {
@@ -126,7 +127,7 @@ impl Roll {
         self.open.connections.len()
     }
 
-    /// The first changes after this one; none when they are not kept any more.
+    /// Returns the next batch of changes after `from`, or `None` if they are no longer kept.
     fn changes_after(&self, from: u64) -> Option<Piece> {
         let behind = usize::try_from(self.number.checked_sub(from)?).ok()?;
         let skipped = self.changes.len().checked_sub(behind)?;
@@ -145,12 +146,12 @@ impl Roll {
     }
 }
 
-/// How far another node has been told of a roll.
+/// A peer's position in a connection log.
 #[derive(Debug, Default)]
 pub(super) struct Told {
-    /// The last change that it is known to have.
+    /// Number of the last change that the peer has acknowledged.
     has: u64,
-    /// Under way to it: everything, in parts.
+    /// Progress of the snapshot transfer, if one is running.
     parts: Option<Parts>,
 }
 
@@ -158,19 +159,20 @@ pub(super) struct Told {
 struct Parts {
     at: u64,
     number: u32,
-    /// The last connection that went.
+    /// The last connection sent.
     after: Option<Connection>,
 }
 
 impl Told {
-    /// Whether it has all that there is to tell.
+    /// Whether the peer has the whole log.
     pub(super) fn is_up_to_date(&self, roll: &Roll) -> bool {
         self.parts.is_none() && self.has == roll.number
     }
 
-    /// What to say next. To who is up to date: that nothing has changed, so that it can tell whether it is.
+    /// Returns the next message for this peer. A peer that is up to date gets an empty delta, so that it can
+    /// check its replica.
     pub(super) fn next(&mut self, roll: &Roll) -> Piece {
-        // What changed meanwhile must be there to tell when all parts have gone.
+        // Restart the snapshot if the changes since its start are no longer kept, because they must follow the last part.
         self.parts.take_if(|parts| roll.changes_after(parts.at).is_none());
         if self.parts.is_none()
             && let Some(changes) = roll.changes_after(self.has)
@@ -181,7 +183,7 @@ impl Told {
         roll.part(parts)
     }
 
-    /// It has taken this piece and says up to which change it has the roll now. Whether that leads any further.
+    /// Records that the peer received `piece` and is now at change `has`. Returns whether that is the expected progress.
     pub(super) fn answered(&mut self, piece: &Piece, has: u64) -> bool {
         match piece {
             Piece::Part { connections, last: false, .. } => {
@@ -202,19 +204,19 @@ impl Told {
         }
     }
 
-    /// Nobody knows what became of it: what went in parts goes again from the beginning.
+    /// Records that a message got no response. A running snapshot transfer starts again.
     pub(super) fn unanswered(&mut self) {
         self.parts = None;
     }
 }
 
-/// Another node's roll, as far as it was told here.
+/// Local replica of a peer's connection log.
 #[derive(Debug, Default)]
 pub(super) struct Copy {
     open: Open,
-    /// The last change that it has.
+    /// Number of the last applied change.
     number: u64,
-    /// Up to which change some of it may be ahead of that number: parts are of different moments.
+    /// The replica may contain changes up to this number, because snapshot parts are read at different times.
     mixed_until: u64,
     filling: Option<Filling>,
 }
@@ -226,18 +228,18 @@ struct Filling {
     open: Open,
 }
 
-/// There is more on a roll than may be.
+/// The replica exceeds the maximum number of connections.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("more than {ROLL_MAX} connections")]
 pub struct TooMany;
 
 impl Copy {
-    /// Takes a piece, and says up to which change the copy has the roll now.
+    /// Applies a message and returns the number of the last applied change.
     pub(super) fn take(&mut self, piece: Piece) -> Result<u64, TooMany> {
         match piece {
             Piece::Changes { from, changes, sum } if from == self.number => self.change(changes, sum)?,
-            Piece::Changes { .. } => {} // of another time: what follows from the answer fits
-            // It has that already: a part that was late, or told again because the last answer was lost.
+            Piece::Changes { .. } => {} // Out of sequence. The response gives the sender the right position.
+            // Already applied: the part arrived late, or was sent again because the last response was lost.
             Piece::Part { at, .. } if at <= self.number => {}
             Piece::Part { at, number, connections, until, last } => {
                 if number == 0 {
@@ -265,7 +267,7 @@ impl Copy {
     fn change(&mut self, changes: Vec<(Connection, bool)>, sum: u64) -> Result<(), TooMany> {
         self.number += changes.len() as u64;
         let number = self.number;
-        // Begun by a part that was late: nobody would go on with it.
+        // Drop a snapshot started by a late part, because the sender will not continue it.
         self.filling.take_if(|filling| filling.at <= number);
         for (connection, is_open) in changes {
             self.open.set(connection, is_open);
@@ -275,20 +277,20 @@ impl Copy {
             return Err(TooMany);
         }
         if self.number >= self.mixed_until && self.open.sum != sum {
-            // It cannot be, and is repaired all the same.
+            // A mismatch should be impossible. Reset the replica to repair it anyway.
             metrics::counter!("twinsite_connection_copies_wrong_total").increment(1);
             *self = Self::default();
         }
         Ok(())
     }
 
-    /// How many those are, counted twice where they are told anew.
+    /// Returns the number of connections. During a snapshot transfer some are counted twice.
     pub(super) fn len(&self) -> usize {
         self.open.connections.len()
             + self.filling.as_ref().map_or(0, |filling| filling.open.connections.len())
     }
 
-    /// All that may be open; while it is told anew, by what was told before too.
+    /// Returns all connections that may be open. During a snapshot transfer this includes the previous contents.
     pub(super) fn connections(&self) -> impl Iterator<Item = Connection> {
         let filling = self.filling.iter().flat_map(|filling| filling.open.connections.iter());
         self.open.connections.iter().chain(filling).copied()

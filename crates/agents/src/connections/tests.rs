@@ -30,7 +30,7 @@ fn changed(connections: Vec<(Connection, bool)>) -> ChangedConnections {
     ChangedConnections { ip: public(), token: token(1), connections }
 }
 
-/// An empty roll that keeps so many changes and tells so many at a time.
+/// Returns an empty log with the given limits on retained changes and connections per message.
 fn roll_of(changes: usize, piece: usize) -> Roll {
     let mut roll = Roll::default();
     let limits = &mut roll.limits;
@@ -38,19 +38,19 @@ fn roll_of(changes: usize, piece: usize) -> Roll {
     roll
 }
 
-/// Something that happens to a roll, or on the way to its copy.
+/// An event that affects the log, the network or the replica.
 #[derive(Debug, Clone)]
 enum Happens {
     Changes(u32, bool),
-    /// A message is told and answered.
+    /// A message is delivered and acknowledged.
     Told,
     RequestLost,
     AnswerLost,
-    /// Lost, as it seems, and comes later.
+    /// A message times out and is delivered later.
     Late,
-    /// What was late comes now.
+    /// The delayed messages arrive.
     Comes,
-    /// The other node begins a new life.
+    /// The peer restarts.
     Forgotten,
 }
 
@@ -67,8 +67,8 @@ fn happens() -> impl Strategy<Value = Happens> {
 }
 
 proptest! {
-    /// Whatever is lost, late or forgotten: a copy never says that it is further than it is, and once the way is free it is
-    /// the same as the roll, within twice as many messages as there are pieces.
+    /// Under loss, delay and restarts, a replica never overstates its position. Once the network is healthy,
+    /// it converges within twice as many messages as there are chunks.
     #[test]
     fn a_copy_becomes_the_roll(history in prop::collection::vec(happens(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
         let mut roll = roll_of(changes, piece);
@@ -105,8 +105,8 @@ proptest! {
                 Happens::Forgotten => copy = Copy::default(),
             }
         }
-        // To begin with it may be thought to be further than it is, or has forgotten the parts that came before: these end in
-        // vain, then everything goes again in parts, and what they mix.
+        // The sender may overestimate the peer's position, or the peer may have lost earlier parts. Allow for
+        // the wasted rest of that snapshot, a new snapshot, and the changes made during it.
         let enough = 4 + 2 * (roll.len() / piece + 1) + changes;
         let mut messages = 0;
         loop {
@@ -123,7 +123,7 @@ proptest! {
     }
 }
 
-/// Changes that come while everything is on its way in parts are neither lost nor taken for damage.
+/// Changes made during a snapshot transfer are neither lost nor mistaken for corruption.
 #[test]
 fn what_changes_while_everything_is_told_is_told_too() {
     let mut roll = roll_of(4, 2);
@@ -146,7 +146,7 @@ fn what_changes_while_everything_is_told_is_told_too() {
     assert_eq!(all(copy.connections()), all(roll.connections()));
 }
 
-/// While it is told anew, what was known before is still known: the holder may die in the middle.
+/// The replica keeps its old contents during a snapshot transfer, because the owner may crash halfway.
 #[test]
 fn nothing_is_forgotten_while_it_is_told_anew() {
     let mut roll = roll_of(1, 1);
@@ -239,7 +239,7 @@ fn only_older_tokens_of_the_address_are_before_and_the_newest_are_kept() {
     assert_eq!(connections.before(&public(), token(9)), []);
 }
 
-/// What was open here under an older token of this very node is told to its clients too when it holds the address again.
+/// A node that regains an address also resets the connections that it had under an older token.
 #[test]
 fn what_this_node_lost_itself_is_before_as_well() {
     let connections = Connections::default();
@@ -269,7 +269,7 @@ impl OpenConnections for Door {
     }
 }
 
-/// Two other nodes, to which every other message or answer is lost.
+/// Transport to two peers that loses the request or the response of every other call.
 #[derive(Clone)]
 struct Lossy {
     others: Arc<BTreeMap<NodeId, Mutex<Connections>>>,
@@ -314,8 +314,7 @@ impl Lossy {
     }
 }
 
-/// The task itself, over a bad way: nothing else is needed for it, no store and no quorum, and what the others know
-/// outlives the holder.
+/// Runs the real task over a lossy network. It needs no store and no quorum, and the replicas outlive the owner.
 #[tokio::test]
 async fn the_other_nodes_know_the_connections_whatever_is_lost_and_after_the_holders_end() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
@@ -332,7 +331,7 @@ async fn the_other_nodes_know_the_connections_whatever_is_lost_and_after_the_hol
     door.set(6, true);
     way.know(&[1, 2, 4, 5, 6]).await;
 
-    // One of them begins a new life, and nothing changes here: it is found by what is said again.
+    // One peer restarts while the log is unchanged. The periodic message detects its empty replica.
     *way.others[&NodeId(2)].lock().unwrap() = Connections::default();
     way.know(&[1, 2, 4, 5, 6]).await;
     stop.cancel();

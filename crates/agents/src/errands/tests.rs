@@ -1,4 +1,4 @@
-//! A node on errands, with a real log and a provider that does what the test says.
+//! Tests of provider calls, with a real log and a scripted provider.
 
 use super::*;
 use crate::alone::{Lead, Nobody, becomes};
@@ -12,18 +12,18 @@ use twinsite_model::spec::{HumanDuration, ProviderKind};
 use twinsite_model::{Command, Fence, Format, OperationKind, Reason, Token};
 
 const INCARNATION: Incarnation = Incarnation(7);
-/// Nothing is given up while a test runs.
+/// Call timeout that never expires during a test.
 const LONG: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 struct Told {
     to: Mutex<Option<NodeId>>,
-    /// How often it was looked at.
+    /// Number of routing queries.
     looks: AtomicU32,
     calls: Mutex<Vec<ErrandId>>,
-    /// It says no.
+    /// Calls are rejected while this is set.
     refuses: AtomicBool,
-    /// It says nothing as long as this is set.
+    /// Calls hang while this is set.
     hangs: watch::Sender<bool>,
 }
 
@@ -55,7 +55,7 @@ impl RoutedApi for Told {
     }
 }
 
-/// The first node owns a routed address and looks at its provider.
+/// A single node that owns a routed address and polls its provider.
 struct Away {
     lead: Lead,
     told: Arc<Told>,
@@ -109,7 +109,7 @@ impl Away {
         self.lead.raft.state().owner(&self.lead.ip()).unwrap().token
     }
 
-    /// Sends the node on an errand that may take so long.
+    /// Assigns a provider call with the given timeout to the node.
     async fn send(&self, within: Duration) -> ErrandId {
         let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
         let token = self.token();
@@ -147,11 +147,11 @@ async fn lead() -> Lead {
     .await
 }
 
-/// A look before that would have the default patience: for ten seconds nothing else would be seen.
+/// An earlier query would use the default timeout and could block further polls for ten seconds.
 #[tokio::test]
 async fn nothing_is_looked_at_before_there_is_a_specification() {
     let away = Away::run(lead().await);
-    // On one thread, whatever was ready before this is done then.
+    // On a single thread, every task that was ready has run after the yield.
     tokio::task::yield_now().await;
     assert_eq!(away.told.looks.load(Ordering::Relaxed), 0);
     away.lead.agree_on_spec().await;
@@ -165,7 +165,7 @@ async fn an_errand_is_one_call_and_what_is_seen_afterwards_says_so() {
     let errand = away.send(LONG).await;
     away.ends(errand, ErrandEnd::Accepted).await;
     assert_eq!(away.told.calls(), [errand]);
-    // Looks until the end is agreed say nothing about what came of it.
+    // Queries made before the outcome is committed do not count as later than the call.
     assert!(away.said().routing.is_none_or(|seen| seen.after < errand));
     away.end(errand, ErrandEnd::Accepted).await;
     let me = away.lead.spec.nodes[0].id;
@@ -188,14 +188,15 @@ async fn a_call_is_given_up_in_time_and_a_refusal_is_told() {
     assert_eq!(away.told.calls(), [first, second]);
 }
 
-/// The node is told of an errand late, when it has long been recalled: nothing is called.
+/// The node learns of a call only after it was cancelled, and must not make it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_recalled_or_lost_its_owner_is_not_begun() {
     let away = Away::start().await;
     away.told.hangs.send_replace(true);
     let first = away.send(LONG).await;
     becomes("the call", || away.told.calls() == [first]).await;
-    // While it is away, another errand is sent and recalled: the log allows it, once the first has its end.
+    // While the first call hangs, a second one is assigned and cancelled. The log allows that once the first
+    // has an outcome.
     away.end(first, ErrandEnd::Unanswered).await;
     let second = away.send(LONG).await;
     away.lead.agree(Command::RecallErrand { ip: away.lead.ip(), errand: second }).await;

@@ -7,20 +7,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use twinsite_consensus::{MemberRole, RaftStatus};
 use twinsite_model::{ClusterSpec, Fault, Faults, NodeId};
 
-/// How far behind a learner may be when it gets its vote, in log entries.
+/// Maximum lag, in log entries, at which a learner is promoted to voter.
 const CAUGHT_UP: u64 = 20;
 
 impl<M: Machine> Keeper<M> {
-    /// Nobody else changes anything while this node leads: what is half done was left by an earlier leader, or by a call
-    /// that took too long.
+    /// Completes an interrupted membership change. Only this task changes the membership on the leader, so an
+    /// earlier leader or a timed-out call left it.
     async fn finish_change(&self) {
         match self.raft.finish_change().await {
-            Ok(()) => tracing::info!("a change of the membership that was left half done is finished"),
-            Err(error) => tracing::debug!(%error, "a change of the membership is still half done"),
+            Ok(()) => tracing::info!("interrupted membership change completed"),
+            Err(error) => tracing::debug!(%error, "interrupted membership change still incomplete"),
         }
     }
 
-    /// Brings the members in line with the specification, one change at a time.
+    /// Reconciles the membership with the specification, one change at a time.
     pub(super) async fn compare_members(
         &self,
         spec: &ClusterSpec,
@@ -52,17 +52,17 @@ impl<M: Machine> Keeper<M> {
             match changed {
                 Ok(()) => {
                     complaints.remove(id);
-                    tracing::info!(node = %node.name, "membership brought in line with the specification");
+                    tracing::info!(node = %node.name, "membership updated to match the specification");
                     return;
                 }
-                // One that cannot be changed (a retired id, say) must not keep the others from being changed.
+                // A change that fails (for a retired ID, for example) must not block the others.
                 Err(error) if complaints.insert(*id) => {
-                    tracing::warn!(node = %node.name, %error, "membership not changed yet; tried again");
+                    tracing::warn!(node = %node.name, %error, "membership change failed; retrying");
                 }
-                Err(error) => tracing::debug!(node = %node.name, %error, "membership not changed yet"),
+                Err(error) => tracing::debug!(node = %node.name, %error, "membership change failed"),
             }
         }
-        // A leader cannot take itself out: the next one does.
+        // A leader cannot remove itself; its successor does.
         if !wanted.contains_key(&self.me) {
             hand_leadership_over(self.me, &self.raft).await;
             return;

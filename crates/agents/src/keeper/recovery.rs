@@ -7,8 +7,8 @@ use twinsite_controller::{OperatorAction, OperatorRequest};
 use twinsite_model::{Command, MoveKind, MoveRequest, MoveTarget};
 
 impl<M: Machine> Keeper<M> {
-    /// After a forced recovery: the generation grows, the lost nodes are gone for good, and if a person attested that they
-    /// are off, their addresses need not be waited for. What fails is tried again with the next look.
+    /// Raises the generation and retires the lost nodes. If an operator attested that they are powered off,
+    /// their addresses move without waiting. Failed steps are retried in the next pass.
     pub(super) async fn finish_recovery(&self) -> Result<(), String> {
         let note = self.luggage.recovery.as_ref();
         let left = unfinished(note, self.raft.generation(), &self.raft.state());
@@ -30,7 +30,7 @@ impl<M: Machine> Keeper<M> {
                 }),
             };
             if let Ok(Err(refusal)) = self.brain.operator(request).await {
-                tracing::warn!(%ip, %refusal, "not moved at once");
+                tracing::warn!(%ip, %refusal, "forced move after recovery rejected");
             }
         }
         for node in left.retire {

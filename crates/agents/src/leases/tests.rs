@@ -1,4 +1,4 @@
-//! One agent against a real log and a real controller, with hands that only note what they are told.
+//! Tests of one lease task with a real log, a real controller and a driver that only records its calls.
 
 use super::*;
 use crate::alone::{Lead, Nobody, WITHIN, becomes};
@@ -13,7 +13,7 @@ const INCARNATION: Incarnation = Incarnation(7);
 struct Noting {
     held: Mutex<Vec<Token>>,
     stopped: Mutex<Vec<(Token, StopReason)>>,
-    /// Whether what was told to stop may be gone.
+    /// Whether a stop may complete.
     gone: watch::Sender<bool>,
     failed: watch::Sender<Option<Token>>,
 }
@@ -49,7 +49,7 @@ impl Hands for Noting {
     }
 }
 
-/// One node that leads, with a specification that names an address.
+/// A single leader whose specification has one address.
 struct Alone {
     lead: Lead,
     charge: watch::Sender<Charge>,
@@ -77,7 +77,7 @@ impl Alone {
         Self { lead, charge, stop }
     }
 
-    /// Gives the address to this life, again or for the first time.
+    /// Assigns the address to this incarnation under a new token.
     async fn assign(&self) -> Token {
         let ip = self.lead.ip();
         let deadline = Instant::now() + WITHIN;
@@ -97,14 +97,14 @@ impl Alone {
             };
             match self.lead.propose(begin).await {
                 Ok(Effect::Began(operation)) => break operation,
-                // The move before this one; the controller may be busy with it as well.
+                // The previous move is still running; the controller may be working on it too.
                 Err(Refusal::OperationRunning(running)) => self.lead.finish(running).await,
                 Err(Refusal::OwnerChanged { .. }) => {}
                 other => panic!("{other:?}"),
             }
             assert!(Instant::now() < deadline, "the move before this one never ends");
         };
-        // The controller drives it as well; whoever is second is refused.
+        // The controller drives the move too; the later proposal is rejected.
         let (fence, detail) = (Fence::Released, String::new());
         drop(self.lead.propose(Command::CompleteFence { ip: ip.clone(), operation, fence, detail }).await);
         drop(self.lead.propose(Command::Assign { ip: ip.clone(), operation }).await);
@@ -133,7 +133,7 @@ async fn other_hands_begin_only_when_nothing_is_left_under_the_old_ones() {
     becomes("told to stop", || old.stopped() == [(first, StopReason::Planned)]).await;
     old.gone.send_replace(true);
 
-    // A token that comes before the change is over is given up; one after it is held.
+    // A token assigned during the driver change is given up; a later one is held.
     let deadline = Instant::now() + WITHIN;
     let mut second = alone.assign().await;
     while !new.holds(second) {

@@ -34,7 +34,7 @@ pub struct HeldPermit {
     pub until: BootTime,
 }
 
-/// Merges the guidance of all nodes, which arrives in any order.
+/// Merges route updates from all nodes, which arrive in any order.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct PermitHolder {
     /// Tokens up to this one are rejected.
@@ -83,7 +83,8 @@ pub trait PermitClient {
     fn apply(&self, guidance: &Guidance);
 }
 
-/// Asks one node after the other while the permit is overdue for renewal. Requests overlap, so a dead node delays no other.
+/// Requests a permit from one node after another while the renewal is overdue. Requests overlap, so a dead
+/// node does not delay the others.
 pub async fn renew_from_peers<M: Machine>(client: &impl PermitClient) {
     let (mut requests, mut turn) = (FuturesUnordered::new(), 0_usize);
     loop {

@@ -1,5 +1,6 @@
-//! What a node does for the Redis that meeting servers share, where the cluster manages it: `permits` lets the endpoint of this
-//! host use the primary, `server` makes the server beside this node what it should be. `holder` is the endpoint's side.
+//! A node's tasks for the cluster-managed Redis that meeting servers share. `permits` allows this host's
+//! endpoint to use the primary, and `server` sets the role of the local server. `holder` is the endpoint's
+//! side.
 
 mod holder;
 mod permits;

@@ -1,5 +1,6 @@
-//! Permits to use the primary Redis. Each follows from a question that a quorum answered: the server was still primary after it
-//! was asked. So it ends a known time after the primary was given up, whoever is cut off or stands still.
+//! Permits to use the primary Redis. Each permit follows a quorum round that confirmed the primary after the
+//! request. It therefore expires a known time after the primary is revoked, even if a node is partitioned or
+//! stalled.
 
 use super::holder::PermitGrant;
 use crate::machine::Machine;
@@ -14,43 +15,43 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
 use twinsite_model::{BootTime, Fault, Faults, Format, Incarnation, NodeId, RedisPrimary, State, Token};
 
-/// How often in the time of a permit another one is asked for.
+/// Number of renewals per permit duration.
 pub(super) const RENEWALS: u32 = 8;
 
-/// What the endpoint of this host is told.
+/// An instruction to the Redis endpoint on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Guidance {
-    /// To use nobody.
+    /// Use no server.
     Stop {
-        /// No primary up to this one, whatever it was told before.
+        /// Primaries up to this token must not be used, regardless of earlier permits.
         upto: Option<Token>,
     },
-    /// To use a server.
+    /// Use a server.
     Use {
-        /// Where it is reached.
+        /// Address of the server.
         server: SocketAddr,
-        /// By which agreement.
+        /// Token of the primary.
         token: Token,
-        /// Until when, on this machine's clock.
+        /// End of the permit, on this machine's clock.
         until: BootTime,
     },
 }
 
-/// What this node lets its endpoint do. Clones share it.
+/// Issues permits to this host's endpoint. Clones share the state.
 #[derive(Clone)]
 pub struct Permits(Arc<Shared>);
 
 struct Shared {
     guidance: watch::Sender<Guidance>,
     known: Mutex<Known>,
-    /// Told when the leader should hear of something.
+    /// Notified when a report to the leader is due.
     changed: Arc<Notify>,
 }
 
 struct Known {
-    /// No permit is given any more for a primary up to this token.
+    /// No more permits are issued for primaries up to this token.
     stopped: Option<Token>,
-    /// The endpoint says the same of itself.
+    /// The endpoint has confirmed that it stopped using primaries up to this token.
     obeyed: Option<Token>,
 }
 
@@ -66,12 +67,12 @@ impl Permits {
         self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the endpoint is to do, as it changes.
+    /// Subscribes to the instructions for the endpoint.
     pub fn guidance(&self) -> watch::Receiver<Guidance> {
         self.0.guidance.subscribe()
     }
 
-    /// The endpoint uses no primary up to this token, and will not.
+    /// Records that the endpoint has permanently stopped using primaries up to this token.
     pub fn obeyed(&self, upto: Token) {
         let mut known = self.known();
         known.obeyed = known.obeyed.max(Some(upto));
@@ -112,7 +113,7 @@ impl Permits {
         });
     }
 
-    /// Asks for permits, as long as there is a primary, until cancelled. `me`: this node, in this life.
+    /// Renews permits while there is a primary, until cancelled. `me` is this node and its incarnation.
     pub async fn run<M: Machine, P: Peers>(
         self,
         me: (NodeId, Incarnation),
@@ -152,7 +153,8 @@ impl Permits {
         let asked = M::boot_now();
         let Some(state) = confirmed(raft, peers, me, primary.permit).await else { return };
         let asked = if Faults::here().has(Fault::PermitFromReceipt) { M::boot_now() } else { asked };
-        // The leader may still go by what an earlier life said of its endpoint, as long as it does not know of this one.
+        // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
+        // about the endpoint.
         let is_known = state.nodes.get(&me).is_some_and(|known| known.incarnation == life);
         if is_known
             && let Some(primary) = state.redis.usable()
@@ -163,7 +165,7 @@ impl Permits {
     }
 }
 
-/// A permit for the endpoint on the host of `node`. The quorum round starts with this call.
+/// Grants a permit to the endpoint on the host of `node`. The quorum round starts with this call.
 pub(crate) async fn grant<M: Machine, P: Peers>(
     raft: &Consensus<M>,
     peers: &P,
@@ -220,7 +222,7 @@ mod tests {
         assert_eq!(permits.view(), EndpointView::Stopped(Token::new(1, 1)));
     }
 
-    /// A question may be answered after the primary was given up.
+    /// A quorum round may complete after the primary was revoked.
     #[test]
     fn what_was_stopped_is_never_permitted_again() {
         let long = Duration::from_secs(600);

@@ -1,4 +1,4 @@
-//! Makes the server beside this node what it should be, and says what it is.
+//! Reconciles the role of the local Redis server and records its status.
 
 use crate::machine::Machine;
 use crate::quorum::differs;
@@ -13,58 +13,58 @@ use twinsite_consensus::Consensus;
 use twinsite_controller::{RedisPart, RedisServerView};
 use twinsite_model::{BootTime, Fault, Faults, NodeId, RedisMode, State};
 
-/// How long the server may take to answer. One that hangs is as good as none.
+/// Timeout for a response from the server. A hung server counts as absent.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 /// Bounds of the time between two inspections.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// A server, as it is.
+/// The observed state of a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Seen {
-    /// What the leader is told.
+    /// The part that is reported to the leader.
     pub server: RedisServerView,
-    /// Whom it follows or tries to.
+    /// The primary that the server replicates from, or tries to.
     pub follows: Option<SocketAddr>,
-    /// Whether it takes writes only with a replica.
+    /// Whether the server accepts writes only while it has a replica.
     pub paired: bool,
 }
 
-/// What a server is to do.
+/// A role change for a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Order {
-    /// Be the primary.
+    /// Become the primary.
     Lead {
-        /// And take writes only with a replica.
+        /// Whether to accept writes only while a replica is connected.
         paired: bool,
     },
-    /// Be a replica of this server.
+    /// Become a replica of this server.
     Follow(SocketAddr),
-    /// Make this replica primary, without losing anything, and follow it.
+    /// Promote this replica without data loss, and become its replica.
     HandOver(SocketAddr),
 }
 
-/// The way to a server beside this node.
+/// Client for the local Redis server.
 pub trait RedisControl: Send + Sync + 'static {
-    /// Looks at it. None: it does not answer, or has not all its data.
+    /// Inspects the server. Returns `None` if it does not respond or has not loaded all of its data.
     fn look(&self, at: SocketAddr) -> impl Future<Output = Option<Seen>> + Send;
 
-    /// Has it do something. Whether it did is seen.
+    /// Requests a role change. The next inspection shows whether it succeeded.
     fn order(&self, at: SocketAddr, order: Order) -> impl Future<Output = ()> + Send;
 }
 
-/// What is known of the server beside this node, and since when. Clones share it.
+/// Latest status of the local Redis server, with its time. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub struct ServerBeside(Arc<Mutex<Option<(BootTime, RedisServerView)>>>);
 
 impl ServerBeside {
-    /// What it was when it was last looked at.
+    /// Returns the status from the last inspection.
     pub fn now<M: Machine>(&self) -> Option<RedisServerView> {
         let (looked, server) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
         Some(RedisServerView { age: M::boot_now().since(looked), ..server })
     }
 
-    /// Whether the leader should hear of it at once. `looked`: when the question began.
+    /// Stores the result of an inspection that started at `looked`. Returns whether it must be reported immediately.
     fn note(&self, looked: BootTime, seen: Option<RedisServerView>) -> bool {
         let known = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let kind = |server: RedisServerView| (server.life, server.part);
@@ -73,22 +73,22 @@ impl ServerBeside {
     }
 }
 
-/// Keeps the server.
+/// Task that keeps the local Redis server in its assigned role.
 pub struct ServerKeeper<M: Machine, C: RedisControl> {
     /// This node.
     pub me: NodeId,
-    /// The consensus.
+    /// Raft handle.
     pub raft: Consensus<M>,
-    /// The way to the server.
+    /// Client for the server.
     pub control: C,
-    /// Where it is put down what was seen.
+    /// Stores the observed status.
     pub beside: ServerBeside,
-    /// Told when there is something new to report.
+    /// Notified when the status changes.
     pub changed: Arc<Notify>,
 }
 
 impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
-    /// Keeps it until cancelled.
+    /// Reconciles until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
         loop {
@@ -120,9 +120,9 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
     async fn tend(&self, state: &State, at: SocketAddr) {
         let seen = self.look(at).await;
         let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
-        tracing::info!(?order, "the Redis beside this node is told");
+        tracing::info!(?order, "this node changes the role of its Redis");
         if M::timeout(2 * ANSWER_WITHIN, self.control.order(at, order)).await.is_err() {
-            return; // looked at again soon
+            return; // The next inspection follows soon.
         }
         self.look(at).await;
     }
@@ -131,14 +131,14 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
         let looked = M::boot_now();
         let seen = M::timeout(ANSWER_WITHIN, self.control.look(at)).await.ok().flatten();
         if self.beside.note(looked, seen.map(|seen| seen.server)) {
-            tracing::info!(?seen, "the Redis beside this node");
+            tracing::info!(?seen, "local Redis changed state");
             self.changed.notify_one();
         }
         seen
     }
 }
 
-/// What a server is to do, if it is not as it should be.
+/// Returns the role change that the server needs, if any.
 fn wanted(state: &State, me: NodeId, seen: &Seen) -> Option<Order> {
     let spec = state.spec.as_ref()?;
     let address = |node| spec.redis_server(node).map(|server| server.address);
@@ -147,7 +147,8 @@ fn wanted(state: &State, me: NodeId, seen: &Seen) -> Option<Order> {
     let ignores_life = Faults::here().has(Fault::RedisLifeIgnored);
     let is_last = last.node == me && (last.life == seen.server.life || ignores_life);
     if let Some(switch) = &state.redis.switch {
-        // While it is open which is next, all stay as they are: the last one's replicas still get what it has.
+        // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
+        // the old primary's data.
         let to = switch.to.filter(|to| switch.fenced && *to != me && is_last && leads)?;
         return address(to).map(Order::HandOver);
     }
@@ -156,7 +157,7 @@ fn wanted(state: &State, me: NodeId, seen: &Seen) -> Option<Order> {
         return (!leads || seen.paired != paired).then_some(Order::Lead { paired });
     }
     if last.node == me {
-        return None; // it was started anew: the leader decides what comes of it
+        return None; // The server has restarted; the leader decides on its role.
     }
     let primary = address(last.node)?;
     (leads || seen.follows != Some(primary)).then_some(Order::Follow(primary))
@@ -172,7 +173,7 @@ mod tests {
         ([10, 0, 0, node], 6_380).into()
     }
 
-    /// Beside nodes 1 and 3; the first is primary.
+    /// Returns a state with servers on nodes 1 and 3. The first is the primary.
     fn state(mode: RedisMode) -> State {
         let text = include_str!("../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();

@@ -1,4 +1,4 @@
-//! A disk in memory, for tests and as the model that a simulated disk is compared with.
+//! An in-memory disk, for tests and as the reference model for simulated disks.
 
 use super::{Contents, Disk, DiskError, Done, Urgency, Write};
 use std::collections::BTreeMap;
@@ -17,13 +17,13 @@ struct Stored {
 }
 
 impl MemoryDisk {
-    /// An empty disk with the given number (see [`super::Identity::new_disk`]).
+    /// Creates an empty disk with the given disk ID (see [`super::Identity::new_disk`]).
     pub fn new(disk: u64) -> Self {
         let rest = Contents { disk, generation: Generation(1), ..Contents::default() };
         Self(Arc::new(Mutex::new(Stored { log: BTreeMap::new(), rest, failure: None })))
     }
 
-    /// Lets every later write fail, as a broken or full disk does; `None` repairs it.
+    /// Makes every later write fail, like a broken or full disk. `None` clears the fault.
     pub fn fail(&self, failure: Option<DiskError>) {
         self.stored(|stored| stored.failure = failure);
     }

@@ -1,6 +1,7 @@
-//! The disk as the consensus sees it: a small ordered store with atomic, durable batches.
+//! Storage interface for Raft: a small ordered store with atomic, durable batches.
 //!
-//! [`RedbDisk`] is the real one. [`MemoryDisk`] forgets nothing and never fails; the simulation brings its own.
+//! [`RedbDisk`] is the production implementation. [`MemoryDisk`] keeps everything in memory and fails only on
+//! request. The simulation has its own implementation.
 
 mod memory;
 mod redb_disk;
@@ -13,34 +14,34 @@ pub use redb_disk::RedbDisk;
 use bytes::Bytes;
 use twinsite_model::{ClusterName, Generation, NodeId};
 
-/// The version of the layout on disk.
+/// Version of the on-disk format.
 pub(crate) const FORMAT: u64 = 1;
 
-/// Whose data a directory holds. Checked at every open.
+/// Identifies the owner of a data directory. Checked on every open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterName,
     /// The node.
     pub node: NodeId,
-    /// A number drawn at random by the caller, recorded when the directory is new and ignored otherwise. It lets
-    /// the peers tell this disk from another one under the same node id.
+    /// Random disk ID chosen by the caller. It is recorded for a new directory and ignored otherwise. Peers
+    /// use it to distinguish this disk from another one with the same node ID.
     pub new_disk: u64,
-    /// The generation with which a new directory begins; ignored otherwise. Later than 1 for a cluster that is founded anew
-    /// after everything was lost, so that whoever remembers the former one takes it for the newer.
+    /// Initial generation of a new directory; ignored otherwise. It is above 1 for a cluster recreated after
+    /// a total loss, so that it supersedes the former cluster.
     pub new_generation: Generation,
 }
 
-/// Why a disk cannot be used, or no longer.
+/// Reason why a disk is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskError {
-    /// Another process uses it.
+    /// Another process is using the directory.
     #[error("data directory {path} is used by another process: stop that one first")]
     Locked {
         /// The directory.
         path: String,
     },
-    /// Its content is not what was written.
+    /// The content differs from the written data.
     #[error(
         "data directory {path} is damaged ({what}) and must not be used: move it away and let this machine join \
          again under a new node id"
@@ -48,71 +49,71 @@ pub enum DiskError {
     Damaged {
         /// The directory.
         path: String,
-        /// Which part.
+        /// The damaged part.
         what: String,
     },
-    /// It belongs to another cluster.
+    /// The directory belongs to another cluster.
     #[error(
         "data directory {path} belongs to cluster `{found}`, not to `{expected}`: name another directory"
     )]
     OtherCluster {
         /// The directory.
         path: String,
-        /// Whose it is.
+        /// The cluster recorded in the directory.
         found: String,
-        /// Whose it should be.
+        /// The expected cluster.
         expected: String,
     },
-    /// It belongs to another node.
+    /// The directory belongs to another node.
     #[error("data directory {path} belongs to node {found}, not to node {expected}: name another directory")]
     OtherNode {
         /// The directory.
         path: String,
-        /// Whose it is.
+        /// The node recorded in the directory.
         found: NodeId,
-        /// Whose it should be.
+        /// The expected node.
         expected: NodeId,
     },
-    /// A newer version of the program wrote it.
+    /// A newer version of the program wrote the directory.
     #[error(
         "data directory {path} has format {found}; this program reads up to {newest}: install the newer version"
     )]
     NewerFormat {
         /// The directory.
         path: String,
-        /// Its format.
+        /// The directory's format version.
         found: u64,
-        /// The newest that this program reads.
+        /// The newest format version that this program reads.
         newest: u64,
     },
-    /// There is no data directory, where one is required.
+    /// A required data directory does not exist.
     #[error("there is no data directory at {path}")]
     Missing {
         /// The directory.
         path: String,
     },
-    /// There is no room left.
-    #[error("the disk of {path} is full: make room, then start again; nothing acknowledged is lost")]
+    /// The disk is full.
+    #[error("the disk of {path} is full: make room, then start again; no acknowledged write is lost")]
     Full {
         /// The directory.
         path: String,
     },
-    /// It failed.
+    /// An I/O operation failed.
     #[error("data directory {path} cannot be used: {why}")]
     Io {
         /// The directory.
         path: String,
-        /// What the system said.
+        /// The operating system's error message.
         why: String,
     },
-    /// An earlier write failed; nothing is written after that.
+    /// An earlier write failed, so all later writes are rejected.
     #[error("the disk was closed after an earlier failure")]
     Closed,
 }
 
 impl DiskError {
-    /// Whether starting again can never help: what is there is damaged, or somebody else's. A supervisor must not
-    /// restart into it.
+    /// Whether the error is permanent, because the directory is damaged or does not fit this node. A
+    /// supervisor must not restart the node then.
     pub const fn is_lasting(&self) -> bool {
         matches!(
             self,
@@ -124,22 +125,22 @@ impl DiskError {
     }
 }
 
-/// Everything that a disk holds, as of its opening.
+/// The complete contents of a disk at the time it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// The random number of the directory.
+    /// The random disk ID.
     pub disk: u64,
-    /// How many forced recoveries it knows of, plus one.
+    /// The number of forced recoveries that the disk knows of, plus one.
     pub generation: Generation,
-    /// The newest generation that went on without this node, as far as it has heard.
+    /// The newest known generation that excluded this node.
     pub superseded_by: Option<Generation>,
     /// The encoded vote.
     pub vote: Option<Vec<u8>>,
-    /// The encoded place up to which entries are known to be committed.
+    /// The encoded log position up to which entries are known to be committed.
     pub committed: Option<Vec<u8>>,
-    /// The encoded place up to which entries were removed after a snapshot.
+    /// The encoded log position up to which entries were purged after a snapshot.
     pub purged: Option<Vec<u8>>,
-    /// The encoded data directories of the peers.
+    /// The encoded disk IDs of the peers.
     pub peers: Option<Vec<u8>>,
     /// The encoded entries by index, without gaps.
     pub log: Vec<(u64, Vec<u8>)>,
@@ -163,15 +164,15 @@ pub enum Write {
     PurgeThrough(u64),
     /// Records the vote.
     Vote(Vec<u8>),
-    /// Records how far entries are known to be committed.
+    /// Records the committed log position.
     Committed(Vec<u8>),
-    /// Records how far entries were removed.
+    /// Records the purged log position.
     Purged(Vec<u8>),
     /// Records the generation.
     Generation(Generation),
-    /// Records that a newer generation went on without this node.
+    /// Records that a newer generation has excluded this node.
     SupersededBy(Generation),
-    /// Records the peers' data directories.
+    /// Records the disk IDs of the peers.
     Peers(Vec<u8>),
     /// Replaces the snapshot.
     Snapshot {
@@ -185,13 +186,13 @@ pub enum Write {
 /// When a batch must be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Urgency {
-    /// As soon as possible: somebody waits.
+    /// As soon as possible, because a caller is waiting.
     Now,
-    /// With the next batch that somebody waits for, or after a moment. Losing it in a crash is harmless.
+    /// With the next urgent batch, or after a short delay. Losing the batch in a crash is harmless.
     Eventually,
 }
 
-/// Called once the batch is durable, or will never be. From any thread.
+/// Callback for when a batch is durable or has failed. It may run on any thread.
 pub type Done = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 
 /// A store for one node's log, vote and snapshot.
@@ -199,10 +200,10 @@ pub type Done = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 /// Batches become durable in the order of their submission, each as a whole. After a failure every later batch
 /// fails too, so that no gap can arise.
 pub trait Disk: Send + Sync + 'static {
-    /// What it holds. Called once, before the first [`Self::submit`].
+    /// Returns the contents. Called once, before the first [`Self::submit`].
     fn load(&self) -> Result<Contents, DiskError>;
 
-    /// Hands over a batch and returns at once.
+    /// Queues a batch and returns immediately.
     fn submit(&self, batch: Vec<Write>, urgency: Urgency, done: Done);
 
     /// Waits until everything submitted is durable, and releases the directory.

@@ -1,9 +1,9 @@
-//! The real disk: one redb file per node.
+//! The production disk: one redb file per node.
 //!
-//! * Checked as a whole at every open (redb verifies its page checksums only then), then value by value.
-//! * Written by one thread, which commits everything that is waiting at once (group commit), in two phases:
-//!   after a crash redb then opens the newest commit or nothing, never quietly the one before.
-//! * After the first failure nothing is written any more.
+//! * Every open verifies the whole file (redb checks its page checksums only then), and then each value.
+//! * One thread writes all pending batches together (group commit), in two phases. After a crash, redb opens
+//!   the newest commit or fails; it never silently falls back to the previous one.
+//! * After the first failure, all writes are rejected.
 
 use super::seal::{seal, unseal};
 use super::watermark::Watermark;
@@ -46,7 +46,7 @@ mod key {
 
 /// In `SNAPSHOT`, key 0 is the header and the content follows in pieces of this size.
 const PIECE: usize = 1 << 20;
-/// How long a write that nobody waits for may stay in memory.
+/// Maximum time that a non-urgent write stays in memory.
 const EVENTUALLY: Duration = Duration::from_millis(100);
 /// A node's whole data is a few megabytes; redb's default would reserve a gigabyte.
 const CACHE_BYTES: usize = 16 << 20;
@@ -68,7 +68,7 @@ struct Job {
     done: Done,
 }
 
-/// Read and written by the node's own user alone.
+/// File mode that restricts access to the node's user.
 const PRIVATE: u32 = 0o600;
 
 impl RedbDisk {
@@ -77,15 +77,15 @@ impl RedbDisk {
     /// The name of the file that holds the number of the newest commit.
     pub const WATERMARK_FILE: &'static str = "consensus.commits";
 
-    /// Opens the data directory, making it if it is missing or empty.
+    /// Opens the data directory, and creates it if it is missing or empty.
     pub fn open(directory: &Path, identity: &Identity) -> Result<Self, DiskError> {
         Self::open_by(directory, identity, |path| {
             let mut options = File::options();
             options.read(true).write(true).create(true).truncate(false).mode(PRIVATE);
             let file = options.open(path)?;
-            // One that an earlier program made, too: it may hold what TLS session tickets are made with now.
+            // Also restrict a file created by an earlier version, because it may now hold the TLS session ticket keys.
             if let Err(error) = file.set_permissions(Permissions::from_mode(PRIVATE)) {
-                tracing::warn!(path = %path.display(), %error, "it holds secrets, and cannot be made this user's alone");
+                tracing::warn!(path = %path.display(), %error, "cannot restrict the permissions of a file that holds secrets");
             }
             Ok(redb::backends::FileBackend::new(file))
         })
@@ -99,7 +99,7 @@ impl RedbDisk {
         Self::open(directory, identity)
     }
 
-    /// Makes the directory look like one of another version.
+    /// Overwrites the format version of the directory.
     #[cfg(test)]
     #[allow(clippy::unwrap_used)]
     pub(crate) fn set_format_for_test(directory: &Path, format: u64) {
@@ -110,7 +110,7 @@ impl RedbDisk {
         writing.commit().unwrap();
     }
 
-    /// Opens with another way to reach the file; tests make it fail.
+    /// Opens the directory with a custom storage backend, so that tests can inject failures.
     pub(crate) fn open_by<B: StorageBackend>(
         directory: &Path,
         identity: &Identity,
@@ -154,7 +154,7 @@ impl Disk for RedbDisk {
     fn close(&self) {
         let writer = self.writer.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(Writer { jobs, thread }) = writer {
-            drop(jobs); // the thread ends when it has written everything
+            drop(jobs); // The thread exits after writing all pending batches.
             if thread.join().is_err() {
                 tracing::error!("the disk's thread panicked");
             }
@@ -168,7 +168,7 @@ impl Drop for RedbDisk {
     }
 }
 
-/// The directory, for opening it and for naming it in errors.
+/// Path of the data directory, used to open it and in error messages.
 struct Place(PathBuf);
 
 impl Place {
@@ -180,8 +180,8 @@ impl Place {
         let file = self.0.join(RedbDisk::FILE);
         let watermark_file = self.0.join(RedbDisk::WATERMARK_FILE);
         std::fs::create_dir_all(&self.0).map_err(|error| self.error(&error.into()))?;
-        // The watermark is made last, so a directory without one was never in use: whatever a crash left in it
-        // was never acknowledged. A directory that has one must also have the database.
+        // The watermark is created last, so a directory without one was never in use and holds no
+        // acknowledged data. A directory with a watermark must also have the database.
         let is_new = !watermark_file.exists();
         if is_new && file.exists() && self.was_in_use(&file)? {
             return Err(self.damaged("consensus.commits is missing"));
@@ -204,7 +204,7 @@ impl Place {
         if is_new {
             Self::format(&database, identity).map_err(|error| self.error(&error))?;
             let watermark = Watermark::create(&watermark_file).map_err(|error| self.error(&error.into()))?;
-            // The names of the files are in the directory, and its own name is in its parent.
+            // Sync the directory for the file names, and its parent for the directory's own name.
             let parent = self.0.parent().filter(|parent| !parent.as_os_str().is_empty());
             for directory in [&*self.0, parent.unwrap_or(Path::new("."))] {
                 let synced = File::open(directory).and_then(|directory| directory.sync_all());
@@ -356,7 +356,7 @@ impl Place {
                 content.extend_from_slice(value);
             }
         }
-        // The header carries length and checksum of the content; who decodes it compares them.
+        // The header carries the length and checksum of the content. The decoder verifies them.
         Ok(header.map(|header| (header, content.into())))
     }
 
@@ -371,7 +371,7 @@ impl Place {
             redb::Error::Io(io) if matches!(io.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {
                 DiskError::Full { path }
             }
-            // What a damaged header or a shortened file looks like to redb.
+            // redb reports a damaged header or a truncated file with these error kinds.
             redb::Error::Io(io) if matches!(io.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
                 DiskError::Damaged { path, what: io.to_string() }
             }
@@ -381,8 +381,8 @@ impl Place {
     }
 }
 
-/// Whether a database was ever begun in this file: redb writes the first bytes last, after everything else of an
-/// empty database is on the disk.
+/// Whether a database was ever initialised in this file. redb writes the first bytes last, after the rest of
+/// an empty database is on disk.
 fn begun(file: &Path) -> std::io::Result<bool> {
     let mut first = Vec::new();
     File::open(file)?.take(8).read_to_end(&mut first)?;
@@ -393,7 +393,7 @@ fn as_redb<E: Into<redb::Error>>(error: E) -> redb::Error {
     error.into()
 }
 
-/// What the writing thread works with.
+/// State of the writer thread.
 struct Committer {
     place: Place,
     database: Database,
@@ -432,7 +432,7 @@ impl Committer {
             }
         }
         if self.failure.is_none() {
-            // Closed in peace: from now on even a power failure leaves the exact number.
+            // After a clean shutdown, sync the watermark so that it stays exact even after a power failure.
             if let Err(error) = self.watermark.sync() {
                 tracing::warn!(%error, "the number of the newest commit could not be made durable");
             }
@@ -493,9 +493,9 @@ impl Committer {
         }
         writing.commit()?;
         self.commit = commit;
-        // Only a bound for the next opening: a failure to write it loses nothing that is acknowledged.
+        // The watermark is only a lower bound for the next open, so a failed write loses no acknowledged data.
         if let Err(error) = self.watermark.note(commit) {
-            tracing::warn!(%error, "the number of the newest commit could not be noted");
+            tracing::warn!(%error, "the number of the newest commit could not be recorded");
         }
         Ok(())
     }

@@ -1,6 +1,6 @@
-//! A checksum around every stored value, over the key as well, so that a value in the wrong place is noticed too.
+//! Checksums for stored values. The checksum also covers the key, so that a misplaced value is detected.
 
-/// Puts the checksum before the value.
+/// Prepends the checksum to the value.
 pub(super) fn seal(key: u64, value: &[u8]) -> Vec<u8> {
     let mut sealed = Vec::with_capacity(value.len() + 4);
     sealed.extend_from_slice(&checksum(key, value).to_le_bytes());
@@ -8,7 +8,7 @@ pub(super) fn seal(key: u64, value: &[u8]) -> Vec<u8> {
     sealed
 }
 
-/// The value, if the checksum is right.
+/// Returns the value if its checksum is valid.
 pub(super) fn unseal(key: u64, sealed: &[u8]) -> Option<&[u8]> {
     let (sum, value) = sealed.split_first_chunk()?;
     (u32::from_le_bytes(*sum) == checksum(key, value)).then_some(value)

@@ -1,24 +1,24 @@
-//! The number of the newest commit, in a file of its own.
+//! The number of the newest commit, stored in a separate file.
 //!
-//! The database keeps two commits and one bit that says which is the newer. Should that bit flip, it would open
-//! perfectly well one commit ago, and an acknowledged entry would be gone without a sound. So the number of each
-//! commit is also written here, without waiting for the disk: after a crash of the process it is exact, after a
-//! power failure it may lag, and lagging is harmless because only a database *older* than it is refused.
+//! The database keeps two commits and one bit that marks the newer one. If that bit flipped, the database
+//! would open at the previous commit and silently lose an acknowledged entry. Each commit number is therefore
+//! also written here, without a sync. It is exact after a process crash and may lag after a power failure.
+//! Lagging is harmless, because only a database *older* than the watermark is rejected.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// The two places are in one sector, so that a power failure leaves each either old or new.
+/// Offsets of the two slots. They share one sector, so that a power failure leaves each either old or new.
 const PLACES: [u64; 2] = [0, 64];
 const SIZE: usize = 12;
 
-/// The file.
+/// The watermark file.
 pub(super) struct Watermark(File);
 
 impl Watermark {
-    /// Makes the file, with the number zero. The caller makes it durable together with its directory.
+    /// Creates the file with the number zero. The caller makes it durable together with its directory.
     pub(super) fn create(path: &Path) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create(true).truncate(true).open(path)?;
         let watermark = Self(file);
@@ -28,7 +28,7 @@ impl Watermark {
         Ok(watermark)
     }
 
-    /// Opens the file and reads the number; none if neither place holds one.
+    /// Opens the file and reads the number. Returns `None` as the number if neither slot is valid.
     pub(super) fn open(path: &Path) -> io::Result<(Self, Option<u64>)> {
         let file = File::options().read(true).write(true).open(path)?;
         let watermark = Self(file);
@@ -36,12 +36,12 @@ impl Watermark {
         Ok((watermark, newest))
     }
 
-    /// Notes a commit. Not synchronised, see above.
+    /// Records a commit number without a sync; see the module documentation.
     pub(super) fn note(&self, commit: u64) -> io::Result<()> {
         self.write_at(PLACES[(commit % 2) as usize], commit)
     }
 
-    /// Makes the number durable, when there is time for it.
+    /// Syncs the number to disk. Used when latency does not matter.
     pub(super) fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
     }

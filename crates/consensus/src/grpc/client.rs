@@ -1,4 +1,4 @@
-//! The dialling side.
+//! Client side of the gRPC transport.
 #![allow(clippy::disallowed_methods, reason = "the real transport: real sockets have real time")]
 
 use super::identity::PeerIdentity;
@@ -15,14 +15,14 @@ use tonic::{Code, Request, Status};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterName, Generation};
 
-/// A connection on which nothing came back for so long is made anew: TCP may wait far longer after a partition.
+/// A connection without any response for this long is re-established, because TCP may wait much longer after a partition.
 const STALE_AFTER: Duration = Duration::from_secs(1);
-/// How long a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The first wait after a failed connection; doubled up to the last.
+/// Initial and maximum back-off after a failed connection. It doubles with each failure.
 const BACK_OFF_FIRST: Duration = Duration::from_millis(10);
 const BACK_OFF_LAST: Duration = Duration::from_millis(200);
-/// How soon a silent connection is probed, and how long the answer may take.
+/// Interval and timeout of the keep-alive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 /// Dials peers over gRPC.
@@ -34,18 +34,19 @@ pub struct GrpcTransport {
     connections: Arc<Mutex<BTreeMap<(Destination, Lane), Connection>>>,
 }
 
-/// One lane to one peer.
+/// State of the connection to one peer, for one traffic class.
 #[derive(Default)]
 struct Connection {
     channel: Option<Channel>,
-    /// Since when calls have gone unanswered.
+    /// Start time of the oldest call since the last response.
     unanswered_since: Option<Instant>,
     not_before: Option<Instant>,
     back_off: Duration,
 }
 
 impl GrpcTransport {
-    /// Dials through `dial`. Without `tls` everything is in the clear and nobody proves anything: for tests only.
+    /// Creates a transport that dials through `dial`. Without `tls`, traffic is unencrypted and
+    /// unauthenticated, which is for tests only.
     pub fn new(cluster: ClusterName, dial: DialMap, tls: Option<PeerTls>) -> Self {
         Self { cluster, dial: Arc::new(dial), tls, connections: Arc::default() }
     }
@@ -93,7 +94,7 @@ impl GrpcTransport {
         Ok(endpoint.connect_lazy())
     }
 
-    /// Notes how a call went, for the next one.
+    /// Updates the connection state from the result of a call.
     fn note<R>(
         &self,
         to: &Destination,
@@ -113,8 +114,7 @@ impl GrpcTransport {
 }
 
 impl Connection {
-    /// The channel to use, if there is one to go on with. A caller that gives up in the middle leaves
-    /// `unanswered_since` behind, which is the point of it.
+    /// Returns the existing channel, if it is still usable. A cancelled call deliberately leaves `unanswered_since` set.
     fn take_turn(&mut self) -> Result<Option<Channel>, TransportError> {
         let now = Instant::now();
         if self.not_before.is_some_and(|not_before| now < not_before) {
@@ -148,7 +148,7 @@ impl Transport for GrpcTransport {
     ) -> Result<pb::ExchangeResponse, TransportError> {
         let mut client = self.client(to, lane).await?;
         let mut request = Request::new(message);
-        // The peer need not finish what nobody waits for.
+        // The peer may abandon a request once the caller has timed out.
         request.set_timeout(ttl);
         self.note(to, lane, client.exchange(request).await)
     }
@@ -182,14 +182,14 @@ fn error_of(status: &Status) -> TransportError {
     }
     match status.code() {
         Code::DeadlineExceeded => TransportError::TimedOut,
-        // What tonic makes of its own timer; `Cancelled` otherwise means a connection that broke.
+        // tonic reports its own timeout this way. Otherwise `Cancelled` means a broken connection.
         Code::Cancelled if status.message() == "Timeout expired" => TransportError::TimedOut,
         Code::FailedPrecondition
         | Code::PermissionDenied
         | Code::InvalidArgument
         | Code::ResourceExhausted => TransportError::Refused(status.message().to_owned()),
         _ => {
-            // tonic's own message is only "transport error"; the cause says whether it was the certificate.
+            // tonic's own message is only "transport error". The source chain shows whether the certificate was the cause.
             let mut why = status.message().to_owned();
             let mut cause = std::error::Error::source(status);
             while let Some(error) = cause {

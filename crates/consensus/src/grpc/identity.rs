@@ -1,4 +1,4 @@
-//! Who a certificate speaks for.
+//! Peer identities in certificates.
 
 use rustls_pki_types::CertificateDer;
 use std::collections::VecDeque;
@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use twinsite_model::{ClusterName, NodeId};
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
-/// A node of a cluster, as a certificate names it: `twinsite://CLUSTER/node/ID` among its alternative names.
+/// A node of a cluster, as named in a certificate's subject alternative names: `twinsite://CLUSTER/node/ID`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     /// The cluster.
@@ -17,22 +17,22 @@ pub struct PeerIdentity {
     pub node: NodeId,
 }
 
-/// Why a certificate speaks for nobody.
+/// Reason why a certificate identifies no node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    /// There is none.
+    /// The peer presented no certificate.
     #[error("there is no certificate")]
     Missing,
-    /// It cannot be read.
+    /// The certificate cannot be parsed.
     #[error("the certificate cannot be read")]
     Unreadable,
-    /// It names no node, or more than one.
+    /// The certificate names no node, or more than one.
     #[error("the certificate does not name exactly one node (`twinsite://CLUSTER/node/ID`)")]
     NotOneNode,
 }
 
 impl PeerIdentity {
-    /// The identity in a certificate. Who calls has checked, or lets TLS check, that a trusted authority signed it.
+    /// Extracts the identity from a certificate. The caller or TLS must verify that a trusted authority signed it.
     pub fn from_certificate(certificate: &[u8]) -> Result<Self, IdentityError> {
         let (_, certificate) =
             X509Certificate::from_der(certificate).map_err(|_| IdentityError::Unreadable)?;
@@ -48,22 +48,22 @@ impl PeerIdentity {
         }
     }
 
-    /// The identity of the peer of a TLS connection: what `tonic::Request::peer_certs` gives.
+    /// Extracts the identity of a TLS peer from the result of `tonic::Request::peer_certs`.
     pub fn from_peer_certs(certificates: Option<&[CertificateDer<'_>]>) -> Result<Self, IdentityError> {
         let own = certificates.and_then(<[_]>::first).ok_or(IdentityError::Missing)?;
         Self::from_certificate(own)
     }
 }
 
-/// Whom certificates speak for that were read before: reading one takes longer than answering a heartbeat.
+/// Cache of certificate identities. Parsing a certificate takes longer than handling a heartbeat.
 #[derive(Debug, Default)]
 pub struct KnownCertificates(Mutex<VecDeque<(Vec<u8>, PeerIdentity)>>);
 
-/// More certificates than a cluster has nodes; the oldest are forgotten.
+/// Cache capacity, larger than any cluster. The oldest entry is evicted.
 const KNOWN_MAX: usize = 32;
 
 impl KnownCertificates {
-    /// Nobody yet.
+    /// Creates an empty cache.
     pub fn new() -> Self {
         Self::default()
     }

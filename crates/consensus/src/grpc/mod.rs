@@ -1,9 +1,8 @@
-//! The real transport: gRPC over mutual TLS. Only here, in the whole crate, are there sockets and wall-clock timers.
+//! The production transport: gRPC over mutual TLS. It is the only module of the crate with sockets and wall-clock timers.
 //!
-//! * Heartbeats and votes, log entries, and snapshots travel on connections of their own, so that none waits for
-//!   another.
-//! * The certificate on either side must carry the cluster and the node that it claims to speak for.
-//! * Every message is bounded in size and every call in time.
+//! * Heartbeats and votes, log entries, and snapshots use separate connections, so that they do not block each other.
+//! * The certificate on each side must name the cluster and the node that the sender claims to be.
+//! * Every message has a size limit and every call a timeout.
 
 mod client;
 mod identity;
@@ -15,11 +14,11 @@ pub use identity::{IdentityError, KnownCertificates, PeerIdentity};
 pub use server::{PeerCheck, PeerService, service};
 pub use tls::{PeerTls, TlsError};
 
-/// Where a refusal says of which generation the refusing node is.
+/// Metadata key under which a rejection carries the generation of the rejecting node.
 const GENERATION: &str = "twinsite-generation";
-/// The most bytes of one message: a single entry of the largest size, and room for the rest.
+/// Maximum message size in bytes: one entry of the largest size, plus overhead.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// The most bytes of one piece of a snapshot.
+/// Maximum size of a snapshot chunk, in bytes.
 const PIECE_BYTES_MAX: usize = 256 << 10;
-/// The most bytes of a snapshot. A state of ten thousand upstreams takes a few megabytes.
+/// Maximum snapshot size in bytes. A state with ten thousand upstreams takes a few megabytes.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;

@@ -1,4 +1,4 @@
-//! The listening side: a service for the binary's own server.
+//! Server side of the gRPC transport: a service to add to the binary's server.
 
 use super::identity::KnownCertificates;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX, SNAPSHOT_BYTES_MAX};
@@ -16,24 +16,24 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status, Streaming};
 use twinsite_model::{ClusterName, NodeId};
 
-/// How a peer proves who it is.
+/// Authentication method for peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerCheck {
-    /// By a certificate that names it and this cluster. The server must demand and verify certificates
+    /// A certificate that names the peer and this cluster. The server must require and verify certificates
     /// ([`super::PeerTls::server`]).
     Certificate(ClusterName),
-    /// Not at all: for tests only.
+    /// No authentication. For tests only.
     Nothing,
 }
 
-/// The peers' service of one node.
+/// The gRPC service that one node offers to its peers.
 pub struct PeerService<RT: AsyncRuntime> {
     inbound: Inbound<RT>,
     check: PeerCheck,
     known: KnownCertificates,
 }
 
-/// The service to add to a server. The server should set `tcp_nodelay(true)`, and an HTTP/2 keep-alive.
+/// Builds the service to add to a server. The server should set `tcp_nodelay(true)` and an HTTP/2 keep-alive.
 pub fn service<RT: AsyncRuntime>(
     inbound: Inbound<RT>,
     check: PeerCheck,
@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime> PeerService<RT> {
         let malformed = || status_of(&Refused::Malformed);
         let first = parts.message().await?.and_then(|request| request.part);
         let Some(Part::Opening(opening)) = first else { return Err(malformed()) };
-        // Before anything is received that takes memory.
+        // Authenticate before buffering any content.
         self.authenticate(certificates, opening.header.as_ref()).map_err(|refused| status_of(&refused))?;
         self.inbound.admit(opening.header.as_ref()).map_err(|refused| status_of(&refused))?;
         let length = opening.snapshot.as_ref().map_or(0, |snapshot| snapshot.length);
@@ -88,7 +88,7 @@ impl<RT: AsyncRuntime> PeerService<RT> {
             }
             content.extend_from_slice(&piece.data);
         }
-        // Whether it is whole, the header's length and checksum say; they are compared where it is decoded.
+        // The decoder verifies completeness against the length and checksum in the header.
         Ok(SnapshotTransfer { opening, content: Bytes::from(content) })
     }
 }

@@ -11,13 +11,13 @@ use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use std::sync::Arc;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, ServerTlsConfig};
 
-/// Why key material cannot be used.
+/// Reason why key material is unusable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TlsError {
     /// The authority's certificate cannot be read.
     #[error("the authority's certificate cannot be read: {0}")]
     Authority(String),
-    /// A connection cannot be prepared with it.
+    /// The node's own certificate or key is unusable.
     #[error("the certificate or key cannot be used: {0}")]
     Own(String),
 }
@@ -31,7 +31,7 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
-    /// From PEM: the authority's certificate, this node's certificate (chain) and its key.
+    /// Parses the authority's certificate, this node's certificate chain and its key from PEM.
     pub fn from_pem(authority: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, TlsError> {
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(authority) {
@@ -48,13 +48,15 @@ impl PeerTls {
         })
     }
 
-    /// For the server that offers [`super::service`]: clients must show a certificate of the same authority.
+    /// Returns the TLS configuration for the server of [`super::service`]. Clients must present a certificate
+    /// from the same authority.
     pub fn server(&self) -> ServerTlsConfig {
         ServerTlsConfig::new().identity(self.own.clone()).client_ca_root(self.authority.clone())
     }
 
-    /// For a connection to a peer: its certificate must be of the same authority and name exactly that peer. Its
-    /// address plays no part, because addresses are translated and change.
+    /// Configures TLS for a connection to a peer. The peer's certificate must come from the same authority
+    /// and name exactly that peer. The address is not checked, because addresses are translated and can
+    /// change.
     pub fn secure(&self, endpoint: Endpoint, expected: PeerIdentity) -> Result<Endpoint, TlsError> {
         let verifier = PeerVerifier {
             roots: Arc::clone(&self.roots),

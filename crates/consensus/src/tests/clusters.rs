@@ -1,4 +1,4 @@
-//! What a cluster does: elect, commit, tell, survive.
+//! Cluster behaviour: elections, commits, subscriptions and failures.
 
 use super::harness::{Cluster, DEADLINE, Net, Node, has, options, proposal, timing, try_propose, wait_for};
 use crate::disk::{Disk, MemoryDisk};
@@ -60,7 +60,7 @@ async fn the_death_of_the_leader_loses_nothing_acknowledged() {
     }
 }
 
-/// A node that is not ready to lead leads nothing, however long that takes, not even alone.
+/// A node that is not ready never becomes leader, even as the only voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prepared_node_takes_part_only_when_it_is_told_to() {
     let (net, disk) = (Net::new(), Arc::new(MemoryDisk::new(1)));
@@ -106,7 +106,7 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     cluster.net.cut(old.node().0, &others, true);
     assert_eq!(old.read_index().await, Err(ReadError::NoQuorum));
     cluster.propose_among("new", &others).await;
-    // Long after its successor was elected it still believes; that is why nothing may be keyed on the flag.
+    // The old leader still believes it leads long after its successor's election, so no decision may depend on the flag.
     let refused = old.read_index().await.unwrap_err();
     assert_eq!(refused, ReadError::NoQuorum, "is_leader: {}", old.status().borrow().is_leader);
     let refused = try_propose(&old, "lost").await.unwrap_err();
@@ -123,7 +123,7 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
     let old = cluster.leader().await;
     let others: Vec<u64> = (1..=3).filter(|node| *node != old.node().0).collect();
     cluster.net.cut(old.node().0, &others, true);
-    // The lease is still valid, so the command enters the old leader's log, and goes nowhere.
+    // The lease is still valid, so the command enters the old leader's log but is never replicated.
     let caught = tokio::spawn({
         let old = old.clone();
         async move { try_propose(&old, "caught").await }
@@ -180,7 +180,7 @@ async fn leadership_goes_to_whom_it_is_given() {
     }
 }
 
-// One thread: the first proposal cannot be done before the second is made.
+// On a single thread, the first proposal cannot finish before the second is made.
 #[tokio::test]
 async fn too_many_or_too_large_proposals_are_refused_and_harm_nobody() {
     let cluster = Cluster::start_with(1, |options| options.proposals_max = 1).await;

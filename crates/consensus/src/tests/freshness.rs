@@ -1,10 +1,10 @@
-//! A read is answered by messages that were sent after it was asked, and by nothing else.
+//! Only messages sent after a read was requested can confirm that read.
 
 use super::harness::{Cluster, DEADLINE, Kind, Node};
 use crate::ReadError;
 use std::time::Duration;
 
-/// Heartbeats rare enough that a held answer is not given up meanwhile.
+/// Makes heartbeats rare enough that a held response does not time out.
 fn rare_heartbeats(options: &mut crate::Options) {
     options.timing.heartbeat = Duration::from_secs(1);
     options.timing.election_min = Duration::from_millis(2_500);
@@ -13,16 +13,16 @@ fn rare_heartbeats(options: &mut crate::Options) {
 }
 
 /// openraft stamps a heartbeat when it is sent and compares with `>` (`SendStamp`, `handle_get_linearizer`,
-/// `PendingReadQueue::drain_satisfied` in 0.10.0-alpha.37). So the answer to a heartbeat that was sent before the
-/// read, but arrives after it, must not answer the read.
+/// `PendingReadQueue::drain_satisfied` in 0.10.0-alpha.37). The response to a heartbeat sent before the read
+/// must not confirm the read, even if it arrives later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {
     let cluster = Cluster::start_with(3, rare_heartbeats).await;
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
 
-    // A periodic heartbeat may slip in just before the early read, and then its answers are the held ones, which
-    // rightly answer neither read. Once must suffice; the late read is never answered.
+    // A periodic heartbeat may be sent just before the early read. Its responses are then the held ones, and
+    // correctly confirm neither read. One success is therefore enough; the late read must fail every time.
     for _ in 0..20 {
         if early_is_answered_and_late_is_not(&cluster, &leader).await {
             assert!(leader.read_index().await.is_ok());
@@ -32,9 +32,9 @@ async fn an_answer_to_an_earlier_heartbeat_does_not_answer_a_later_read() {
     panic!("held answers never answered the read that was asked before their heartbeats");
 }
 
-/// Asks one read, holds the answers to its heartbeats, asks another, and lets the answers go.
+/// Starts one read, holds the responses to its heartbeats, starts another read, and releases the responses.
 async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> bool {
-    // Heartbeats go out and are answered, but the answers do not arrive.
+    // Heartbeats are delivered, but their responses are held.
     cluster.net.hold_answers.send_replace(true);
     let before = *cluster.net.held.borrow();
     let early = tokio::spawn({
@@ -44,13 +44,13 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     let mut held = cluster.net.held.subscribe();
     tokio::time::timeout(DEADLINE, held.wait_for(|held| *held >= before + 2)).await.unwrap().unwrap();
 
-    // From here on every *new* heartbeat is lost: only the held answers can still arrive.
+    // Drop every *new* heartbeat, so that only the held responses can arrive.
     cluster.net.block(Kind::Heartbeat, true);
-    // Entries for a lagging follower would rightly confirm the leader, too.
+    // Entries for a lagging follower would also confirm the leader.
     cluster.net.block(Kind::Append, true);
     let mut late = std::pin::pin!(leader.read_index());
     assert!(futures_util::poll!(late.as_mut()).is_pending());
-    // The core takes requests in order: when it has answered this one, it has taken the late read.
+    // The Raft core handles requests in order, so it has received the late read once this call returns.
     leader.raft.with_raft_state(|_| ()).await.unwrap();
     cluster.net.hold_answers.send_replace(false);
 

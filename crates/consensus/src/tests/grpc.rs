@@ -1,4 +1,4 @@
-//! The real transport: certificates, sizes, reconnection, and a whole cluster over it.
+//! Tests of the gRPC transport: certificates, size limits, reconnection, and a whole cluster.
 
 use super::harness::{DEADLINE, Node, cluster_name, has, options, proposal, remembers, wait_for};
 use super::storage::identity;
@@ -18,7 +18,7 @@ use tonic::transport::{Channel, Server};
 use twinsite_model::dial::{DialMap, DialRule};
 use twinsite_model::{ClusterName, NodeId};
 
-/// An authority for tests.
+/// A certificate authority for tests.
 struct Authority {
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
@@ -53,7 +53,7 @@ impl Authority {
     }
 }
 
-/// A node with a server of its own.
+/// A node with its own gRPC server.
 struct Served {
     node: Node,
     address: SocketAddr,
@@ -148,7 +148,7 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
     let now = leader(&nodes).await;
     wait_for(&now, "a purged log", |status| status.purged.is_some()).await;
 
-    // Back on the same disk and address; it has missed so much that it needs the snapshot, in several pieces or one.
+    // Restart on the same disk and address. The node has missed so much that it needs the snapshot.
     let listener = TcpListener::bind(address).await.unwrap();
     let disk = Arc::new(RedbDisk::open(directories[dead as usize - 1].path(), &identity(dead)).unwrap());
     let back = Served::start(small_log(dead), disk, authority.node(dead), listener).await;
@@ -211,7 +211,7 @@ async fn a_peer_must_prove_cluster_and_node() {
     // No certificate, and one of an authority that this cluster does not know.
     unreachable(ask(None, 1, address, message(2, 1)).await);
     unreachable(ask(Some(Authority::new().node(2)), 1, address, message(2, 1)).await);
-    // The dialler is as strict: whoever answers at the address must be the node that was meant.
+    // The client is equally strict: the server at the address must be the intended node.
     unreachable(ask(Some(authority.node(2)), 3, address, message(2, 3)).await);
 
     let in_tls_without_certificate = tonic::transport::Endpoint::from_shared(format!("https://{address}"))
@@ -275,7 +275,7 @@ async fn every_dial_goes_through_the_dial_map() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_connection_is_made_again_with_pauses_and_silence_is_not_waited_for() {
     let authority = Authority::new();
-    // Nobody accepts here, but the kernel does: a peer that hangs.
+    // Simulate a hung peer: the kernel completes the handshake, but the connection is never accepted.
     let silent = listener().await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
     let to = Destination { node: NodeId(1), address: silent.local_addr().unwrap().to_string() };
@@ -329,7 +329,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
         },
         content: content.clone(),
     };
-    // All pieces arrive and the whole is compared; what it decodes to is another matter, see `traps`.
+    // All chunks arrive and the checksum is verified. For decoding, see `traps`.
     let wrong = transport.install_snapshot(&to, snapshot(1), DEADLINE).await;
     assert!(matches!(&wrong, Err(TransportError::Refused(why)) if why.contains("malformed")), "{wrong:?}");
     let undecodable = transport.install_snapshot(&to, snapshot(crc32c::crc32c(&content)), DEADLINE).await;
@@ -339,7 +339,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
     served.end().await;
 }
 
-/// Not a limit, a measurement: `TWINSITE_MEASURE=1 cargo nextest run -p twinsite-consensus measure --no-capture`.
+/// A measurement rather than a limit: `TWINSITE_MEASURE=1 cargo nextest run -p twinsite-consensus measure --no-capture`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn measure_the_latency_of_a_proposal() {
     let rounds = if std::env::var_os("TWINSITE_MEASURE").is_some() { 2_000 } else { 50 };

@@ -1,4 +1,4 @@
-//! Nodes, a network in memory whose links can be cut and held, and waiting with deadlines.
+//! Test harness: nodes, an in-memory network whose links can be cut and held, and waits with deadlines.
 
 use crate::disk::{Disk, MemoryDisk};
 use crate::pb::{self, exchange_request::Body};
@@ -14,13 +14,13 @@ use twinsite_model::{Applied, ClusterName, Command, NodeId, Profile, Proposal, R
 
 pub(crate) type Node = Consensus<TokioRuntime>;
 
-/// Patient enough for a machine that compiles meanwhile.
+/// Returns timings that are slow enough for a machine that is also compiling.
 pub(crate) fn timing() -> Timing {
     let ms = Duration::from_millis;
     Timing { heartbeat: ms(40), election_min: ms(200), election_max: ms(400), ..Timing::of(Profile::Wan) }
 }
 
-/// A bound on everything that must happen; generous, because a failure is a hang.
+/// Timeout for every expected event. It is generous, because a failure shows as a hang.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
 pub(crate) fn cluster_name() -> ClusterName {
@@ -32,7 +32,7 @@ pub(crate) fn options(node: u64) -> Options {
     Options { start_delay, ..Options::new(cluster_name(), NodeId(node), timing()) }
 }
 
-/// What a message is, for tests that let only some pass.
+/// Kind of a message, for tests that block only some kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Kind {
     Heartbeat,
@@ -52,12 +52,12 @@ struct Links {
     answers_take: Duration,
 }
 
-/// The network.
+/// The in-memory network.
 #[derive(Clone)]
 pub(crate) struct Net {
     nodes: Arc<Mutex<BTreeMap<u64, Inbound<TokioRuntime>>>>,
     links: Arc<Mutex<Links>>,
-    /// While true, answers that are ready wait until it is false again.
+    /// While true, responses are held back.
     pub(crate) hold_answers: Arc<watch::Sender<bool>>,
     pub(crate) held: Arc<watch::Sender<usize>>,
 }
@@ -107,7 +107,7 @@ impl Net {
         };
     }
 
-    /// Every answer is so late from now on.
+    /// Delays every later response by this much.
     pub(crate) fn delay_answers(&self, by: Duration) {
         self.links.lock().unwrap().answers_take = by;
     }
@@ -189,7 +189,7 @@ impl Transport for End {
     }
 }
 
-/// Nodes on disks in memory.
+/// A cluster of nodes with in-memory disks.
 pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) nodes: BTreeMap<u64, Node>,
@@ -214,7 +214,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a node on its disk, a new one if it has none.
+    /// Starts a node on its disk, or on a new disk if it has none.
     pub(crate) async fn boot(&mut self, node: u64) -> Node {
         let disk = self.disks.entry(node).or_insert_with(|| MemoryDisk::new(1000 + node)).clone();
         let mut options = options(node);
@@ -227,7 +227,7 @@ impl Cluster {
         started
     }
 
-    /// Ends a node as a crash would, as far as its peers can see.
+    /// Stops a node. To its peers this looks like a crash.
     pub(crate) async fn stop(&mut self, node: u64) {
         self.net.detach(node);
         if let Some(stopped) = self.nodes.remove(&node) {
@@ -235,12 +235,12 @@ impl Cluster {
         }
     }
 
-    /// All nodes but one.
+    /// Returns all nodes except `node`.
     pub(crate) fn others(&self, node: u64) -> Vec<u64> {
         self.nodes.keys().copied().filter(|other| *other != node).collect()
     }
 
-    /// Waits for a leader that can commit, and gives it.
+    /// Waits for a leader that can commit, and returns it.
     pub(crate) async fn leader(&self) -> Node {
         self.leader_among(&self.nodes.keys().copied().collect::<Vec<_>>()).await
     }
@@ -260,7 +260,7 @@ impl Cluster {
         tokio::time::timeout(DEADLINE, looking).await.expect("no leader in time")
     }
 
-    /// Proposes on whoever leads, until it is done.
+    /// Proposes on the current leader, and retries until the command is applied.
     pub(crate) async fn propose(&self, request: &str) -> Applied {
         self.propose_among(request, &self.nodes.keys().copied().collect::<Vec<_>>()).await
     }
@@ -278,7 +278,7 @@ impl Cluster {
         tokio::time::timeout(DEADLINE, trying).await.expect("no commit in time")
     }
 
-    /// Waits until every node remembers the request.
+    /// Waits until every node has applied the request.
     pub(crate) async fn everywhere(&self, request: &str) {
         for node in self.nodes.values() {
             has(node, request).await;
@@ -286,7 +286,7 @@ impl Cluster {
     }
 }
 
-/// A command that changes the state every time, with a request id that the state remembers.
+/// Returns a command that always changes the state, with a request ID that the state records.
 pub(crate) fn proposal(request: &str) -> Proposal {
     Proposal {
         at: WallTime(1_700_000_000_000),
@@ -312,7 +312,7 @@ pub(crate) async fn has(node: &Node, request: &str) {
         .unwrap_or_else(|_| panic!("node {} never got {request}", node.node()));
 }
 
-/// Waits until the status is as wanted.
+/// Waits until the status satisfies `wanted`.
 pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::RaftStatus) -> bool) {
     let mut status = node.status();
     let waiting = status.wait_for(|status| wanted(status));
@@ -320,12 +320,12 @@ pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::Ra
     assert!(came, "node {}: {what} never came; it is {:?}", node.node(), *node.status().borrow());
 }
 
-/// Proposes once, wherever that is.
+/// Proposes once on the given node, leader or not.
 pub(crate) async fn try_propose(node: &Node, request: &str) -> Result<Applied, ProposeError> {
     node.propose(&proposal(request)).await
 }
 
-/// Whether a state remembers a request.
+/// Checks whether a state has recorded a request.
 pub(crate) struct RequestKnown;
 
 impl RequestKnown {

@@ -1,4 +1,4 @@
-//! Joining, voting, leaving, moving.
+//! Membership tests: joining, promotion, removal and address changes.
 
 use super::harness::{Cluster, DEADLINE, Node, cluster_name, has, proposal, wait_for};
 use crate::{MemberRole, MembershipError, Refused, pb};
@@ -24,7 +24,7 @@ where
     tokio::time::timeout(DEADLINE, trying).await.expect("no change in time")
 }
 
-/// Three voters, and a fourth node that learns from them; with whoever leads.
+/// Starts three voters and a learner. Returns the cluster and its leader.
 async fn with_a_learner() -> (Cluster, Node) {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
@@ -74,10 +74,10 @@ async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_
     leader.propose(&proposal("after")).await.unwrap();
     assert_eq!(leader.status().borrow().term, term, "the others went on without it");
 
-    // From then on it is refused.
+    // After the membership change, the node is rejected.
     let other = cluster.others(retired.0)[0];
     while leader.status().borrow().is_leader {
-        // Refused while the other one answers slowly.
+        // The transfer is rejected while the target responds slowly.
         drop(leader.transfer_leadership(NodeId(other)).await);
     }
     let next = cluster.leader_among(&cluster.others(retired.0)).await;
@@ -164,13 +164,13 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     assert_eq!(node.state(), leader.state());
 }
 
-/// openraft takes the two steps of a change in the task that asked for it: when that ends in between, with its node or
-/// its patience, both sets of voters count until somebody takes the second.
+/// openraft runs both steps of a change in the calling task. If that task ends in between, by a crash or a
+/// timeout, the configuration stays joint until the second step is requested.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_change_that_was_left_half_done_can_be_finished() {
     let (cluster, leader) = with_a_learner().await;
 
-    // The first step reaches nobody, and whoever asked is gone before it does.
+    // The first step reaches no peer, and the caller is cancelled before it does.
     let me = leader.node().0;
     let others: Vec<_> = (1..=4).filter(|node| *node != me).collect();
     cluster.net.cut(me, &others, true);
@@ -185,7 +185,7 @@ async fn a_change_that_was_left_half_done_can_be_finished() {
         assert!(leader.status().borrow().is_changing, "nobody takes the second step by himself");
         retry(|| leader.finish_change()).await.unwrap();
     } else {
-        // An election has undone the first step as well.
+        // An election has undone the first step.
         retry(|| leader.promote(NodeId(4))).await.unwrap();
     }
     wait_for(&leader, "four voters", |status| status.voters().count() == 4 && !status.is_changing).await;

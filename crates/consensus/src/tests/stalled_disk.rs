@@ -1,4 +1,4 @@
-//! Trap 12 of openraft 0.10.0-alpha.37 (`OVERVIEW.md`): a snapshot that is not needed counts as stored.
+//! Trap 12 of openraft 0.10.0-alpha.37 (`OVERVIEW.md`): a skipped snapshot counts as stored.
 
 use super::harness::{Net, Node, options, timing, wait_for};
 use crate::disk::{Contents, Disk, DiskError, Done, MemoryDisk, Urgency, Write};
@@ -45,8 +45,8 @@ impl Disk for StallingDisk {
     fn close(&self) {}
 }
 
-/// Trap 12: a snapshot whose entries are in the log already is not installed, and its answer counts as theirs: the leader never sends
-/// them again. So they must be on disk by then.
+/// Trap 12: a snapshot whose entries are already in the log is not installed. Its response acknowledges those
+/// entries, and the leader never sends them again. They must therefore be on disk by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
     let (net, disk, stalled) = (Net::new(), MemoryDisk::new(2), Arc::new(Stalled::default()));

@@ -1,4 +1,4 @@
-//! What the disk promises: everything acknowledged, or a clear refusal.
+//! Tests of the disk's guarantee: it returns all acknowledged data, or fails with a clear error.
 
 use super::harness::{End, Net, Node, cluster_name, options, proposal, wait_for};
 use crate::changes::Published;
@@ -49,7 +49,7 @@ async fn openrafts_own_storage_suite_passes() {
     Suite::test_all(Builder).await.unwrap();
 }
 
-/// A disk with something of everything.
+/// Performs every kind of write on a disk.
 async fn fill(disk: &dyn Disk, entries: u64) {
     for index in 0..entries {
         let bytes = format!("entry {index} ").repeat(10).into_bytes();
@@ -103,7 +103,7 @@ fn a_directory_in_use_of_another_node_or_cluster_is_refused() {
     let other = RedbDisk::open(directory.path(), &cluster).err().unwrap();
     assert!(matches!(&other, DiskError::OtherCluster { found, .. } if found == "test"), "{other}");
     assert!(!other.to_string().contains('\n'));
-    // Refusing damaged nothing.
+    // The rejected opens left the directory intact.
     assert!(open(directory.path()).is_ok());
 }
 
@@ -115,7 +115,7 @@ fn the_database_is_its_users_alone() {
     let mode = || std::fs::metadata(&file).unwrap().permissions().mode() & 0o777;
     open(directory.path()).unwrap().close();
     assert_eq!(mode(), 0o600);
-    // As an earlier program left it.
+    // Simulate the permissions set by an earlier version.
     std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o644)).unwrap();
     open(directory.path()).unwrap().close();
     assert_eq!(mode(), 0o600);
@@ -142,7 +142,7 @@ async fn a_missing_half_is_damage_and_not_a_new_disk() {
     }
 }
 
-/// Without the number of its commits, a database is thrown away only if it was never begun.
+/// Without a watermark, a database is discarded only if it was never initialised.
 #[tokio::test]
 async fn an_unreadable_database_is_kept_and_an_unformatted_one_replaced() {
     let directory = TempDir::new().unwrap();
@@ -179,8 +179,8 @@ async fn an_older_copy_of_the_database_is_refused() {
     assert!(matches!(&refused, DiskError::Damaged { what, .. } if what.contains("newest")), "{refused}");
 }
 
-/// Flips bytes of a data directory, one at a time, as a healthy close and as a crash leave it, and demands that each
-/// is refused or changes nothing. `TWINSITE_FLIPS` sets the count; `all` means every byte.
+/// Flips single bytes in a data directory, both after a clean close and after a crash. Each flip must be
+/// detected or have no effect. `TWINSITE_FLIPS` sets the count; `all` means every byte.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flipped_byte_is_never_silent() {
     let directory = TempDir::new().unwrap();
@@ -223,14 +223,14 @@ fn flips_of(image: &[Vec<u8>; 2], count: &str, random: &mut fastrand::Rng) -> Ve
         return (0..2).flat_map(|file| (0..image[file].len()).map(move |at| (file, at, 0x40))).collect();
     }
     let count: usize = count.parse().expect("TWINSITE_FLIPS is a number or `all`");
-    // The header decides which commit counts, so every bit of its first byte group is tried in any case.
+    // The header selects the current commit, so its first bytes are always tested.
     let header = (0..16).flat_map(|at| [1, 2, 4, 0x40].map(|mask| (0, at, mask)));
     let watermark = [0, 8, 64, 72].map(|at| (1, at, 0x10));
     let sampled = (0..count).map(|_| (0, random.usize(..image[0].len()), 1 << random.u8(..8)));
     header.chain(watermark).chain(sampled.collect::<Vec<_>>()).collect()
 }
 
-/// Whether the flip was refused; panics if it was silent.
+/// Returns whether the flip was detected. Panics on silent corruption.
 fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, kind: &str) -> bool {
     let directory = TempDir::new().unwrap();
     for (index, name) in [RedbDisk::FILE, RedbDisk::WATERMARK_FILE].into_iter().enumerate() {
@@ -243,7 +243,7 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, k
     match contents(directory.path()) {
         Err(_) => true,
         Ok(found) => {
-            // `committed` is written when there is time; the crash may have come before.
+            // `committed` is written lazily, so the crash may have come first.
             let found = Contents { committed: expected.committed.clone(), ..found };
             assert!(found == *expected, "silent damage: {kind}, file {file}, byte {at}, mask {mask:#x}");
             false
@@ -251,7 +251,7 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, k
     }
 }
 
-/// A file that is full after so many more bytes.
+/// A file that reports a full disk after `left` more bytes.
 #[derive(Debug)]
 struct Limited {
     file: redb::backends::FileBackend,
@@ -412,7 +412,7 @@ async fn a_survivor_is_recovered_on_its_directory_and_only_there() {
     node.shutdown().await;
 }
 
-/// A disk that fails while nobody waits for it must not leave a leader that only sends heartbeats.
+/// A leader whose disk fails must stop rather than keep sending heartbeats, even if no caller awaits the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_whose_disk_fails_gives_up() {
     let mut cluster = super::harness::Cluster::start(3).await;

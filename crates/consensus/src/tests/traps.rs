@@ -1,4 +1,4 @@
-//! The traps of openraft 0.10.0-alpha.37 that are known, one test each. `OVERVIEW.md` lists the answers.
+//! One test for each known trap of openraft 0.10.0-alpha.37. `OVERVIEW.md` lists the countermeasures.
 
 use super::harness::{Cluster, DEADLINE, End, Kind, Net, Node, has, options, proposal, timing, wait_for};
 use super::storage::{found, single};
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use twinsite_model::{Generation, NodeId};
 
-/// Trap 1: a restarted voter has forgotten whom it granted its lease, so it keeps silent for one `election_max`.
+/// Trap 1: a restarted voter has forgotten which leader holds its lease, so it stays silent for one `election_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_1_a_restarted_node_neither_votes_nor_stands_before_the_old_lease_is_over() {
     let net = Net::new();
@@ -44,7 +44,7 @@ async fn trap_1_a_restarted_node_neither_votes_nor_stands_before_the_old_lease_i
     assert!(inbound.exchange(ask()).await.is_ok());
 }
 
-/// Trap 2: nothing commits without a quorum, whatever the leader's own disk says.
+/// Trap 2: no entry commits without a quorum, even if it is on the leader's disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_2_nothing_commits_without_a_quorum() {
     let cluster = Cluster::start(5).await;
@@ -59,7 +59,7 @@ async fn trap_2_nothing_commits_without_a_quorum() {
     assert_eq!(cluster.nodes[&kept].state().revision, before);
 }
 
-/// Trap 3: a transfer to a node that is away or behind is not tried at all, and one that fails half-way ends.
+/// Trap 3: a transfer to an unreachable or lagging node is not attempted, and a failed transfer ends in bounded time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
     let cluster = Cluster::start(3).await;
@@ -73,7 +73,7 @@ async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
     cluster.net.cut(to.0, &cluster.others(to.0), false);
     has(&cluster.nodes[&to.0], "ready").await;
 
-    // The target answers, but the request to take over never reaches it.
+    // The target responds to heartbeats, but the transfer request never reaches it.
     cluster.net.block(Kind::Transfer, true);
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
@@ -85,10 +85,11 @@ async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
     assert_eq!(leader.transfer_leadership(NodeId(9)).await.unwrap_err().retryable(), leader_moved(&leader));
 }
 
-/// Trap 3, over a slow network: with a third of a second for a round trip, a transfer left a hole of two seconds.
+/// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster leaderless
+/// for two seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
-    // Above a third of `election_min`, and below a heartbeat's time.
+    // More than a third of `election_min`, and less than the heartbeat interval.
     const LATE: Duration = Duration::from_millis(100);
     const HEARTBEAT: Duration = Duration::from_millis(150);
     let within = timing().election_min / 3;
@@ -102,7 +103,7 @@ async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
     cluster.net.sent();
     let began = Instant::now();
     let mut refused = leader.transfer_leadership(to).await;
-    // A machine that is late itself makes more of LATE than `election_min`: then the target counts as away.
+    // On a busy machine the delay may exceed `election_min`, and the target then counts as unreachable.
     while refused == Err(TransferError::Unreachable(to)) && began.elapsed() < DEADLINE {
         refused = leader.transfer_leadership(to).await;
     }
@@ -110,7 +111,7 @@ async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
     assert!(cluster.net.sent().iter().all(|(_, _, kind)| *kind != Kind::Transfer), "nothing was tried");
     assert!(leader.status().borrow().is_leader);
     cluster.net.delay_answers(Duration::ZERO);
-    // Answers that were under way are still late.
+    // Responses already in flight are still delayed.
     let began = Instant::now();
     while let Err(refused) = leader.transfer_leadership(to).await {
         assert!(refused.retryable() && began.elapsed() < DEADLINE, "{refused}");
@@ -121,7 +122,7 @@ fn leader_moved(node: &Node) -> bool {
     !node.status().borrow().is_leader
 }
 
-/// Trap 4: a peer that takes messages and never answers delays nobody.
+/// Trap 4: a peer that accepts messages and never responds does not delay the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_4_a_peer_that_never_answers_blocks_nobody() {
     #[derive(Clone)]
@@ -174,7 +175,7 @@ async fn trap_4_a_peer_that_never_answers_blocks_nobody() {
     tokio::time::timeout(DEADLINE, committed).await.unwrap();
 }
 
-/// Trap 4, the rest: every proposal is answered, those caught in a shutdown too.
+/// Trap 4, second part: every proposal gets a result, even during a shutdown.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_4_every_proposal_is_answered() {
     let cluster = Cluster::start(3).await;
@@ -194,7 +195,7 @@ async fn trap_4_every_proposal_is_answered() {
     }
 }
 
-/// Trap 5: a voter that lost its disk has lost its promises. Its peers know the disk they met it with.
+/// Trap 5: a voter that lost its disk has lost its votes and acknowledgements. Its peers detect the changed disk ID.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let mut cluster = Cluster::start(3).await;
@@ -208,7 +209,7 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let rest = cluster.others(wiped);
     cluster.propose_among("after", &rest).await;
 
-    // Neither does the cluster speak to it, nor does its vote count.
+    // The cluster rejects its messages, and its vote does not count.
     let inbound = cluster.nodes[&rest[0]].inbound();
     let refused = inbound.exchange(pb::ExchangeRequest {
         header: Some(pb::Header {
@@ -250,7 +251,7 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
     assert!(cluster.leader().await.status().borrow().term > term);
 }
 
-/// Trap 6, the other half: the state machine is in memory, so how far entries were committed must be on disk.
+/// Trap 6, second part: the state machine is in memory, so the committed position must be on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_6_a_restarted_node_shows_no_older_state_than_it_showed() {
     let mut cluster = Cluster::start(3).await;
@@ -265,7 +266,7 @@ async fn trap_6_a_restarted_node_shows_no_older_state_than_it_showed() {
     assert!(super::harness::remembers(&alone, "r9"), "before it heard from anybody");
 }
 
-/// Trap 7: one leader per term, so that a term can stand for a leader.
+/// Trap 7: there is one leader per term, so that a term identifies a leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_7_two_nodes_never_lead_in_one_term() {
     let cluster = Cluster::start(3).await;
@@ -289,7 +290,7 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
     );
 }
 
-/// Trap 8: slow disks must not start elections: heartbeats wait for no disk.
+/// Trap 8: a slow disk must not trigger elections, so heartbeats never wait for the disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_8_a_slow_disk_starts_no_election() {
     struct Slow(MemoryDisk);
@@ -332,8 +333,8 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     assert_eq!(leader.status().borrow().term, term);
 }
 
-/// Traps 9 and 10 need no code of ours: the random part comes on top of the lease, and nothing here hangs on
-/// openraft's callbacks. What is shown: whoever follows the status is never waited for.
+/// Traps 9 and 10 need no workaround: the random timeout is added to the lease, and this crate does not rely
+/// on openraft's callbacks. The test shows that a status watcher never blocks Raft.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn traps_9_and_10_an_idle_watcher_delays_no_change_of_leader() {
     let cluster = Cluster::start(3).await;
@@ -346,7 +347,7 @@ async fn traps_9_and_10_an_idle_watcher_delays_no_change_of_leader() {
     }
 }
 
-/// Trap 11 (and 1): openraft's lease reads are nowhere used.
+/// Traps 11 and 1: openraft's lease reads are not used.
 #[test]
 fn trap_11_lease_reads_are_not_used() {
     let sources = [
@@ -362,7 +363,7 @@ fn trap_11_lease_reads_are_not_used() {
     assert!(include_str!("../consensus.rs").contains("LinearizerOption::new(Some(Duration::ZERO), true)"));
 }
 
-/// A pre-vote that cannot reach anybody is no grant, and a node that returns unseats nobody.
+/// An unanswered pre-vote is not a grant, and a returning node does not depose the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cut_off_node_does_not_raise_its_term() {
     let cluster = Cluster::start(3).await;
@@ -390,7 +391,7 @@ async fn a_cut_off_node_does_not_raise_its_term() {
     assert_eq!((now.node(), now.status().borrow().term), (leader.node(), term));
 }
 
-/// A witness's own timer is the last; the voters' lease is the same everywhere.
+/// A witness has the latest election timer; the voters' lease is the same on all nodes.
 #[test]
 fn the_bias_changes_only_the_lower_end() {
     let config = |bias| Options { bias, ..options(1) }.config().unwrap();
@@ -424,7 +425,7 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     let state = node.state();
     node.shutdown().await;
 
-    // Its place is known to be committed only after the restart; make sure it is.
+    // The entry may not be marked as committed on disk yet, so mark it before the restart.
     let index = disk.load().unwrap().log.last().unwrap().0;
     let entry: Entry =
         wire::to_entry(wire::decode(&disk.load().unwrap().log.last().unwrap().1).unwrap()).unwrap();
@@ -440,7 +441,8 @@ async fn an_undecodable_committed_entry_stops_the_node() {
     assert!(super::harness::RequestKnown::in_state(&state, "fine"));
 }
 
-/// Forced recovery: the survivor goes on alone; the others are of an older generation and are refused, both ways.
+/// Forced recovery: the survivor continues alone. The others are in an older generation, and messages are
+/// rejected in both directions.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_directions() {
     let mut cluster = Cluster::start(3).await;
@@ -461,7 +463,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     assert!(super::harness::remembers(&survivor, "before"));
     assert_eq!(survivor.status().borrow().members.len(), 1);
 
-    // One of the old majority returns while the survivor cannot be reached: nobody can tell it.
+    // A node of the old majority restarts while the survivor is unreachable, so it cannot learn of the recovery.
     cluster.net.cut(2, &[1, 3], true);
     let old = cluster.boot(1).await;
     cluster.net.cut(2, &[1, 3], false);
@@ -480,7 +482,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     assert_eq!(refused, Refused::OtherGeneration { theirs: Generation(1), ours: Generation(2) });
     let refused = old.inbound().exchange(header(&survivor, 1, 2)).await.unwrap_err();
     assert_eq!(refused, Refused::OtherGeneration { theirs: Generation(2), ours: Generation(1) });
-    // It has heard now that its time is over, and does not forget it.
+    // The node now knows that it is superseded, and remembers that after a restart.
     let superseded = StopReason::Superseded { ours: Generation(1), theirs: Generation(2) };
     assert_eq!(old.stopped().await, superseded);
     cluster.stop(1).await;
@@ -489,7 +491,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     assert_eq!(again, StartError::Stopped(superseded.clone()));
     assert!(again.is_lasting());
 
-    // Another asks before it takes part: it never does.
+    // Another old node learns it from the start-up handshake, and never participates.
     let disk: Arc<dyn Disk> = Arc::new(cluster.disks[&3].clone());
     let slow = Options { start_delay: DEADLINE, ..options(3) };
     let old = Node::start(slow, disk, cluster.net.end(3)).await.unwrap();
@@ -500,7 +502,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
         assert_eq!(refused, crate::MembershipError::Retired(NodeId(lost)));
     }
 
-    // A new node with a new id takes the generation over with the first message.
+    // A new node with a new ID adopts the generation of the first message.
     cluster.boot(4).await;
     survivor.add_learner(NodeId(4), "node-4").await.unwrap();
     has(&cluster.nodes[&4], "alone").await;
@@ -509,7 +511,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     wait_for(&again, "the leader", |status| status.leader == Some(NodeId(2))).await;
 }
 
-/// Messages of other clusters, protocols, to other nodes, and from removed nodes are refused.
+/// Messages are rejected if they have another cluster, protocol or recipient, or come from a removed node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn messages_that_are_not_for_this_node_are_refused() {
     let cluster = Cluster::start(3).await;

@@ -1,10 +1,10 @@
-//! Who stands for election, and when.
+//! Tests of the election schedule.
 
 use super::harness::{Cluster, DEADLINE, Kind, wait_for};
 use std::time::Duration;
 use twinsite_model::NodeId;
 
-/// These nodes come one after the other.
+/// Sets this election order on each of the listed nodes.
 fn take_turns(cluster: &Cluster, order: &[u64]) {
     let nodes: Vec<_> = order.iter().copied().map(NodeId).collect();
     for node in order {
@@ -12,8 +12,8 @@ fn take_turns(cluster: &Cluster, order: &[u64]) {
     }
 }
 
-/// The leader of a cluster in which nobody is behind, and the others in their order: a voter grants nothing to a node with a
-/// shorter log than its own.
+/// Lets all nodes catch up, then returns the leader and the other nodes in election order. Catching up
+/// matters, because a voter rejects a candidate with a shorter log.
 async fn led(cluster: &Cluster) -> (u64, Vec<u64>) {
     cluster.propose("before").await;
     cluster.everywhere("before").await;
@@ -23,18 +23,18 @@ async fn led(cluster: &Cluster) -> (u64, Vec<u64>) {
     (leader, others)
 }
 
-/// When a leader dies, the node whose turn is first leads next, long before openraft's own timer would have run out.
+/// When a leader dies, the first node in the order succeeds it, long before openraft's own timer would expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_stand_for_election_in_turn() {
     let mut cluster = Cluster::start(5).await;
     for round in 0..6 {
-        // Nobody is behind: a voter grants nothing to a node with a shorter log than its own.
+        // Let all nodes catch up, because a voter rejects a candidate with a shorter log.
         let request = format!("round {round}");
         cluster.propose(&request).await;
         cluster.everywhere(&request).await;
         let leader = cluster.leader().await.node().0;
         let mut others = cluster.others(leader);
-        // Another order each time, so that no other preference can be mistaken for it.
+        // Use a different order each time, so that no other preference can explain the result.
         others.rotate_left(round % 4);
         take_turns(&cluster, &others);
         cluster.stop(leader).await;
@@ -44,10 +44,10 @@ async fn nodes_stand_for_election_in_turn() {
     }
 }
 
-/// A leader whose first heartbeats are slow is not unseated by the next in the order, whose vote it has.
+/// A leader whose first heartbeats are slow is not deposed by the next node in the order, which voted for it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_has_voted_gives_the_elected_the_time_to_be_heard() {
-    // So long that a machine which is busy for a quarter of a second is not taken for a node that stood too soon.
+    // Long enough that a stall of a quarter of a second is not mistaken for a premature candidacy.
     const HEARTBEAT: Duration = Duration::from_millis(300);
     const ELECTION_MAX: Duration = Duration::from_millis(1_200);
     let cluster = Cluster::start_with(5, |options| {
@@ -63,7 +63,7 @@ async fn whoever_has_voted_gives_the_elected_the_time_to_be_heard() {
     let elected = &cluster.nodes[&others[0]];
     wait_for(elected, "leading", |status| status.is_leader).await;
     let term = elected.status().borrow().term;
-    // Nothing is heard of it for as long as three places in the order lie apart, and it hears of no candidate.
+    // Isolate the new leader for as long as three positions in the order lie apart.
     cluster.net.cut(others[0], &others[1..], true);
     tokio::time::sleep(HEARTBEAT * 3 / 2).await;
     slow(false);
@@ -73,8 +73,8 @@ async fn whoever_has_voted_gives_the_elected_the_time_to_be_heard() {
     assert!(status.is_leader && status.term == term, "elected in term {term}, and now: {status:?}");
 }
 
-/// Who is refused, because others heard the leader later than it did, asks them again long before openraft's own timer
-/// would have run out.
+/// A candidate may be rejected because others received a later heartbeat. It retries long before openraft's
+/// own timer would expire.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_is_refused_stands_again() {
     const ELECTION_MIN: Duration = Duration::from_millis(1_900);
@@ -87,7 +87,7 @@ async fn who_is_refused_stands_again() {
     let (leader, others) = led(&cluster).await;
     cluster.net.sent();
     cluster.net.block(Kind::PreVote, true);
-    // Both ways, for a leader that hears nobody would still be heard.
+    // Cut both directions, because a leader that receives no responses would still send heartbeats.
     cluster.net.cut(leader, &others, true);
     let asked = async || {
         let deadline = tokio::time::Instant::now() + DEADLINE;

@@ -9,7 +9,7 @@ use twinsite_model::{Incarnation, NodeId, Reason};
 const SECOND: Duration = Duration::from_secs(1);
 const CANDIDATES: [NodeId; 4] = [GRA_1, GRA_2, SBG_1, SBG_2];
 
-/// The nodes that got the address since `from`, in their order.
+/// Returns the nodes that got the address since history entry `from`, in order.
 fn owners_since(cluster: &Cluster, from: usize) -> Vec<NodeId> {
     cluster.core.state.history.iter().skip(from).map(|operation| operation.target).collect()
 }

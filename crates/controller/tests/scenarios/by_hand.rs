@@ -1,4 +1,4 @@
-//! What people ask for: planned moves, their refusal, and calling them off.
+//! Operator requests: planned moves, their rejection, and aborts.
 
 use crate::cluster::{Cluster, GRA_1, SBG_1, ip, wanted};
 use std::time::Duration;

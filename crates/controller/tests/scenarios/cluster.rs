@@ -17,11 +17,11 @@ use twinsite_model::{
     WallTime,
 };
 
-/// How far one step of time goes.
+/// Length of one time step.
 const STEP: Duration = Duration::from_millis(5);
-/// Reports and renewals come so often.
+/// Interval between reports and renewals.
 const BEAT: Duration = Duration::from_millis(25);
-/// What the wall clocks show at the beginning, in milliseconds.
+/// Initial wall-clock time, in milliseconds.
 const WALL: u64 = 1_800_000_000_000;
 
 pub(crate) const GRA_1: NodeId = NodeId(1);
@@ -30,7 +30,7 @@ pub(crate) const SBG_1: NodeId = NodeId(3);
 pub(crate) const SBG_2: NodeId = NodeId(4);
 pub(crate) const WITNESS: NodeId = NodeId(5);
 
-/// The example's specification, with quick timings and nothing but what the controller needs.
+/// Returns the example specification with fast timings, reduced to the parts that the controller needs.
 pub(crate) fn spec() -> ClusterSpec {
     let mut spec = from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
     spec.profile = Profile::Lan;
@@ -42,22 +42,22 @@ pub(crate) fn ip() -> FloatingIpName {
     "public".parse().unwrap()
 }
 
-/// A provider that routes the address, as it is and as nodes see it.
+/// A fake provider that routes the address: its real state, and each node's view of it.
 #[derive(Debug, Default)]
 pub(crate) struct Provider {
-    /// Where it routes the address.
+    /// The node to which the address is routed.
     pub(crate) to: Option<NodeId>,
     /// Whether a task is unfinished.
     pub(crate) busy: bool,
-    /// Nodes that do not reach it.
+    /// Nodes that cannot reach the provider.
     pub(crate) unseen_by: BTreeSet<NodeId>,
-    /// Nodes whose keys are good for questions only.
+    /// Nodes with read-only credentials.
     pub(crate) bars: BTreeSet<NodeId>,
-    /// Whether calls reach it and are answered.
+    /// Whether calls reach the provider and get a response.
     pub(crate) serves: bool,
-    /// Whether what it takes on is under way until the test says otherwise.
+    /// Whether an accepted call stays in progress until the test completes it.
     pub(crate) slow: bool,
-    /// Whether it says no.
+    /// Whether the provider rejects calls.
     pub(crate) refuses: bool,
     calls: ProviderCalls,
 }
@@ -66,58 +66,58 @@ pub(crate) struct Cluster {
     pub(crate) core: InMemoryCluster,
     /// Milliseconds that the leader's wall clock is ahead of true time.
     pub(crate) wall_ahead: u64,
-    /// Upstreams that every node finds bad.
+    /// Upstreams that every node reports as unhealthy.
     pub(crate) sick: BTreeSet<String>,
-    /// Whether sick upstreams accept connections.
+    /// Whether unhealthy upstreams accept connections.
     pub(crate) site_reachable: bool,
     /// Number of tunnels on each node.
     pub(crate) tunnels: u32,
-    /// Nodes of which nothing is heard.
+    /// Nodes that send no reports or renewals.
     pub(crate) silent: BTreeSet<NodeId>,
-    /// Nodes that a person empties.
+    /// Nodes that an operator is draining.
     pub(crate) emptied: BTreeSet<NodeId>,
     /// Nodes that have not probed their upstreams yet.
     pub(crate) unprobed: BTreeSet<NodeId>,
     /// Nodes that can send but not receive.
     pub(crate) deaf: BTreeSet<NodeId>,
-    /// Nodes at which no stranger reaches the address.
+    /// Nodes at which external clients cannot reach the address.
     pub(crate) unreachable: BTreeSet<NodeId>,
     /// Port of the owner at which clients keep arriving. Observers of an unreachable owner find port 443 silent.
     pub(crate) client_port: Option<u16>,
-    /// Nodes whose certificate for clients has ended.
+    /// Nodes whose certificate for clients has expired.
     pub(crate) expired: BTreeSet<NodeId>,
-    /// Number of times that the leader wanted to hand leadership over.
+    /// Number of leadership transfers that the leader requested.
     pub(crate) transfers: usize,
     /// Nodes that are given the address and cannot hold it.
     pub(crate) unable: BTreeSet<NodeId>,
-    /// Whether anybody looks at the address from outside.
+    /// Whether nodes probe the address from outside.
     pub(crate) outside: bool,
-    /// A host that is no node and answers for the address, as the owner sees it.
+    /// A host outside the cluster that answers for the address, as detected by the owner.
     pub(crate) stranger: Option<HardwareAddress>,
     /// Whether owners finish draining.
     pub(crate) drains: bool,
-    /// Whether owners that lost the right to renew say that they have let go.
+    /// Whether revoked owners send a release.
     pub(crate) lets_go: bool,
-    /// Whoever routes the address, if it is routed.
+    /// The provider, used if the address is routed.
     pub(crate) provider: Provider,
     /// The servers of the managed Redis.
     pub(crate) redis: Servers,
-    /// What was said.
+    /// The emitted notices.
     pub(crate) notices: Vec<Notice>,
-    /// What was proposed, in order.
+    /// The proposed commands, in order.
     pub(crate) proposed: Vec<Command>,
-    /// When the owner was last granted time.
+    /// Time of the owner's last grant.
     pub(crate) granted_at: Duration,
     pub(crate) now: Duration,
-    /// While set, the controller is shown this state, however much is agreed, and hears of nothing new.
+    /// While set, the controller sees this stale state and gets no results for its effects.
     behind: Option<State>,
-    /// What it wanted meanwhile.
+    /// Effects held back while the controller is behind.
     held: Vec<Effect>,
     answers: BTreeMap<CallId, Result<OperatorAnswer, OperatorRefusal>>,
 }
 
 impl Provider {
-    /// A node goes on its errand, if it is sent on one, and looks.
+    /// Makes the node's assigned provider call, if any, and queries the routing.
     fn observe(&mut self, node: NodeId, entry: &FloatingIpState, view: &mut FloatingIpView) {
         let unable = |why: &str| Some(ProviderView::Unable { why: why.to_owned() });
         if self.unseen_by.contains(&node) {
@@ -137,14 +137,14 @@ impl Provider {
 }
 
 impl Cluster {
-    /// Everybody lives, the witness leads, and the address is held at the preferred site.
+    /// Creates a cluster in which all nodes are alive, the witness leads, and the preferred site holds the address.
     pub(crate) fn new(change: impl FnOnce(&mut ClusterSpec)) -> Self {
         let mut cluster = Self::unplaced(change);
         cluster.run_until("the address is placed", Self::is_settled);
         cluster
     }
 
-    /// The same before anything was decided.
+    /// Like `new`, but before the first placement.
     pub(crate) fn unplaced(change: impl FnOnce(&mut ClusterSpec)) -> Self {
         let (mut spec, now) = (spec(), Duration::from_secs(1_000));
         change(&mut spec);
@@ -181,18 +181,18 @@ impl Cluster {
         cluster
     }
 
-    /// A new leader, which knows what is agreed and nothing else.
+    /// Elects a new leader, which knows only the committed state.
     pub(crate) fn elect(&mut self) {
         let input = self.core.begin_term(WITNESS);
         self.tell(input);
     }
 
-    /// A node begins a new life.
+    /// Records a new incarnation of a node.
     pub(crate) fn lives(&mut self, node: NodeId, incarnation: u64) {
         self.agree(start_command(node, Incarnation(incarnation)));
     }
 
-    /// Something is agreed without the leader's doing.
+    /// Commits a command that the controller did not propose.
     pub(crate) fn agree(&mut self, command: Command) {
         let applied = self.core.commit(&Proposal::by_controller(self.wall(), command));
         assert!(applied.result.is_ok(), "{:?}", applied.result);
@@ -203,7 +203,7 @@ impl Cluster {
         WallTime(WALL + self.wall_ahead).plus(self.now)
     }
 
-    /// The leader is told something, and everything that follows from it at once happens.
+    /// Passes an input to the leader and executes all resulting effects.
     pub(crate) fn tell(&mut self, input: Input) {
         let effects = self.decide(input);
         if self.behind.is_some() {
@@ -241,13 +241,13 @@ impl Cluster {
         }
     }
 
-    /// A new leader that has applied no more than this.
+    /// Elects a new leader that has applied only up to this state.
     pub(crate) fn elect_behind(&mut self, state: State) {
         self.behind = Some(state);
         self.elect();
     }
 
-    /// It applies the rest, and what it wanted is carried out. Says what that was.
+    /// Lets the leader catch up, then executes and returns its held effects.
     pub(crate) fn catch_up(&mut self) -> Vec<Effect> {
         self.behind = None;
         let held = std::mem::take(&mut self.held);
@@ -255,7 +255,7 @@ impl Cluster {
         held
     }
 
-    /// Time passes.
+    /// Advances time.
     pub(crate) fn run(&mut self, how_long: Duration) {
         let end = self.now + how_long;
         while self.now < end {
@@ -267,7 +267,7 @@ impl Cluster {
         }
     }
 
-    /// Time passes until something holds. Says how long it took.
+    /// Advances time until the condition holds. Returns the elapsed time.
     #[track_caller]
     pub(crate) fn run_until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) -> Duration {
         self.run_until_within(what, Duration::from_secs(60), holds)
@@ -288,12 +288,12 @@ impl Cluster {
         self.since(began)
     }
 
-    /// How long ago that was.
+    /// Returns the time since `then`.
     pub(crate) fn since(&self, then: Duration) -> Duration {
         self.now.saturating_sub(then)
     }
 
-    /// Everybody who is heard reports, and the owner asks for more time.
+    /// Sends a report from every live node, and a renewal or release from every live owner.
     fn beat(&mut self) {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
             if !self.silent.contains(&node) {
@@ -313,7 +313,7 @@ impl Cluster {
         }
     }
 
-    /// Whether the owner's life goes on and is heard.
+    /// Whether the owner's incarnation is current and not silent.
     fn acts(&self, owner: &Owner) -> bool {
         let life = self.core.state.nodes.get(&owner.node).map(|life| life.incarnation);
         !self.silent.contains(&owner.node) && life == Some(owner.incarnation)
@@ -367,12 +367,12 @@ impl Cluster {
         report
     }
 
-    /// The owner has let go for good, or its guardian says so.
+    /// Sends a release from the owner or its guardian.
     pub(crate) fn release(&mut self, ip: &FloatingIpName, owner: &Owner, by: ReleasedBy) {
         self.tell(release(ip, owner, by));
     }
 
-    /// A person asks for something.
+    /// Sends an operator request and returns the response.
     pub(crate) fn ask(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
         let call = CallId(self.core.next_number());
         let request =
@@ -389,7 +389,7 @@ impl Cluster {
         self.core.leader.explain(BootTime(self.now), self.wall(), &self.core.state, &ip()).unwrap()
     }
 
-    /// Where the leader tells everybody that the address is routed.
+    /// Returns the routing that the leader reports to the nodes.
     pub(crate) fn route(&self) -> Option<NodeId> {
         self.core.leader.routes(BootTime(self.now), self.wall(), &self.core.state).remove(&ip())
     }
@@ -410,28 +410,28 @@ impl Cluster {
         self.running()?.current()
     }
 
-    /// The address is held, and nothing moves it.
+    /// Whether the address is owned and no move is running.
     pub(crate) fn is_settled(&self) -> bool {
         self.owner().is_some_and(|owner| !owner.revoked) && self.running().is_none()
     }
 
-    /// `W`, by the specification in force.
+    /// Returns the fencing wait `W` of the current specification.
     pub(crate) fn wait(&self) -> Duration {
         self.core.state.spec.as_ref().unwrap().timing().wait()
     }
 
-    /// How many moves this leader and its predecessors wanted to begin.
+    /// Returns the number of moves that this leader and its predecessors proposed.
     pub(crate) fn moves_wanted(&self) -> usize {
         self.proposed.iter().filter(|command| matches!(command, Command::BeginOperation { .. })).count()
     }
 
-    /// Every upstream of a site turns bad.
+    /// Makes every upstream of a site unhealthy.
     pub(crate) fn fall_sick(&mut self, site: &str) {
         self.sick.extend((1..=3).map(|number| format!("{site}-meet-{number}")));
     }
 }
 
-/// A move by hand.
+/// Builds an operator's move request.
 pub(crate) fn wanted(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
     MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec() }
 }

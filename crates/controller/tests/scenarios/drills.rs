@@ -1,4 +1,4 @@
-//! Drills: when the leader lets one begin, how one ends that nobody ends, and that no decision looks at one.
+//! Drills: when the leader allows one, how an abandoned one ends, and that decisions ignore drills.
 
 use crate::cluster::{Cluster, GRA_1, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;
@@ -17,7 +17,7 @@ fn begin(cluster: &Cluster, runner: NodeId, within: Duration) -> OperatorAction 
     }
 }
 
-/// A cluster in which a drill runs on a node of the other site.
+/// Returns a cluster in which a drill runs on a node of the other site.
 fn drilling() -> Cluster {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
@@ -56,7 +56,7 @@ fn a_drill_that_nobody_ends_is_abandoned_when_its_time_is_over() {
     assert!(cluster.core.state.drill.is_some());
     cluster.run(Duration::from_secs(2));
     assert_eq!(last(&cluster), (DrillOutcome::Abandoned, ""));
-    // The time of one that a former leader knew of is over too.
+    // A drill begun under a former leader also times out.
     let mut cluster = drilling();
     cluster.run(Duration::from_secs(5));
     cluster.elect();
@@ -124,7 +124,7 @@ fn a_runner_must_live() {
     assert!(cluster.ask(begin(&cluster, WITNESS, LENGTH)).is_ok());
 }
 
-/// What is proposed from a failure on, drills left out.
+/// Fails the owner. Returns the proposed commands without those of drills, the new owner and the failover time.
 fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Duration) {
     let before = cluster.proposed.len();
     cluster.silent.insert(GRA_1);
@@ -133,7 +133,7 @@ fn after_a_failure(mut cluster: Cluster) -> (Vec<Command>, Option<NodeId>, Durat
     let mut proposed = cluster.proposed.split_off(before);
     proposed.retain(|command| !matches!(command, Command::EndDrill { .. }));
     for command in &mut proposed {
-        // Numbers of entries differ by those that the drill itself took.
+        // Operation IDs differ by the log entries that the drill itself used.
         let (Command::StartStep { operation, .. }
         | Command::FinishStep { operation, .. }
         | Command::CompleteFence { operation, .. }

@@ -1,4 +1,4 @@
-//! Addresses that a provider routes: one call at a time, under the owner's token, however nodes and leaders fare.
+//! Routed addresses: one provider call at a time, under the owner's token, despite node and leader failures.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip, wanted};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use twinsite_model::{
     SafetyRule, Step,
 };
 
-/// The address is at the first node, and routed there.
+/// Returns a cluster whose address is owned by the first node and routed there.
 fn routed() -> Cluster {
     let mut cluster = Cluster::new(|spec| {
         spec.floating_ips[0].provider = ProviderKind::Ovh;
@@ -101,7 +101,7 @@ fn whoever_reaches_the_provider_calls_it_and_one_that_fails_is_not_sent_for_ever
     assert!(asked.len() > 1, "{asked:?}");
 }
 
-/// The nodes of a site that cannot look must announce the right address all the same.
+/// Nodes of a site that cannot query the provider must still announce the right address.
 #[test]
 fn what_one_node_alone_sees_of_the_provider_is_told_to_all() {
     let mut cluster = routed();
@@ -181,7 +181,7 @@ fn has_said(cluster: &Cluster, notice: &Notice) -> bool {
     cluster.notices.contains(notice)
 }
 
-/// Why the address is not where it should be, as `explain` says it.
+/// Returns the reason that `explain` gives for a pending failover.
 fn pending(cluster: &Cluster) -> Option<String> {
     cluster.explain().quiet.into_iter().find_map(|quiet| match quiet {
         QuietReason::FailoverPending { why } => Some(why),
@@ -247,7 +247,7 @@ fn a_planned_move_needs_credentials_that_move_the_address_and_a_failover_does_no
     cluster.run_until("the failover", |cluster| cluster.owner_node().is_some_and(|node| node != GRA_1));
 }
 
-/// Whoever may own a routed address has it itself.
+/// Every candidate for a routed address has it bound locally, so it cannot probe from outside.
 #[test]
 fn where_nobody_can_look_from_outside_the_providers_word_is_the_proof() {
     let mut cluster = Cluster::new(|spec| {

@@ -1,4 +1,4 @@
-//! What `explain` answers.
+//! Tests of the results of `explain`.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;

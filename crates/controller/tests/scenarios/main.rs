@@ -1,4 +1,5 @@
-//! What the controller decides, told as stories: a small cluster, what befalls it, and where the address is afterwards.
+//! Scenario tests of the controller's decisions. Each applies faults to a small cluster and checks where the
+//! address ends up.
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 

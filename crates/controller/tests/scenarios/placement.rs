@@ -1,4 +1,4 @@
-//! Who owns an address, and when that changes by itself.
+//! Tests of the choice of an owner, and of automatic moves.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, ip};
 use std::time::Duration;
@@ -61,7 +61,7 @@ fn an_owner_that_was_seen_to_end_is_replaced_at_once() {
     assert_eq!(operation.kind, OperationKind::Failover);
 }
 
-/// Better where nothing works than nowhere, and what was sick may be well again.
+/// An owner at an unhealthy site is better than none, and the site may have recovered.
 #[test]
 fn an_address_that_left_a_sick_site_goes_back_when_nobody_else_is_left() {
     let mut cluster = Cluster::new(|spec| {
@@ -71,7 +71,7 @@ fn an_address_that_left_a_sick_site_goes_back_when_nobody_else_is_left() {
     cluster.lets_go = false;
     cluster.fall_sick("gra");
     cluster.run_until("the failover", |cluster| cluster.step() == Some(Step::Fence));
-    // The old owner falls silent, and the other site is gone a moment before the fence is complete.
+    // The old owner goes silent, and the other site is lost just before the fence completes.
     cluster.silent.insert(GRA_1);
     cluster.run_until("its silence", |cluster| cluster.since(cluster.granted_at) >= 410 * MS);
     cluster.emptied.extend([SBG_1, SBG_2]);

@@ -1,4 +1,4 @@
-//! The managed Redis: nobody uses two servers, and the one with the data is the next.
+//! The managed Redis: two primaries are never in use together, and the server with the most data takes over.
 
 use crate::cluster::{Cluster, GRA_1, SBG_1, wanted};
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,19 +12,19 @@ use twinsite_model::{
     Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisLife, RedisMode, State, Token,
 };
 
-/// The servers, as their nodes keep and see them.
+/// Fake Redis servers, as their nodes manage and observe them.
 #[derive(Debug, Default)]
 pub(crate) struct Servers {
     known: BTreeMap<NodeId, RedisServerView>,
-    /// Those whose process has ended.
+    /// Servers whose process has exited.
     dead: BTreeSet<NodeId>,
-    /// Bytes that a primary is ahead of its replicas.
+    /// Number of bytes by which a primary is ahead of its replicas.
     ahead: u64,
-    /// Nodes whose endpoint does not say that it has stopped.
+    /// Nodes whose endpoint does not confirm a stop.
     deaf: BTreeSet<NodeId>,
     /// Nodes that know of no endpoint.
     without_endpoint: BTreeSet<NodeId>,
-    /// Nodes that do not know what was agreed last, and leave the server beside them as it is.
+    /// Nodes with a stale state, which leave their server's role unchanged.
     outdated: BTreeSet<NodeId>,
 }
 
@@ -34,7 +34,7 @@ impl Servers {
             && self.known.get(&node).is_some_and(|server| matches!(server.part, RedisPart::Primary { .. }))
     }
 
-    /// A node makes the server beside it what it should be, and says what it sees.
+    /// Reconciles the role of a node's server, and returns the node's observations.
     pub(crate) fn as_seen(&mut self, node: NodeId, state: &State) -> RedisView {
         let redis = &state.redis;
         let stopped = redis.switch.is_some() && !self.deaf.contains(&node);
@@ -74,7 +74,7 @@ impl Servers {
         RedisView { endpoint, server: Some(*server), ..RedisView::default() }
     }
 
-    /// The process ends and another one begins, with so many keys on its disk.
+    /// Restarts a server with this many keys on its disk.
     fn restart(&mut self, node: NodeId, keys: u64) {
         let server = self.known.get_mut(&node).unwrap();
         let life = RedisLife(server.life.0 + 1);
@@ -83,7 +83,7 @@ impl Servers {
     }
 }
 
-/// A server whose process has just begun.
+/// Returns the view of a server that has just started.
 const fn begun(life: RedisLife, keys: u64) -> RedisServerView {
     let part = RedisPart::Replica { linked: false };
     RedisServerView { life, part, offset: 0, keys, age: Duration::ZERO, silence: None }
@@ -106,7 +106,7 @@ fn managed() -> Cluster {
     cluster
 }
 
-/// The primary that may be used, and its token.
+/// Returns the usable primary and its token.
 fn primary(cluster: &Cluster) -> Option<(NodeId, Token)> {
     cluster.core.state.redis.usable().map(|primary| (primary.node, primary.token))
 }
@@ -174,7 +174,7 @@ fn a_server_that_was_started_anew_is_not_the_primary_that_it_was() {
     cluster.redis.restart(GRA_1, 0);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 
-    // Alone, it is better than none.
+    // A restarted server is better than none if it is the only one.
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
     cluster.redis.restart(SBG_1, 0);
@@ -196,7 +196,7 @@ fn the_disk_of_one_that_was_alone_is_newer_than_its_replicas() {
     cluster.run_until("its return", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
 
-    // Better old logins than none.
+    // Stale logins are better than none.
     cluster.redis.dead.extend([GRA_1, SBG_1]);
     cluster.run(Duration::from_secs(1));
     cluster.redis.dead.remove(&SBG_1);
@@ -213,7 +213,7 @@ fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
     cluster.run_until("a pair", |cluster| mode(cluster) == Some(RedisMode::Paired));
 }
 
-/// A node that was away goes on with a server that leads, until it learns that there was another primary since.
+/// A node that was partitioned keeps its server as primary until it learns that there has been another one.
 #[test]
 fn a_former_primary_that_still_leads_was_not_handed_over_to() {
     let mut cluster = managed();
@@ -248,7 +248,7 @@ fn a_person_changes_a_primary_that_is_well_for_a_replica_that_follows_it_only() 
     assert!(refusal.to_string().contains("sbg-1 cannot become primary now: it does not answer"), "{refusal}");
     assert_eq!(primary(&cluster), before, "commands did not have to wait");
 
-    // Automatic changes wait for the end of a pause, and a person need not.
+    // Automatic changes wait for the end of a pause, but an operator's request does not.
     cluster.redis.dead.remove(&SBG_1);
     cluster.run(Duration::from_secs(1));
     let reason = "kernel update".to_owned();

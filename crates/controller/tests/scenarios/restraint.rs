@@ -1,4 +1,4 @@
-//! What keeps the controller from acting by itself: breaker, pause, observing only.
+//! Limits on automatic action: the breaker, a pause, and observe-only mode.
 
 use crate::cluster::{Cluster, GRA_1, ip};
 use std::time::Duration;
@@ -11,7 +11,7 @@ fn failing(rules: &[RuleResult]) -> Vec<SafetyRule> {
     rules.iter().filter(|rule| !rule.holds()).map(|rule| rule.rule).collect()
 }
 
-/// The owner's process ends, says so in the given way, and lives again.
+/// Makes the owner's process exit with a release from `by`, and restarts it.
 fn owner_ends(cluster: &mut Cluster, by: ReleasedBy) {
     let owner = cluster.owner().unwrap();
     cluster.release(&ip(), &owner, by);
@@ -20,7 +20,7 @@ fn owner_ends(cluster: &mut Cluster, by: ReleasedBy) {
     cluster.run(SECOND);
 }
 
-/// The rules that forbid the move that there is reason for.
+/// Returns the reason for the blocked move and the rules that forbid it.
 fn forbidden(cluster: &Cluster) -> Option<(Reason, Vec<SafetyRule>)> {
     match &cluster.explain().quiet[..] {
         [QuietReason::RulesForbid { reason, rules }] => Some((*reason, failing(rules))),
@@ -28,7 +28,7 @@ fn forbidden(cluster: &Cluster) -> Option<(Reason, Vec<SafetyRule>)> {
     }
 }
 
-/// Moves away from a living owner are what the breaker holds back.
+/// The breaker blocks only moves away from a live owner.
 #[test]
 fn the_breaker_holds_a_move_away_from_a_living_owner_back_and_says_so() {
     let mut cluster = Cluster::new(|spec| spec.policy.failovers_max = 2);
@@ -77,7 +77,7 @@ fn a_policy_of_no_automatic_failover_leaves_all_of_them_to_people() {
     assert!(cluster.notices.contains(&Notice::AlarmRaised(alarm)), "{:?}", cluster.notices);
 }
 
-/// People must know; but nothing moves, for the stranger would be there at the next owner too.
+/// Operators must know of a conflict. The address does not move, because the next owner would have the same conflict.
 #[test]
 fn a_stranger_at_the_address_is_an_alarm_and_no_reason_to_move() {
     let mut cluster = Cluster::new(|_| {});
@@ -104,7 +104,7 @@ fn a_rolling_upgrade_does_not_open_the_breaker() {
         cluster.core.state.history.iter().skip(1).all(|operation| operation.reason == Reason::OwnerStopped)
     );
     assert!(cluster.core.state.automatic_failovers.is_empty());
-    // The guardian sees the same process end a moment later; that makes no crash of it.
+    // The guardian reports the same exit a moment later, which must not count as a crash.
     let owner = cluster.owner().unwrap();
     cluster.silent.insert(owner.node);
     cluster.release(&ip(), &owner, ReleasedBy::Holder);
@@ -146,7 +146,7 @@ fn an_address_that_its_owner_lets_go_during_a_pause_is_placed_all_the_same() {
 #[test]
 fn a_pause_ends_even_where_the_states_clock_is_ahead() {
     let mut cluster = Cluster::new(|_| {});
-    cluster.wall_ahead = 10 * 365 * 24 * 3_600_000; // a leader whose clock is wrong by ten years
+    cluster.wall_ahead = 10 * 365 * 24 * 3_600_000; // The leader's clock is ten years ahead.
     cluster.ask(OperatorAction::ResetBreaker).unwrap();
     cluster.wall_ahead = 0;
     cluster.elect();

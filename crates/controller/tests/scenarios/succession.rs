@@ -1,4 +1,4 @@
-//! What a new leader takes over: the journal, and the leases that its predecessors granted.
+//! A new leader takes over the journal and the leases that its predecessors granted.
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, ip, wanted};
 use std::time::Duration;
@@ -47,7 +47,7 @@ fn a_new_leader_resumes_a_fence_and_outwaits_the_old_owner_anew() {
     assert!(took >= wait && took < wait + Duration::from_millis(60), "{took:?}, W = {wait:?}");
 }
 
-/// A young leader waits until everybody has reported. An owner that was seen to end will not, and is not waited for.
+/// A new leader waits for all reports, except that of an owner known to have exited.
 #[test]
 fn a_young_leader_that_has_heard_everybody_replaces_an_ended_owner_at_once() {
     let mut cluster = Cluster::new(|_| {});
@@ -79,7 +79,7 @@ fn a_leader_that_never_saw_the_longer_lease_outwaits_it() {
 fn a_leader_that_had_not_applied_the_longer_lease_outwaits_it() {
     let mut cluster = Cluster::new(|_| {});
     let short = cluster.wait();
-    // The fence runs when the leader changes: the newcomer would only have to wait.
+    // The fence is running when the leader changes, so the new leader would only have to wait.
     cluster.silent.insert(GRA_1);
     cluster.ask(OperatorAction::Move(wanted(MoveKind::Failover, MoveTarget::Node(GRA_2), &[]))).unwrap();
     let behind = cluster.core.state.clone();

@@ -1,11 +1,11 @@
-//! What is kept in order beside the addresses.
+//! Tests of maintenance that does not concern addresses.
 
 use crate::cluster::Cluster;
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{Command, NewVerdict, Verdict};
 
-/// Rooms are placed at the time of the state. If nobody moved it, a new room would look long forgotten.
+/// Rooms are placed at the state's time. If that time did not advance, a new room would look expired.
 #[test]
 fn the_states_clock_follows_the_leaders_while_nothing_happens() {
     let ttl = Duration::from_secs(8);
@@ -15,7 +15,7 @@ fn the_states_clock_follows_the_leaders_while_nothing_happens() {
     assert!(late <= ttl / 4, "{late:?}");
 }
 
-/// A leader gives a command up as of unknown fate, counts anew, and then the command comes to pass.
+/// A command with an unknown outcome is applied after the leader has recounted the votes.
 #[test]
 fn a_verdict_that_comes_to_pass_late_is_put_right() {
     let mut cluster = Cluster::new(|_| {});

@@ -1,4 +1,4 @@
-//! Addresses that are taken out of the specification.
+//! Tests of addresses that are removed from the specification or changed in it.
 
 use crate::cluster::{Cluster, GRA_1, WITNESS};
 use std::time::Duration;
@@ -12,7 +12,7 @@ fn with(cluster: &Cluster, ips: &[FloatingIpSpec]) -> OperatorAction {
     OperatorAction::ApplySpec(spec.into())
 }
 
-/// The address under its name, and under another.
+/// Returns the address under its own name and under another one.
 fn names(cluster: &Cluster) -> (FloatingIpSpec, FloatingIpSpec) {
     let known = cluster.core.state.spec.as_ref().unwrap().floating_ips[0].clone();
     let name: FloatingIpName = "renamed".parse().unwrap();
