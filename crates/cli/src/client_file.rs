@@ -1,4 +1,4 @@
-//! `client.toml`: how commands reach a cluster.
+//! `client.toml`: the connection settings that commands use.
 
 use crate::error::CliError;
 use serde::{Deserialize, Serialize};
@@ -16,29 +16,29 @@ use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
 use twinsite_testbed::lab::{self, LabError, leftovers};
 
-/// Where commands look if they are told nothing.
+/// Default paths of the client file, in search order.
 const PLACES: [&str; 2] = ["client.toml", "/etc/twinsite/client.toml"];
 
-/// How a cluster is reached. Paths are relative to the file's directory.
+/// Connection settings for a cluster. Paths are relative to the file's directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClientFile {
     /// The cluster's name.
     pub cluster: ClusterName,
-    /// The API addresses of its nodes; any of them leads to the leader.
+    /// API addresses of the nodes. Any of them leads to the leader.
     pub endpoints: Vec<SocketAddr>,
-    /// The network namespace from which they are reached, as `ip netns` knows it: that of a lab on this machine.
+    /// Network namespace of a local lab to connect from, named as in `ip netns`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<String>,
     /// The caller's certificate.
     pub tls: TlsConfig,
-    /// Translations, where the network needs them.
+    /// Address translations, for networks that need them.
     #[serde(default)]
     pub dial: DialMap,
 }
 
 impl ClientFile {
-    /// Reads the file that was named, or the first that exists where commands look.
+    /// Reads the named file, or else the first default path that exists.
     pub fn find(named: Option<&Path>) -> Result<Self, CliError> {
         if let Some(path) = named {
             return Self::read(path);
@@ -63,7 +63,7 @@ impl ClientFile {
             path: path.to_owned(),
             problem: twinsite_host::config::one_line(&error, &text),
         })?;
-        // The demo's file is found through a link; what it names lies beside the real one.
+        // The demo's file is a symlink, and its paths are relative to the link's target.
         let real = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
         let base = real.parent().unwrap_or(Path::new("."));
         for path in [&mut file.tls.ca, &mut file.tls.cert, &mut file.tls.key] {
@@ -76,7 +76,7 @@ impl ClientFile {
         Ok(file)
     }
 
-    /// This thread, and all threads that it starts from now on, go to where the nodes are reached.
+    /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
     pub fn enter(&self) -> Result<(), CliError> {
         let Some(namespace) = &self.namespace else { return Ok(()) };
         if leftovers::own_place(std::slice::from_ref(namespace)).is_some() {
@@ -109,13 +109,13 @@ impl ClientFile {
     }
 }
 
-/// Where the running demo's file is found.
+/// Returns the path of the link to the running demo's client file.
 pub fn demo_path() -> PathBuf {
     let user = rustix::process::getuid().as_raw();
     std::env::temp_dir().join(format!("twinsite-demo-{user}.toml"))
 }
 
-/// The folder of temporary files belongs to everybody: only what this user put there counts.
+/// Whether this user owns both the link and its target. Any user can write to the temporary directory.
 fn is_mine(path: &Path) -> bool {
     use std::os::unix::fs::MetadataExt;
     let user = rustix::process::getuid().as_raw();
@@ -123,7 +123,7 @@ fn is_mine(path: &Path) -> bool {
         && fs::metadata(path).is_ok_and(|found| found.uid() == user)
 }
 
-/// Lets commands that are told nothing find this demo. The newest demo wins.
+/// Makes this demo the default cluster for commands. The newest demo wins.
 pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     let link = demo_path();
     let failed = |source| CliError::from(ConfigError::Read { path: link.clone(), source });
@@ -134,16 +134,16 @@ pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     std::os::unix::fs::symlink(file, &link).map_err(failed)
 }
 
-/// Takes the link away again, unless a newer demo has put its own there.
+/// Removes the link, unless a newer demo has replaced it.
 pub fn forget_demo(file: &Path) {
     let link = demo_path();
     if fs::read_link(&link).is_ok_and(|target| target == file) {
-        // A link that points nowhere does no harm: it is not found by those who look.
+        // A dangling link is harmless, because the search skips it.
         fs::remove_file(&link).ok();
     }
 }
 
-/// A client by this file.
+/// Creates an API client from a client file.
 pub fn client(file: &ClientFile) -> Result<Client, CliError> {
     let credentials = live_credentials::of_command(&file.tls)?;
     let status = CertificateStatus::of(&credentials).ok();

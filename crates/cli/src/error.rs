@@ -18,18 +18,18 @@ use twinsite_testbed::lab::LabError;
 use twinsite_testbed::meeting::MeetingError;
 use twinsite_testbed::process::ProcessError;
 
-/// How a command ended, for scripts.
+/// Outcome of a command, which determines its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// Done, or the answer was printed.
     Done,
-    /// Refused, or a limit was broken.
+    /// The command was refused, or a limit was exceeded.
     Refused,
-    /// A file that was to be checked is wrong.
+    /// A checked file is invalid.
     Wrong,
-    /// The answer is one node's own: there is no quorum.
+    /// There is no quorum, so the result is one node's local view.
     NoQuorum,
-    /// Something came too late, but the machine that measured stood still meanwhile.
+    /// A time limit was missed while the measuring machine itself stalled.
     Disturbed,
 }
 
@@ -43,21 +43,21 @@ impl From<Verdict> for Exit {
     }
 }
 
-/// Why a command failed: one line that says what is wrong and what to do.
+/// Error of a command. Each message is one line with the problem and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub enum CliError {
-    /// The arguments make no sense together.
+    /// The arguments are invalid or inconsistent.
     #[error("{0}")]
     Usage(String),
-    /// Standard output is broken.
+    /// Writing to standard output failed.
     #[error("cannot print: {0}")]
     Output(io::Error),
-    /// The system refused something that it should not.
+    /// A system call failed unexpectedly.
     #[error("cannot {what}: {source}")]
     System {
-        /// What was tried.
+        /// The attempted action.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The forced recovery failed.
@@ -66,32 +66,32 @@ pub enum CliError {
     /// A cluster on this machine cannot be run.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// There is no lab.
+    /// A lab cannot be created or entered.
     #[error(transparent)]
     Lab(#[from] LabError),
-    /// A lab cannot be noted or found.
+    /// A lab cannot be registered or found.
     #[error(transparent)]
     Register(#[from] RegisterError),
-    /// The lab could not be made by the process that was started for it.
+    /// The lab's supervisor failed to create the lab.
     #[error("{why}")]
     OfLab {
-        /// What it said.
+        /// The supervisor's error message.
         why: String,
-        /// The exit code that it gave.
+        /// The supervisor's exit code.
         code: u8,
     },
-    /// It was asked for, and not done.
+    /// The request was refused.
     #[error("{0}")]
     Refused(String),
-    /// A file that was asked for cannot be written.
+    /// An output file cannot be written.
     #[error("cannot write {}: {source}", path.display())]
     Write {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A report of a drill cannot be kept, found or read.
+    /// A drill report cannot be saved, found or read.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     /// The files of a new cluster cannot be written.
@@ -106,10 +106,10 @@ pub enum CliError {
     /// The sample meeting instance cannot run.
     #[error(transparent)]
     Meeting(#[from] MeetingError),
-    /// The cluster said no.
+    /// The cluster's API returned an error.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// Nobody answered.
+    /// No node or process responded.
     #[error("{0}")]
     Unreachable(String),
     /// A daemon failed, or its configuration, certificates or data are unusable.
@@ -132,7 +132,7 @@ from_node_error!(ConfigError, DiskError, IdentityError, ProviderError, ProviderS
 
 /// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
 const CODE_DATA: u8 = 78;
-/// What was measured says nothing, for the machine stood still: scripts may try again.
+/// The measurement is invalid because the machine stalled. Scripts may retry.
 pub(crate) const CODE_DISTURBED: u8 = 5;
 
 impl CliError {

@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 /// Parses the arguments of this process, passes them to `dispatch`, and prints its error.
 pub fn run(dispatch: fn(Arguments) -> Result<Exit, CliError>) -> ExitCode {
-    // tonic and the other libraries use the provider of the process. No other one is installed yet.
+    // tonic and the other libraries use the process-wide crypto provider. None is installed yet.
     twinsite_connector::crypto_provider().install_default().ok();
     let result = dispatch(Arguments::parse());
     twinsite_host::telemetry::flush();

@@ -1,4 +1,4 @@
-//! A whole cluster on this machine: what those who start one, `demo`, `drill` and `lab up`, have in common.
+//! A whole cluster on this machine: code shared by `demo`, `drill` and `lab up`.
 
 use crate::client_file::{self, ClientFile};
 use crate::error::CliError;
@@ -16,26 +16,26 @@ use twinsite_testbed::lab::Lab;
 use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
 use twinsite_testbed::process::{self, Cluster, ClusterOptions, Launcher};
 
-/// How long the API of a healthy cluster may take until it answers.
+/// Time allowed for a healthy cluster's API to respond.
 const API_PATIENCE: Duration = Duration::from_secs(10);
 /// Time that a serving cluster may take to agree that all its parts are healthy.
 const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 
-/// How a cluster is reached, in its own folder.
+/// Name of the client file in the cluster's folder.
 pub const CLIENT_FILE: &str = "client.toml";
 
-/// Where session placement goes if nobody says otherwise: into a Redis of the cluster's own, if there is one to start.
+/// Returns the default session store: a dedicated Redis if one can be started, else the embedded store.
 pub fn own_store(launcher: &Launcher) -> Store {
     if launcher.has_redis() { Store::OwnRedis } else { Store::Embedded }
 }
 
-/// What is said to who did not ask for the embedded store.
+/// Notice printed when falling back to the embedded store.
 pub const NO_REDIS: &str = "no redis-server found: session placement goes into the embedded store";
-/// What is said to who cannot do without a Redis.
+/// Error text for a required Redis that is not installed.
 pub const INSTALL_REDIS: &str =
     "there is no redis-server on this machine; install it (Debian: apt-get install redis-server)";
 
-/// Where session placement goes, by what a person asks for and a scenario needs.
+/// Chooses the session store from the options and the scenario's requirements.
 pub fn store(
     redis: Option<&str>,
     embedded: bool,
@@ -64,32 +64,32 @@ pub fn store(
     Ok(store)
 }
 
-/// The timings that a person asks for, else those that the scenario is about, else the fast ones.
+/// Returns the requested timing profile, else the scenario's, else `lan`.
 pub fn profile(wanted: Option<Profile>, scenario: Option<&Scenario>) -> Profile {
     let of_scenario = scenario.and_then(|scenario| scenario.topology.profile);
     wanted.or(of_scenario).unwrap_or(Profile::Lan)
 }
 
-/// Makes a lab for a cluster of this shape, and goes where its clients are: this thread, and all that it starts later. So
-/// a lab is made before there is a runtime with threads of its own.
+/// Creates a lab for a cluster of this shape and moves this thread into its client namespace. Only threads
+/// started later inherit the namespace, so call this before creating a runtime.
 pub fn enter_lab(shape: &Shape) -> Result<Arc<Lab>, CliError> {
-    // Who has which address in a lab does not depend on the block, the timings and the store.
+    // Addresses in a lab do not depend on the loopback block, the timings or the store.
     let layout = Layout::on(Ground::Lab, 0, Profile::Lan, shape, Store::Embedded);
     let lab = Lab::up(&layout)?;
     lab.enter()?;
     Ok(lab)
 }
 
-/// A running cluster that commands find by themselves, and the way to ask it. Dropping it ends everything at once.
+/// A running cluster that commands find automatically, with its API client. Dropping it kills all its processes.
 pub struct LocalCluster {
     /// The processes.
     pub cluster: Cluster,
-    /// Its API.
+    /// The API client.
     pub api: DrillApi,
 }
 
 impl LocalCluster {
-    /// Starts it, and waits until all is healthy.
+    /// Starts the cluster and waits until it is healthy.
     pub async fn start(options: ClusterOptions, progress: &Progress) -> Result<Self, CliError> {
         let namespace = options.lab.as_ref().map(|lab| lab.clients());
         let mut tell = |at: process::Progress| progress.starting(at.stage, at.done, at.of);
@@ -101,14 +101,14 @@ impl LocalCluster {
         Ok(Self { cluster, api })
     }
 
-    /// Ends it in order.
+    /// Stops the cluster gracefully.
     pub async fn stop(self) {
         client_file::forget_demo(&self.cluster.directory().join(CLIENT_FILE));
         self.cluster.stop().await;
     }
 }
 
-/// Writes how the cluster is reached, into its own folder. A cluster in a lab is reached from a network namespace.
+/// Writes the client file into the cluster's folder. A cluster in a lab is reached from a network namespace.
 pub fn write_client_file(
     directory: &Path,
     layout: &Layout,
@@ -155,7 +155,7 @@ pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<WatchItem>, CliError
     watching.map_err(|_| CliError::Unreachable("the cluster's API did not answer".to_owned()))
 }
 
-/// What a cluster consists of, in a sentence.
+/// Describes the cluster's parts in one sentence.
 pub fn in_words(layout: &Layout) -> String {
     let store = match &layout.store {
         Store::OwnRedis => format!("Redis on {}", layout.redis()),
@@ -180,7 +180,7 @@ pub fn in_words(layout: &Layout) -> String {
     format!("{}; {store}", sites.join(", "))
 }
 
-/// Where a planned move would go: to the other site than the one that is preferred.
+/// Returns a target for a switchover: the serving site that is not the preferred one.
 pub fn elsewhere(layout: &Layout) -> &str {
     layout.serving_sites().last().map_or("sbg", |site| site.as_str())
 }
@@ -189,7 +189,7 @@ fn counted(count: usize, one: &str, several: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { several })
 }
 
-/// This program, for those who type its name.
+/// Returns the path of this program, for use in suggested commands.
 pub fn this_program() -> String {
     std::env::current_exe().map_or_else(|_| "this program".to_owned(), |path| path.display().to_string())
 }

@@ -1,10 +1,10 @@
-//! Standard output: results for people or for programs, and nothing else.
+//! Standard output, which carries only results, as text or JSON.
 
 use crate::error::CliError;
 use comfy_table::{Table, presets};
 use std::io::{self, Write};
 
-/// Prints one line. A reader that went away (`| head`) is no error.
+/// Prints one line. A closed pipe (`| head`) is not an error.
 pub fn line(text: &str) -> Result<(), CliError> {
     forgive_closed(writeln!(anstream::stdout(), "{text}"))
 }
@@ -21,7 +21,7 @@ fn forgive_closed(result: io::Result<()>) -> Result<(), CliError> {
     }
 }
 
-/// A table without lines, that a person can read and `awk` can split.
+/// Creates a borderless table that is easy to read and to split with `awk`.
 pub fn table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::NOTHING).set_header(header.iter().copied());

@@ -1,10 +1,10 @@
-//! What is going on, for those who wait.
+//! Progress output for long-running commands.
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::io::IsTerminal;
 use std::time::Duration;
 
-/// What is going on, on one line of a terminal, or a line each time it changes.
+/// Shows progress as one updating line on a terminal, or else as one line per change.
 #[derive(Clone)]
 pub struct Progress {
     bar: ProgressBar,
@@ -12,7 +12,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// On standard error.
+    /// Creates a progress line on standard error.
     pub fn new() -> Self {
         let terminal = std::io::stderr().is_terminal();
         let bar = ProgressBar::with_draw_target(
@@ -28,26 +28,26 @@ impl Progress {
         Self { bar, terminal }
     }
 
-    /// Whether somebody looks at a terminal, where a line can change.
+    /// Whether standard error is a terminal, where the line can be updated in place.
     pub fn is_on_terminal(&self) -> bool {
         self.terminal
     }
 
-    /// So many of those that are waited for are ready.
+    /// Shows how many items of a start-up stage are ready.
     pub fn starting(&self, stage: &str, done: usize, of: usize) {
         if self.terminal || done == of {
             self.say(&format!("waiting for {stage}: {done}/{of}"));
         }
     }
 
-    /// Says on a terminal what may be over, or refused, at once; elsewhere it is not worth a line.
+    /// Shows a short-lived status on a terminal only, because it is not worth a log line.
     pub fn hint(&self, text: &str) {
         if self.terminal {
             self.bar.set_message(text.to_owned());
         }
     }
 
-    /// Says what is going on now.
+    /// Shows the current step.
     pub fn say(&self, text: &str) {
         if self.terminal {
             self.bar.set_message(text.to_owned());
@@ -56,7 +56,7 @@ impl Progress {
         }
     }
 
-    /// Leaves the line to others.
+    /// Clears the progress line.
     pub fn end(&self) {
         self.bar.finish_and_clear();
     }

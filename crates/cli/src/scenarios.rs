@@ -1,19 +1,19 @@
-//! Which scenario is meant: one that comes with the program, by its name, or a file.
+//! Loads a built-in scenario by name, or a scenario file.
 
 use crate::error::{CliError, Exit};
 use crate::output;
 use std::path::Path;
 use twinsite_drill::scenario::{self, NetworkNeeded, Scenario, ScenarioError, StoreNeeded};
 
-/// A scenario, and as it is written.
+/// A scenario with its source text.
 pub(crate) struct Chosen {
-    /// As it is run.
+    /// The parsed scenario.
     pub scenario: Scenario,
-    /// As it is kept beside its report.
+    /// The source text, which is saved with the report.
     pub text: String,
 }
 
-/// A scenario by its name or its file.
+/// Loads a scenario by name or from a file.
 pub(crate) fn load(name: &str) -> Result<Chosen, CliError> {
     let in_one_line = |errors: Vec<ScenarioError>| {
         CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
@@ -37,7 +37,7 @@ pub(crate) fn load(name: &str) -> Result<Chosen, CliError> {
     }
 }
 
-/// Prints those that come with the program, under this heading.
+/// Lists the built-in scenarios under this heading.
 pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
     let all: Vec<_> = scenario::builtins()
         .iter()
@@ -64,7 +64,7 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Whether it is about packets on a network.
+/// Whether the scenario needs a lab's network.
 pub(crate) fn needs_lab(scenario: &Scenario) -> bool {
     scenario.guards.network == NetworkNeeded::Lab
 }

@@ -1,23 +1,23 @@
-//! When a person, or a service manager, wants the process to end.
+//! Termination signals from a user or a service manager.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Told when the process shall end: Ctrl-C, SIGTERM, or the end of its terminal.
+/// Completes on Ctrl-C, SIGTERM or SIGHUP.
 pub async fn interrupted() {
     Interrupts::new().next().await;
 }
 
-/// The same, again and again: what comes while nobody waits is not lost.
+/// A stream of termination signals. A signal that arrives between two waits is not lost.
 pub(crate) struct Interrupts([Option<Signal>; 3]);
 
 impl Interrupts {
-    /// From now on. Needs a tokio runtime.
+    /// Installs the signal handlers. Needs a tokio runtime.
     pub(crate) fn new() -> Self {
         let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
         Self(kinds.map(|kind| signal(kind).ok()))
     }
 
-    /// Waits for the next one.
+    /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         let Self([interrupt, terminate, hangup]) = self;
         tokio::select! {
@@ -28,7 +28,7 @@ impl Interrupts {
     }
 }
 
-/// One that cannot be listened for never comes.
+/// Waits for a signal. Never completes if its handler could not be installed.
 async fn received(signal: &mut Option<Signal>) {
     match signal {
         Some(signal) => drop(signal.recv().await),

@@ -1,4 +1,4 @@
-//! Reasons for which a node, a guardian or a Redis endpoint ends.
+//! Fatal errors of a node, a guardian or a Redis endpoint.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,23 +26,23 @@ pub enum NodeError {
     /// A certificate is unusable.
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    /// The certificate and its key do not work together, or with the authority's.
+    /// The certificate does not match its key or the CA.
     #[error("{0}; check tls.ca, tls.cert and tls.key")]
     Tls(#[from] TlsError),
-    /// The system refused something that it should not.
+    /// A system call failed unexpectedly.
     #[error("cannot {what}: {source}")]
     System {
-        /// What was tried.
+        /// The attempted action.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The data directory cannot be used.
-    #[error("data directory {}: {source}; check that it may be written and that the disk is not full", path.display())]
+    #[error("data directory {}: {source}; check that it is writable and that the disk is not full", path.display())]
     Data {
         /// The directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The disk cannot be used.
@@ -51,47 +51,46 @@ pub enum NodeError {
     /// A floating IP cannot be held on this host.
     #[error("floating IP {0}")]
     FloatingIp(#[from] ProviderError),
-    /// What a forced recovery left cannot be read.
+    /// The note left by a forced recovery is unreadable.
     #[error(
-        "data directory {}: {what}, and what it said of the recovery is lost; the recovery itself stands: remove the file, \
-         start the node, and take the lost nodes out with `twinsite members remove`",
+        "data directory {}: {what}, so the details of the recovery are lost, but the recovery itself is valid; remove the file, start the node, and remove the lost nodes with `twinsite members remove`",
         path.display()
     )]
     DamagedNote {
         /// The directory.
         path: PathBuf,
-        /// What is wrong.
+        /// Description of the damage.
         what: String,
     },
-    /// An address cannot be listened on.
+    /// A listen address cannot be bound.
     #[error("{key} {address}: {}", bind_problem(source))]
     Bind {
         /// The key in the configuration.
         key: &'static str,
         /// The address.
         address: SocketAddr,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// A path cannot be listened on.
+    /// A Unix socket cannot be bound.
     #[error("{key} {}: {}", path.display(), socket_problem(source))]
     Socket {
         /// The key in the configuration.
         key: &'static str,
         /// The path.
         path: PathBuf,
-        /// What the kernel said.
+        /// The operating system's error.
         source: io::Error,
     },
-    /// The guardian went away and did not come back.
+    /// The guardian disconnected and did not return.
     #[error(
-        "the guardian is gone and did not come back: nothing is held without it; start `twinsite guardian`"
+        "the guardian is gone and did not return, and the node cannot hold addresses without it; start `twinsite guardian`"
     )]
     NoGuardian,
-    /// A task of the node ended that it cannot be without.
+    /// A vital task of the node exited.
     #[error(transparent)]
     Task(#[from] twinsite_agents::TaskEnded),
-    /// The consensus ended.
+    /// The consensus stopped.
     #[error(transparent)]
     Stopped(#[from] StopReason),
     /// The consensus cannot start.
@@ -100,7 +99,7 @@ pub enum NodeError {
     /// The proxy cannot start.
     #[error(transparent)]
     Proxy(ProxyError),
-    /// There is no guardian, or it cannot work.
+    /// The guardian is missing or has failed.
     #[error(transparent)]
     Guardian(#[from] GuardianError),
 }

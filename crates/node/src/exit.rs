@@ -4,7 +4,8 @@ use crate::error::NodeError;
 use futures_util::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-/// Told when the process shall end: SIGTERM, SIGINT. Both are caught from here on, not only once somebody waits.
+/// Returns a token that SIGTERM or SIGINT cancels. Both signals are caught from this call on, even before the
+/// token is awaited.
 pub fn ended_by_signal() -> Result<CancellationToken, NodeError> {
     use tokio::signal::unix::{SignalKind, signal};
     let catch = |kind| signal(kind).map_err(|source| NodeError::System { what: "catch signals", source });
@@ -24,7 +25,7 @@ pub fn ended_by_signal() -> Result<CancellationToken, NodeError> {
     Ok(told)
 }
 
-/// For clusters that live and die with a program: ends the process, without any grace, when standard input closes.
+/// Exits immediately when standard input closes. For test clusters that must not outlive their parent process.
 pub fn exit_with_stdin(wanted: bool) {
     if !wanted {
         return;

@@ -1,4 +1,4 @@
-//! `twinsite guardian`: watches one node, and tells the cluster what ended with it.
+//! `twinsite guardian`: watches one node, and reports the addresses that its exit released.
 
 use crate::error::NodeError;
 use crate::exit::{ended_by_signal, exit_with_stdin};
@@ -20,12 +20,12 @@ use twinsite_host::{config, service_manager, telemetry};
 use twinsite_machine::raise_thread_priority;
 use twinsite_model::NodeId;
 
-/// How long one node may take to answer.
+/// Timeout for a ping to one node.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
-/// How often connections are kept warm, so that a release costs no handshake.
+/// Interval of the pings that keep connections open, so that a release needs no handshake.
 const WARM_EVERY: Duration = Duration::from_secs(1);
 
-/// Runs until it is told to end.
+/// Runs the guardian until it receives a termination signal.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let credentials = live_credentials::load(&loaded)?;
@@ -33,7 +33,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
-    // This thread does everything: it must see in time that a node is silent, and that one has ended.
+    // This thread does all the work, and must detect a silent or exited node in time.
     raise_thread_priority();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -53,7 +53,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     })
 }
 
-/// Tells the cluster.
+/// Broadcasts releases to the cluster.
 struct ToCluster {
     me: NodeId,
     peers: Peers,
@@ -72,7 +72,7 @@ impl Releases for ToCluster {
             token: ended.token,
             by: ReleasedBy::Guardian,
         };
-        tracing::warn!(ip = %release.ip, token = %release.token, "the node's process has ended; telling the cluster");
+        tracing::warn!(ip = %release.ip, token = %release.token, "node process has ended; broadcasting release");
         tokio::spawn(tell::<TokioRuntime, _>(self.peers.clone(), release).boxed());
     }
 }

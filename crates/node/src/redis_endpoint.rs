@@ -1,4 +1,4 @@
-//! `twinsite redis-endpoint`: what the meeting servers of this host use as their Redis.
+//! `twinsite redis-endpoint`: the Redis proxy for this host's meeting servers.
 
 mod node_link;
 mod router;
@@ -26,10 +26,10 @@ use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{service_manager, telemetry};
 use twinsite_redis_endpoint::{Endpoint, Listener, Options};
 
-/// How many connections are looked at before what they said goes on: the server works while the next ones are read.
+/// Number of connections read before their commands are forwarded, so that the server works while the next ones are read.
 const CLIENTS_PER_TURN: usize = 8;
 
-/// Runs until it is told to end.
+/// Runs the endpoint until it receives a termination signal.
 pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let Some(RedisEndpointConfig { listen, socket }) = loaded.node.redis.clone() else {
@@ -58,13 +58,13 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
             tokio::task::spawn_local(async move { endpoint.serve(Listener::Unix(in_files)).await });
         }
         service_manager::ready("serving");
-        tracing::info!(%listen, ?socket, "Redis for this host");
+        tracing::info!(%listen, ?socket, "Redis endpoint listening");
         stop.run_until_cancelled(endpoint.serve(Listener::Tcp(listener))).await;
         Ok(())
     })
 }
 
-/// Starts the endpoint and the tasks that route it. The agreed settings have priority over the host's `cluster.toml`.
+/// Starts the endpoint and its routing tasks. The committed settings take priority over the host's `cluster.toml`.
 fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError> {
     let (file, socket) = (loaded.node.cluster_file.clone(), redis_guide::socket(&loaded.node.data));
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
@@ -92,7 +92,7 @@ fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError
     Ok(handle)
 }
 
-/// Listens at a path. Only a socket that an earlier endpoint has left is replaced.
+/// Binds a Unix socket. Replaces only a stale socket left by an earlier endpoint.
 fn listen_in_files(path: &Path) -> Result<UnixListener, NodeError> {
     let failed = |source| NodeError::Socket { key: "redis.socket", path: path.to_owned(), source };
     let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
@@ -100,12 +100,12 @@ fn listen_in_files(path: &Path) -> Result<UnixListener, NodeError> {
         std::fs::remove_file(path).map_err(failed)?;
     }
     let listener = UnixListener::bind(path).map_err(failed)?;
-    // As with a port of this host: everybody. Its folder can say otherwise.
+    // Open to all local users, like a TCP port. The folder's permissions can restrict access.
     std::fs::set_permissions(path, Permissions::from_mode(0o666)).map_err(failed)?;
     Ok(listener)
 }
 
-/// Two endpoints of one node would have to stop both, and the node would hear of one.
+/// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the node tracks only one.
 fn be_alone(data: &Path) -> Result<File, NodeError> {
     let failed = |source| NodeError::Data { path: data.to_owned(), source };
     std::fs::create_dir_all(data).map_err(failed)?;
@@ -119,7 +119,7 @@ fn be_alone(data: &Path) -> Result<File, NodeError> {
     Ok(lock)
 }
 
-/// Connections to the nodes, with the certificate of this host's node. Without it, only that node can grant permits.
+/// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
 fn connect_peers(loaded: &Loaded, stop: &CancellationToken) -> Result<Peers, NodeError> {
     let credentials = live_credentials::load(loaded)?;
     let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());

@@ -1,5 +1,6 @@
-//! What a node and the Redis endpoint of its host tell each other: lines of JSON, over a socket in the node's folder. The endpoint
-//! is a process of its own because meeting servers end when their connection to Redis does, and a node is updated now and then.
+//! Protocol between a node and its host's Redis endpoint: lines of JSON over a socket in the node's data
+//! directory. The endpoint is a separate process, because meeting servers exit when their Redis connection
+//! closes, and nodes restart for updates.
 
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
@@ -9,33 +10,33 @@ use twinsite_agents::Guidance;
 use twinsite_model::{BootTime, Token};
 use twinsite_redis_endpoint::Counts;
 
-/// How often the endpoint says how it stands.
+/// Interval at which the endpoint reports its counters.
 pub(crate) const TOLD_EVERY: Duration = Duration::from_secs(1);
-/// The longest line, in bytes.
+/// Maximum line length in bytes.
 pub(crate) const LINE_BYTES_MAX: u64 = 4_096;
 
-/// Where the node listens, and the endpoint finds it.
+/// Returns the path of the socket on which the node listens for the endpoint.
 pub(crate) fn socket(data: &Path) -> PathBuf {
     data.join("redis.sock")
 }
 
-/// From the node.
+/// A message from the node to the endpoint.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Guide {
-    /// Use nobody, and no primary up to this one ever again.
+    /// Stop using any server, and never again use a primary with a token up to this one.
     Stop { upto: Option<WireToken> },
-    /// Use this server until then, on the machine's clock that counts through suspend.
+    /// Use this server until `until_ns` on the boot clock, which also counts during suspend.
     Use { server: SocketAddr, token: WireToken, until_ns: u64 },
 }
 
-/// From the endpoint. One of an earlier version leaves out what it does not know, and so does the node.
+/// A message from the endpoint to the node. Both sides ignore unknown fields, so that versions can differ.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Said {
-    /// It uses no primary up to this one, and will not.
+    /// Confirms that the endpoint has permanently stopped using primaries up to this token.
     pub upto: Option<WireToken>,
-    /// How it stands; told every second.
+    /// The endpoint's counters, sent every second.
     pub counts: Option<Counts>,
 }
 

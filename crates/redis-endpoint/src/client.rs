@@ -1,5 +1,5 @@
-//! One client: a meeting server, most of all. Its connection is never closed because of Redis: a Node process whose Redis client
-//! has no listener for errors ends when that happens, and all its meetings with it.
+//! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node process
+//! without an error listener on its Redis client would exit, and end all its meetings.
 
 use crate::Lanes;
 use crate::commands::{Way, way};
@@ -17,17 +17,17 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 use tokio_util::io::poll_read_buf;
 
-/// Commands of one client that wait for their answers at once; it is read on when some are there.
+/// Maximum unanswered commands per client. Reading resumes when some are answered.
 const OPEN_MAX: u64 = 10_000;
-/// Bytes of answers that a client has not taken, before no more of its commands are read.
+/// Bytes of unread replies at which the endpoint stops reading a client's commands.
 const UNTAKEN_MAX: usize = 1024 * 1024;
-/// The largest command. A session has a few kilobytes.
+/// Maximum size of a command. A session has a few kilobytes.
 const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
 const READ_BYTES: usize = 16 * 1024;
-/// Commands with so many bytes do not wait for others that came with them.
+/// Batch size at which commands are forwarded without waiting for the rest of the read.
 const TOGETHER_BYTES: usize = 16 * 1024;
 
-/// Serves a client until it leaves.
+/// Serves a client until it disconnects.
 pub(crate) async fn serve((from, to): (FromClient, ToClient), lanes: Rc<Lanes>, id: u64) {
     let mut client = Client {
         from,
@@ -44,7 +44,7 @@ pub(crate) async fn serve((from, to): (FromClient, ToClient), lanes: Rc<Lanes>, 
     client.outbox.close();
 }
 
-/// Commands at the beginning of what was read that can go on together.
+/// Commands at the start of the input buffer that can be forwarded as one batch.
 struct Together {
     came: Instant,
     bytes: usize,
@@ -54,15 +54,15 @@ struct Together {
 struct Client {
     from: FromClient,
     lanes: Rc<Lanes>,
-    /// The way of its database.
+    /// Server connection of the selected database.
     lane: Rc<Lane>,
     outbox: Rc<Outbox>,
     guest: Guest,
     input: BytesMut,
     scanner: Scanner,
-    /// What is read belongs to a command that is too large: it is forgotten, and answered so.
+    /// The input belongs to an oversized command, which is discarded and answered with an error.
     too_large: bool,
-    /// No more commands come.
+    /// No more commands will be read.
     ended: bool,
 }
 
@@ -96,7 +96,7 @@ impl Client {
         self.outbox.open() < OPEN_MAX && self.outbox.waiting() < UNTAKEN_MAX
     }
 
-    /// All commands that are there. Those of one read may be a few more than are allowed at once.
+    /// Processes all buffered commands. One read may slightly exceed the limit of unanswered commands.
     fn take_all(&mut self) {
         let mut together = Together { came: Instant::now(), bytes: 0, commands: 0 };
         while !self.ended {
@@ -113,7 +113,7 @@ impl Client {
         self.hand_on(&mut together);
     }
 
-    /// Takes the next command, if all of it is there.
+    /// Processes the next command, if it is complete.
     fn take_next(&mut self, together: &mut Together) -> Result<bool, Malformed> {
         let rest = &self.input[together.bytes..];
         if !self.too_large && self.scanner.is_new() && rest.first().is_some_and(|first| *first != b'*') {
@@ -151,7 +151,7 @@ impl Client {
         Ok(true)
     }
 
-    /// Commands that came together go on together.
+    /// Forwards the collected batch.
     fn hand_on(&mut self, together: &mut Together) {
         let commands = std::mem::take(&mut together.commands);
         if commands > 0 {
@@ -164,10 +164,10 @@ impl Client {
         self.outbox.answer(self.outbox.number(1), answer, 1, false);
     }
 
-    /// A command on a line of its own, as people and simple checks write them.
+    /// Parses an inline command, as written by users and simple health checks.
     fn next_line(&mut self) -> Result<Option<Bytes>, Malformed> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
-            // Says so if it is too long.
+            // Fails if the line is too long.
             return line(&self.input).map(|_| None);
         };
         let text = self.input.split_to(end + 1);
@@ -175,20 +175,20 @@ impl Client {
             return Err(Malformed("quotes on a line are not understood here; send an array"));
         }
         let words: Vec<_> = text[..].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
-        // A browser that was made to send something here; Redis does the same.
+        // Reject cross-protocol requests from a browser, as Redis does.
         if words
             .first()
             .is_some_and(|word| word.eq_ignore_ascii_case(b"POST") || word.eq_ignore_ascii_case(b"Host:"))
         {
             tracing::warn!(
-                "closed a connection that speaks HTTP: somebody may try to send commands by way of a browser"
+                "connection closed: it sent HTTP, possibly a cross-protocol attack through a browser"
             );
             return Err(Malformed("this is not HTTP"));
         }
         Ok(Some(command(words.into_iter()).into()))
     }
 
-    /// One command.
+    /// Handles one command that is not part of a batch.
     fn take(&mut self, message: Bytes, way: Way, came: Instant) {
         let mut arguments = Arguments::of(&message);
         match way {
@@ -219,7 +219,7 @@ impl Client {
     }
 }
 
-/// The name of a command, as far as it can stand in an answer.
+/// Truncates and sanitises a command name for use in a reply.
 fn shown(name: &[u8]) -> String {
     name.iter().take(32).map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '?' }).collect()
 }

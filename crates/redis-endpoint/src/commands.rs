@@ -1,25 +1,25 @@
-//! What is done with each command: all clients share a connection, and after a cut a command may reach a server twice.
+//! Classifies commands. All clients share one connection, and a command may reach a server twice after a reconnect.
 
 use crate::frame::Arguments;
 
-/// What becomes of a command.
+/// How the endpoint handles a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// It concerns the client's connection, which ends here.
+    /// Concerns the client's own connection, so the endpoint answers it.
     Here(Here),
-    /// It goes to the server, a second time if no answer came: then it does what it did before.
+    /// Idempotent: forwarded, and sent again if no reply arrived.
     Repeatable,
-    /// It goes to the server once: a second time it would do something else.
+    /// Not idempotent: forwarded at most once.
     Once,
-    /// It does not go on, because it would change the connection that all share, or the server.
+    /// Rejected, because it would affect the shared connection or the server.
     Refused(&'static str),
-    /// Nothing is known of it.
+    /// An unknown command.
     Unknown,
-    /// No name was said, and no answer is expected.
+    /// An empty command, which gets no reply.
     Nothing,
 }
 
-/// A command that is answered here.
+/// A command that the endpoint answers itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Here {
     Auth,
@@ -33,10 +33,10 @@ pub(crate) enum Here {
     Select,
 }
 
-/// The longest name of a command.
+/// Maximum length of a command name.
 const NAME_LENGTH_MAX: usize = 20;
 
-/// What becomes of a command with these arguments, its name first.
+/// Classifies a command from its arguments, the first of which is its name.
 #[allow(clippy::match_same_arms, reason = "questions and changes are listed apart")]
 pub(crate) fn way(mut arguments: Arguments<'_>) -> Way {
     let mut upper = [0; NAME_LENGTH_MAX];
@@ -55,7 +55,7 @@ pub(crate) fn way(mut arguments: Arguments<'_>) -> Way {
         | b"ZCOUNT" | b"ZRANGE" | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN"
         | b"LLEN" | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
         | b"OBJECT" | b"LASTSAVE" => Way::Repeatable,
-        // With options it may answer, or do, something else the second time.
+        // Some options change the reply or the effect of a repetition.
         b"SET" => set(arguments),
         b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => Way::Once,
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
@@ -131,7 +131,7 @@ mod tests {
         for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT", "EVAL return{} 0"] {
             assert_eq!(of(line), Way::Once, "{line}");
         }
-        // The value is no option.
+        // The key and the value are not options.
         assert_eq!(of("SET nx get"), Way::Repeatable);
     }
 

@@ -1,33 +1,33 @@
-//! What an endpoint has done, for whoever watches it.
+//! Counters of an endpoint, for monitoring.
 
 use serde::{Deserialize, Serialize};
 use std::cell::Cell;
 
-/// What an endpoint has done since it began, and how it stands.
+/// An endpoint's current gauges, and its counters since start-up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Counts {
-    /// Clients that are connected.
+    /// Connected clients.
     pub clients: u64,
-    /// Commands that wait for their answers now.
+    /// Commands currently waiting for a reply.
     pub waiting: u64,
-    /// Their bytes.
+    /// Bytes of the waiting commands.
     pub waiting_bytes: u64,
-    /// For how many milliseconds there has been no server that answers; 0 if there is one.
+    /// Milliseconds since a server was last available; 0 while one is.
     pub away_ms: u64,
     /// Commands that a server has answered.
     pub answered: u64,
-    /// Commands whose clients were told that there is no answer.
+    /// Commands that got an error because no server replied.
     pub unanswered: u64,
-    /// Commands of which nobody knows whether they were carried out.
+    /// Commands that may or may not have been executed.
     pub unknown: u64,
     /// Commands that were sent again because a connection was lost.
     pub repeated: u64,
-    /// Commands that were answered as they had been before, for there was no server to ask.
+    /// Commands answered from the stale cache because no server was available.
     pub stale: u64,
 }
 
-/// Counts as they grow. Everything here belongs to one thread.
+/// The running counters. They belong to one thread.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) answered: Cell<u64>,

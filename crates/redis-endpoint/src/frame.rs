@@ -1,53 +1,54 @@
-//! Where a message ends in the protocol of Redis, version 2 (<https://redis.io/docs/latest/develop/reference/protocol-spec/>).
+//! Finds message boundaries in version 2 of the Redis protocol
+//! (<https://redis.io/docs/latest/develop/reference/protocol-spec/>).
 //!
-//! Messages go on as they came, so what is taken for one here must be one for the server, too: numbers are written as Redis
-//! writes them and lines end in CR LF, or it is an error.
+//! Messages are forwarded unchanged, so the endpoint and the server must agree on the boundaries. Numbers
+//! must be written as Redis writes them, and lines must end in CR LF.
 
-/// The longest line: a number, a status, an error, or a command written on a line (as Redis has it).
+/// Maximum length of a number, status, error or inline command (as in Redis).
 const LINE_BYTES_MAX: usize = 64 * 1024;
-/// Elements of an array (as Redis has it).
+/// Maximum number of elements in an array (as in Redis).
 const ELEMENTS_MAX: u64 = 1024 * 1024;
-/// The longest single value (as Redis has it by default).
+/// Maximum length of a single value (the Redis default).
 const VALUE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
-/// Not the protocol. Nothing after it can be understood.
+/// A protocol violation. The rest of the stream cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Malformed(pub(crate) &'static str);
 
-/// Finds the end of one message in bytes that arrive piece by piece, looking at each once.
+/// Finds the end of one message in incrementally arriving bytes, reading each byte once.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Scanner {
-    /// Up to here it is understood.
+    /// Offset up to which the message is parsed.
     at: usize,
-    /// Bytes of a value, with its line end, that are still to come.
+    /// Remaining bytes of the current value, including its line end.
     value: u64,
-    /// Elements that are still to come.
+    /// Remaining elements.
     left: u64,
-    /// What may come.
+    /// The sender, which determines the allowed message types.
     of: Sender,
 }
 
-/// Who sends messages.
+/// The side that sends the messages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Sender {
-    /// A client: arrays of values.
+    /// A client, which sends only arrays of values.
     Client,
-    /// A server: anything.
+    /// A server, which may send any type.
     Server,
 }
 
 impl Scanner {
-    /// For the commands of a client.
+    /// Creates a scanner for a client's commands.
     pub(crate) fn of_commands() -> Self {
         Self { at: 0, value: 0, left: 1, of: Sender::Client }
     }
 
-    /// For the answers of a server.
+    /// Creates a scanner for a server's replies.
     pub(crate) fn of_answers() -> Self {
         Self { at: 0, value: 0, left: 1, of: Sender::Server }
     }
 
-    /// Goes on. The length of the message, if all of it is there; then this begins anew.
+    /// Continues scanning. Once the message is complete, returns its length and resets for the next one.
     pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         loop {
             let there = self.value.min((bytes.len() - self.at) as u64);
@@ -56,7 +57,7 @@ impl Scanner {
             if self.value > 0 {
                 return Ok(None);
             }
-            // Unless it is of a message that is forgotten piece by piece, the end of a value is still there.
+            // The end of a value is still in the buffer, unless the message is being discarded piece by piece.
             if there > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
                 return Err(Malformed("a value does not end where it should"));
             }
@@ -80,7 +81,7 @@ impl Scanner {
         }
     }
 
-    /// The length of the line that begins a value.
+    /// Parses the header line of a value and returns that line's length.
     fn value(&mut self, rest: &[u8]) -> Result<Option<usize>, Malformed> {
         let Some((number, length)) = number(rest, VALUE_BYTES_MAX, "invalid bulk length")? else {
             return Ok(None);
@@ -93,7 +94,7 @@ impl Scanner {
         Ok(Some(length))
     }
 
-    /// The length of the line that begins an array.
+    /// Parses the header line of an array and returns that line's length.
     fn array(&mut self, rest: &[u8]) -> Result<Option<usize>, Malformed> {
         let Some((number, length)) = number(rest, ELEMENTS_MAX, "invalid multibulk length")? else {
             return Ok(None);
@@ -102,18 +103,18 @@ impl Scanner {
         Ok(Some(length))
     }
 
-    /// Whether no byte of the next message has been looked at.
+    /// Whether the scanner is at the start of a message.
     pub(crate) fn is_new(&self) -> bool {
         (self.at, self.value, self.left) == (0, 0, 1)
     }
 
-    /// Forgets the bytes that are understood: whoever keeps them may drop so many.
+    /// Returns the number of parsed bytes, which the caller must then drop from its buffer.
     pub(crate) fn forget(&mut self) -> usize {
         std::mem::take(&mut self.at)
     }
 }
 
-/// The next line without its end; none if its end is still to come.
+/// Returns the next line without its CR LF, or `None` if it is incomplete.
 pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     let look = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
     match look.iter().position(|byte| *byte == b'\n') {
@@ -126,12 +127,13 @@ pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
     }
 }
 
-/// The number on a line after its first byte, none for -1, and the length of the line. None if its end is still to come.
+/// Parses the number after a line's first byte (`None` for -1), and returns it with the line's length.
+/// Returns `None` if the line is incomplete.
 fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option<u64>, usize)>, Malformed> {
     const DIGITS_MAX: usize = 10;
     let (mut number, mut end) = (0, 1);
     while let Some(digit @ b'0'..=b'9') = line.get(end) {
-        // As Redis writes it: with no zero before it.
+        // Redis writes no leading zeros.
         if end > DIGITS_MAX || (end == 2 && number == 0) {
             return Err(Malformed(problem));
         }
@@ -148,7 +150,7 @@ fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option
     }
 }
 
-/// The arguments of a command that a [`Scanner`] of commands found whole.
+/// The arguments of a command that a [`Scanner`] has found to be complete.
 #[derive(Debug, Clone)]
 pub(crate) struct Arguments<'a>(&'a [u8]);
 
@@ -170,7 +172,7 @@ impl<'a> Iterator for Arguments<'a> {
     }
 }
 
-/// A command as an array of values.
+/// Encodes a command as an array of values.
 pub(crate) fn command<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut command = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
@@ -185,7 +187,7 @@ pub(crate) fn command<'a>(words: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec
 mod tests {
     use super::*;
 
-    /// Byte by byte, and all at once.
+    /// Scans both byte by byte and in one piece, and checks that the results agree.
     fn ends(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
         ends_of(Scanner::of_answers(), bytes)
     }

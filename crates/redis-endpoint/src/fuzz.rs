@@ -1,5 +1,5 @@
-//! Whatever a client or a server sends: it is taken in pieces as it is taken whole, and a command that goes on is written as
-//! Redis writes it, so that a server reads the same.
+//! Fuzz tests: any input parses the same in pieces as whole. A forwarded command is encoded as Redis encodes
+//! it, so that a server reads the same command.
 
 use crate::commands::way;
 use crate::frame::{Arguments, Malformed, Scanner, command};
@@ -32,7 +32,7 @@ fn answers() -> Vec<Vec<u8>> {
     answers.iter().map(|answer| answer.to_vec()).collect()
 }
 
-/// The ends of all messages, where each look sees `step` bytes more.
+/// Returns the ends of all messages, revealing `step` more bytes for each scan.
 fn ends(mut scanner: Scanner, bytes: &[u8], step: usize) -> (Vec<usize>, Result<(), Malformed>) {
     let (mut ends, mut begin) = (Vec::new(), 0);
     for seen in (0..bytes.len()).step_by(step).chain([bytes.len()]) {

@@ -1,11 +1,12 @@
-//! What a server is told and asked first, on every connection.
+//! The handshake at the start of every server connection.
 
 use crate::frame::{Scanner, command};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use twinsite_sessions::{RedisServer, RedisStream, Why};
 
-/// Proves who this is, chooses the database, and makes sure that the server answers. `primary`: and that it is one.
+/// Authenticates, selects the database and checks that the server responds. With `primary`, it also checks
+/// that the server is a primary.
 pub(crate) async fn greet(
     stream: &mut RedisStream,
     server: &RedisServer,
@@ -52,7 +53,7 @@ fn understand(asked: &[u8], answer: &[u8]) -> Result<(), Why> {
             _ if asked == b"AUTH" => Why::Authentication,
             b"NOAUTH" | b"WRONGPASS" => Why::Authentication,
             b"LOADING" => Why::Loading,
-            // Servers before 2.6.9, and who may not name itself.
+            // Servers before 2.6.9, and users without permission to set a name.
             _ if asked == b"CLIENT" => return Ok(()),
             _ => Why::Refusing,
         });

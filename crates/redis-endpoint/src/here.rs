@@ -1,21 +1,22 @@
-//! Commands that concern the client's own connection. It ends here, so they are answered here.
+//! Commands that concern the client's own connection. That connection terminates at the endpoint, so the
+//! endpoint answers them.
 
 use crate::commands::Here;
 use crate::frame::{Arguments, command};
 
-/// Databases of a server (as Redis has it by default).
+/// Number of databases (the Redis default).
 const DATABASES: u8 = 16;
-/// The version of Redis whose commands are known here.
+/// The Redis version whose commands the endpoint knows.
 const VERSION: &str = "7.0.0";
 
-/// What a client has said of itself.
+/// Per-connection state of a client.
 #[derive(Debug, Default)]
 pub(crate) struct Guest {
     pub(crate) id: u64,
-    /// The database that it chose.
+    /// The selected database.
     pub(crate) database: u8,
     name: Vec<u8>,
-    /// It wants to leave.
+    /// Whether the client has sent `QUIT`.
     pub(crate) leaves: bool,
 }
 
@@ -24,14 +25,14 @@ impl Guest {
         Self { id, ..Self::default() }
     }
 
-    /// The answer to a command.
+    /// Returns the reply to a local command.
     pub(crate) fn answer(&mut self, here: Here, mut arguments: Arguments<'_>) -> Vec<u8> {
         arguments.next();
         let words: Vec<_> = arguments.collect();
         match (here, &words[..]) {
             (Here::Ping, []) => b"+PONG\r\n".to_vec(),
             (Here::Ping | Here::Echo, [text]) => bulk(text),
-            // The endpoint proves itself to the server; whoever reaches it is on this machine, and believed.
+            // The endpoint authenticates to the server itself. Its clients are on this machine, and are trusted.
             (Here::Auth, [_] | [_, _]) => ok(),
             (Here::Select, [index]) => self.select(index),
             (Here::Hello, options) => self.hello(options),
@@ -119,7 +120,7 @@ fn ok() -> Vec<u8> {
 }
 
 fn bulk(text: &[u8]) -> Vec<u8> {
-    // A command of one word, without the line that says so.
+    // Encode a one-element array and strip the array header.
     command([text].into_iter()).split_off(4)
 }
 

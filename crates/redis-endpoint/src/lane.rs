@@ -1,5 +1,5 @@
-//! The way to the server: one connection for each database, which all clients share. That costs the server less than a
-//! connection for each of them, and a client notices nothing when it is cut.
+//! The connection to the server: one per database, shared by all clients. That costs the server less than one
+//! connection per client, and clients do not notice when it is lost.
 
 use crate::Options;
 use crate::counts::{Counts, Tally, add};
@@ -21,20 +21,20 @@ use tokio::time::{sleep, timeout};
 use tokio_util::io::poll_read_buf;
 use twinsite_sessions::{RedisStream, Why};
 
-/// The pause before the next attempt, at first and at most.
+/// Initial and maximum pause between connection attempts.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// How often a connection is looked at that should answer and does not.
+/// Polling interval for timeouts.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Bytes that are read at once.
+/// Size of one read.
 const READ_BYTES: usize = 64 * 1024;
-/// The largest answer. A session has a few kilobytes.
+/// Maximum size of a reply. A session has a few kilobytes.
 const ANSWER_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// How long there must have been no server before what one said earlier is given again: a planned change takes less.
+/// Time without a server before stale replies are served. A planned change of primary takes less.
 const STALE_AFTER: Duration = Duration::from_secs(2);
-/// For how long refusals are passed on once one has lasted for three quarters of the patience.
+/// Period for which the server's refusals are passed to clients, once one has lasted three quarters of the command timeout.
 const FRANK_FOR: Duration = Duration::from_secs(30);
-/// Answers with which a server says that it does nothing now, but may soon, or that another one may.
+/// Error replies that mean: try again later, or on another server.
 const NOT_NOW: [&[u8]; 8] = [
     b"-READONLY",
     b"-LOADING",
@@ -46,14 +46,14 @@ const NOT_NOW: [&[u8]; 8] = [
     b"-NOAUTH",
 ];
 
-/// Why a connection is good for nothing any more.
+/// Why a connection is no longer usable.
 enum Lost {
     Why(Why),
-    /// The server does nothing now.
+    /// The server temporarily refuses commands.
     NotNow(String),
-    /// There is none to use.
+    /// The route names no usable server.
     Nowhere(String),
-    /// The right to use the server as the primary has ended, or another one is it.
+    /// The permit has expired, or another server has become primary.
     Permit,
 }
 
@@ -68,19 +68,19 @@ impl Lost {
     }
 }
 
-/// The way of one database.
+/// The server connection and command queue of one database.
 pub(crate) struct Lane {
     database: u8,
     options: Cell<Options>,
     queue: RefCell<Queue>,
-    /// Told when a command comes and no other waits.
+    /// Notified when a command arrives and no other is waiting.
     begun: Notify,
-    /// Since when there has been no server that answers, and why.
+    /// Start and cause of the current outage.
     away: RefCell<Option<(Instant, String)>>,
-    /// Until when refusals are passed on.
+    /// Time until which refusals are passed to clients.
     frank: Cell<Option<Instant>>,
     tally: Rc<Tally>,
-    /// What servers have answered, if that is to be given again.
+    /// Cached replies, if stale replies are enabled.
     memory: RefCell<Option<Memory>>,
 }
 
@@ -115,7 +115,8 @@ impl Lane {
         self.memory.borrow_mut().take_if(|_| options.serve_stale.is_none());
     }
 
-    /// Starts the memory after a change of the options. It reads single commands, so earlier batches must have left the queue.
+    /// Creates the stale cache after a change of the options. The cache parses single commands, so earlier
+    /// batches must have left the queue.
     fn start_memory(&self) {
         let mut memory = self.memory.borrow_mut();
         if memory.is_none() && self.remembers() && !self.queue.borrow().has_batches() {
@@ -123,7 +124,7 @@ impl Lane {
         }
     }
 
-    /// Adds how it stands.
+    /// Adds this connection's gauges to `counts`.
     pub(crate) fn count(&self, counts: &mut Counts) {
         let queue = self.queue.borrow();
         counts.waiting += queue.len() as u64;
@@ -137,13 +138,13 @@ impl Lane {
         request.answer(&no_answer(why));
     }
 
-    /// Whether it is time to answer from memory.
+    /// Whether the outage has lasted long enough to serve stale replies.
     fn is_forsaken(&self) -> bool {
         let after = STALE_AFTER.min(self.options.get().patience / 2);
         self.away.borrow().as_ref().is_some_and(|(since, _)| since.elapsed() >= after)
     }
 
-    /// Answers from memory what has begun to wait before that was time.
+    /// Serves stale replies to commands that were queued before stale serving began.
     async fn recall(self: Rc<Self>) {
         loop {
             sleep(LOOK_EVERY).await;
@@ -159,12 +160,12 @@ impl Lane {
         }
     }
 
-    /// Whether each command is looked at, so that none may come together with others.
+    /// Whether the stale cache is enabled. It inspects each command, which rules out batching.
     pub(crate) fn remembers(&self) -> bool {
         self.options.get().serve_stale.is_some()
     }
 
-    /// Takes commands in.
+    /// Queues a request, or answers it immediately during a long outage.
     pub(crate) fn submit(&self, request: Request) {
         self.start_memory();
         if let Some(memory) = &mut *self.memory.borrow_mut() {
@@ -179,11 +180,11 @@ impl Lane {
         if let Some((since, why)) = &*self.away.borrow()
             && since.elapsed() >= self.options.get().patience
         {
-            // Whoever asks now need not wait for what others waited for in vain.
+            // Fail fast, because earlier commands have already timed out in this outage.
             return self.no_answer(request, why);
         }
         let mut queue = self.queue.borrow_mut();
-        // What has expired may still be in it, and nobody watches that.
+        // The queue may still hold expired commands, and the expiry task does not watch those.
         let is_first = queue.oldest().is_none();
         match queue.push(request, self.options.get().waiting_bytes_max) {
             Ok(()) if is_first => self.begun.notify_one(),
@@ -195,7 +196,7 @@ impl Lane {
         }
     }
 
-    /// Tells who has waited too long.
+    /// Fails the commands that have timed out.
     async fn expire(self: Rc<Self>) {
         loop {
             let Some(came) = self.queue.borrow().oldest() else {
@@ -204,7 +205,7 @@ impl Lane {
             };
             let left = self.options.get().patience.saturating_sub(came.elapsed());
             if !left.is_zero() {
-                // The patience may change meanwhile.
+                // The timeout may be reconfigured meanwhile.
                 sleep(left.min(LOOK_EVERY)).await;
                 continue;
             }
@@ -218,7 +219,7 @@ impl Lane {
         }
     }
 
-    /// Connects, again and again, and talks.
+    /// Connects and serves the connection, and reconnects whenever it is lost.
     async fn run(self: Rc<Self>, mut route: watch::Receiver<Route>) {
         let mut pause = PAUSE_MIN;
         loop {
@@ -226,7 +227,7 @@ impl Lane {
             if !to.permits(&to, self.options.get().clock) {
                 self.lost(&Lost::Nowhere(to.why_not()));
                 if route.changed().await.is_err() {
-                    return; // nobody guides any more: the process ends
+                    return; // the route's sender is gone, so the process is exiting
                 }
                 pause = PAUSE_MIN;
                 continue;
@@ -235,7 +236,7 @@ impl Lane {
                 Ok(stream) => {
                     if let Some((since, _)) = self.away.take() {
                         let after = since.elapsed();
-                        tracing::info!(database = self.database, %to, ?after, "Redis answers");
+                        tracing::info!(database = self.database, %to, ?after, "Redis connected");
                     }
                     let (begun, lost) = (Instant::now(), self.hold(stream, &to, &mut route).await);
                     if begun.elapsed() > PAUSE_MAX {
@@ -269,7 +270,7 @@ impl Lane {
         }
     }
 
-    /// Talks until the connection is good for nothing any more.
+    /// Exchanges commands and replies until the connection becomes unusable.
     async fn hold(&self, stream: RedisStream, to: &Route, route: &mut watch::Receiver<Route>) -> Lost {
         let heard = Cell::new(Instant::now());
         let mut talk = Talk {
@@ -291,7 +292,7 @@ impl Lane {
         }
     }
 
-    /// Ends when the server has owed an answer for too long.
+    /// Completes when the server has owed a reply for too long.
     async fn falls_silent(&self, heard: &Cell<Instant>) {
         loop {
             sleep(LOOK_EVERY).await;
@@ -308,7 +309,7 @@ impl Lane {
         {
             let mut away = self.away.borrow_mut();
             if away.as_ref().is_none_or(|(_, why)| *why != text) {
-                tracing::warn!(database = self.database, why = %text, "Redis cannot be used; commands wait");
+                tracing::warn!(database = self.database, why = %text, "Redis unavailable; commands wait");
             }
             let since = away.as_ref().map_or_else(Instant::now, |(since, _)| *since);
             *away = Some((since, text));
@@ -324,7 +325,7 @@ impl Lane {
         }
     }
 
-    /// Whether this says that the server does nothing now, and is not to be passed on.
+    /// Fails if the reply is a temporary refusal that should be retried instead of passed to the client.
     fn refused(&self, answer: &[u8]) -> Result<(), Lost> {
         if answer[0] != b'-' || !NOT_NOW.iter().any(|word| answer.starts_with(word)) {
             return Ok(());
@@ -343,12 +344,12 @@ impl Lane {
         Err(Lost::NotNow(String::from_utf8_lossy(said).trim_matches(['-', '\r', '\n']).to_owned()))
     }
 
-    /// How many answers belong to commands that came together, and come next.
+    /// Returns the number of outstanding replies for the next batch.
     fn awaited(&self) -> usize {
         self.queue.borrow().awaited().map_or(0, |request| request.commands)
     }
 
-    /// Passes on answers to commands that came together.
+    /// Delivers the replies to commands of one batch.
     fn answered(&self, answers: &[u8], commands: usize) -> Result<(), Lost> {
         let mut queue = self.queue.borrow_mut();
         let request = queue.awaited().ok_or(Lost::Why(Why::Protocol))?;
@@ -361,32 +362,32 @@ impl Lane {
     }
 }
 
-/// Ends when commands are to go another way. That a permit lasts longer than before changes nothing.
+/// Completes when the route changes. A renewed permit is not a change.
 async fn goes_elsewhere(route: &mut watch::Receiver<Route>, to: &Route) {
     while route.changed().await.is_ok() {
         if !route.borrow_and_update().is_same_way(to) {
             return;
         }
     }
-    std::future::pending::<()>().await; // nobody guides any more: the process ends
+    std::future::pending::<()>().await; // the route's sender is gone, so the process is exiting
 }
 
-/// What a client is told when there is no answer. Asking again may help.
+/// Returns the error reply for a command that no server answered. A retry may succeed.
 fn no_answer(why: &str) -> Vec<u8> {
     format!("-TRYAGAIN twinsite: no answer from Redis: {why}\r\n").into_bytes()
 }
 
-/// A connection in use.
+/// An established connection.
 struct Talk<'a> {
     lane: &'a Lane,
-    /// The way that was taken.
+    /// The route for which the connection was opened.
     to: &'a Route,
     stream: RedisStream,
     route: watch::Receiver<Route>,
-    /// When the server last said something.
+    /// Time of the last data from the server.
     heard: &'a Cell<Instant>,
     out: BytesMut,
-    /// Whether all that was written is on its way.
+    /// Whether all written data has been flushed.
     is_flushed: bool,
     input: BytesMut,
     scanner: Scanner,
@@ -400,7 +401,7 @@ impl Talk<'_> {
         }
         match ready!(self.read(cx)) {
             Ok(()) => {
-                // Clients take their answers first, and ask on while the server still writes.
+                // Yield, so that clients receive their replies and send more while the server is still writing.
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -412,7 +413,7 @@ impl Talk<'_> {
         self.route.borrow().permits(self.to, self.lane.options.get().clock)
     }
 
-    /// As much as the server takes.
+    /// Writes as much as the server accepts.
     fn write(&mut self, cx: &mut Context<'_>) -> Result<(), Lost> {
         loop {
             if self.out.is_empty() && self.lane.queue.borrow().has_more() && !self.is_permitted() {
@@ -429,7 +430,7 @@ impl Talk<'_> {
             }
             self.is_flushed = false;
         }
-        // TLS keeps the last piece until it is asked to send it.
+        // TLS buffers the last record until it is flushed.
         if !self.is_flushed {
             match Pin::new(&mut self.stream).poll_flush(cx) {
                 Poll::Ready(Ok(())) => self.is_flushed = true,
@@ -455,7 +456,7 @@ impl Talk<'_> {
         Poll::Ready(self.answers())
     }
 
-    /// Passes on all answers that are there.
+    /// Delivers all buffered replies.
     fn answers(&mut self) -> Result<(), Lost> {
         let (mut end, mut commands) = (0, 0);
         let all = loop {
@@ -479,7 +480,7 @@ impl Talk<'_> {
             self.input.advance(end);
         }
         if self.input.len() > ANSWER_BYTES_MAX {
-            // Asked for again it would be as large.
+            // Fail the command, because a retry would get an equally large reply.
             self.lane.answered(b"-ERR twinsite: the answer is too large\r\n", 1)?;
             return Err(Lost::Why(Why::Protocol));
         }

@@ -1,4 +1,4 @@
-//! The local Redis endpoint: what meeting servers talk to instead of a Redis. `OVERVIEW.md` says why.
+//! The local Redis endpoint: a proxy that meeting servers use instead of Redis. `OVERVIEW.md` explains why.
 
 mod client;
 mod commands;
@@ -30,26 +30,26 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::watch;
 use twinsite_model::BootTime;
 
-/// Clients at once; further ones are told so and closed, as Redis does it.
+/// Maximum concurrent clients. Further ones get an error and are closed, as in Redis.
 const CLIENTS_MAX: u32 = 10_000;
 
-/// How an endpoint behaves.
+/// Settings of an endpoint.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// How long a command may wait for its answer. Then it gets an error, and asking again may help.
+    /// Command timeout. A command that exceeds it gets a retryable error.
     pub patience: Duration,
-    /// How long a server may owe an answer before the connection is given up and another one made.
+    /// Time that a server may owe a reply before the connection is replaced.
     pub answer_within: Duration,
-    /// Bytes of commands that may wait at once, for each database.
+    /// Maximum bytes of waiting commands per database.
     pub waiting_bytes_max: usize,
-    /// For how long what a server answered to `GET` is given again while there is none to ask; not at all, if not given.
+    /// Maximum age of the cached `GET` replies that are served while no server is available. `None` disables the cache.
     pub serve_stale: Option<Duration>,
-    /// This machine's clock, by which permits end.
+    /// This machine's clock, against which permits expire.
     pub clock: fn() -> BootTime,
 }
 
 impl Options {
-    /// The usual ones.
+    /// Returns the default settings.
     pub fn new(clock: fn() -> BootTime) -> Self {
         Self {
             patience: Duration::from_secs(5),
@@ -61,7 +61,7 @@ impl Options {
     }
 }
 
-/// The ways of the databases that were asked for.
+/// The server connections of all databases that clients have selected.
 struct Lanes {
     options: Cell<Options>,
     route: watch::Receiver<Route>,
@@ -78,12 +78,12 @@ impl Lanes {
     }
 }
 
-/// An endpoint. Everything in it belongs to one thread: it must live in a [`tokio::runtime::LocalRuntime`]. Clones are the same one.
+/// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share it.
 #[derive(Clone)]
 pub struct Endpoint(Rc<Lanes>);
 
 impl Endpoint {
-    /// Connects to where the route leads, before the first client asks.
+    /// Starts the endpoint and connects along the route, without waiting for the first client.
     pub fn start(route: watch::Receiver<Route>, options: Options) -> Self {
         let lanes = Lanes {
             options: Cell::new(options),
@@ -106,7 +106,7 @@ impl Endpoint {
         }
     }
 
-    /// What it has done, and how it stands.
+    /// Returns the current gauges and counters.
     pub fn counts(&self) -> Counts {
         let tally = &self.0.tally;
         let mut counts = Counts {
@@ -133,7 +133,7 @@ impl Endpoint {
     async fn accept(&self, listener: Listener) {
         loop {
             let Ok(mut client) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors: they wait in the kernel
+                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors; clients wait in the kernel's queue
                 continue;
             };
             let lanes = Rc::clone(&self.0);

@@ -1,20 +1,20 @@
-//! Where clients come in.
+//! The listener for clients.
 
 use std::io;
 use tokio::net::{TcpListener, UnixListener, tcp, unix};
 use tokio_util::either::Either;
 
-/// Where clients come in: a port of this host, or a socket in the file system, which costs each command less.
+/// A local TCP port, or a Unix socket, which costs less per command.
 pub enum Listener {
-    /// A port.
+    /// A TCP port.
     Tcp(TcpListener),
-    /// A socket in the file system.
+    /// A Unix socket.
     Unix(UnixListener),
 }
 
-/// What a client says.
+/// Read half of a client connection.
 pub(crate) type FromClient = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
-/// The way of its answers.
+/// Write half of a client connection.
 pub(crate) type ToClient = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
 
 impl Listener {

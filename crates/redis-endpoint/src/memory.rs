@@ -1,17 +1,17 @@
-//! Sessions as they were: what a server answered to `GET` is given again while there is none to ask, so that who is logged in stays
-//! so. On request only, for what another host changed meanwhile is not known here.
+//! Cache of `GET` replies, served while no server is available so that users stay logged in. It is opt-in,
+//! because it misses changes made from other hosts.
 
 use crate::frame::{Arguments, command};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// What is remembered takes up to twice as many bytes: when the newer half is full, the older one is forgotten.
+/// Size of each of the cache's two halves. When the newer half is full, the older one is dropped.
 const HALF_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// What a value costs beside its bytes, about.
+/// Approximate overhead of one entry.
 const ENTRY_BYTES: usize = 150;
 
-/// Answers of one database, as they were.
+/// Cached replies of one database.
 pub(crate) struct Memory {
     lasts: Duration,
     newer: Half,
@@ -24,13 +24,13 @@ struct Half {
     bytes: usize,
 }
 
-/// What a command is about.
+/// The effect of a command on the cache.
 enum About<'a> {
     Read(&'a [u8]),
     Written(&'a [u8], &'a [u8]),
-    /// Only how long it lasts.
+    /// Changes only the key's expiry.
     Touched(&'a [u8]),
-    /// Whatever stands in it.
+    /// Any other command; each of its arguments may be a key.
     Other(Arguments<'a>),
 }
 
@@ -50,7 +50,7 @@ fn about(message: &[u8]) -> About<'_> {
 }
 
 impl Memory {
-    /// Remembers for so long.
+    /// Creates a cache whose entries expire after `lasts`.
     pub(crate) fn new(lasts: Duration) -> Self {
         Self { lasts, newer: Half::default(), older: Half::default() }
     }
@@ -76,22 +76,22 @@ impl Memory {
         self.newer.answers.insert(Bytes::copy_from_slice(key), (Instant::now(), answer));
     }
 
-    /// A command is on its way: whoever leaves is forgotten whether it arrives or not. What is written counts when it is confirmed:
-    /// until then, the server has what it had.
+    /// Invalidates the keys of an outgoing command, so that a logout takes effect even if it never arrives. A
+    /// `SET` counts only once it is confirmed, because until then the server has the old value.
     pub(crate) fn sent(&mut self, message: &[u8]) {
         if let About::Other(words) = about(message) {
             words.for_each(|word| self.forget(word));
         }
     }
 
-    /// A server has answered it.
+    /// Updates the cache from a server's reply.
     pub(crate) fn answered(&mut self, message: &[u8], answer: &[u8]) {
         match about(message) {
             About::Read(key) if answer.starts_with(b"$") && !answer.starts_with(b"$-") => {
                 self.remember(key, Bytes::copy_from_slice(answer));
             }
             About::Written(key, value) if answer == b"+OK\r\n" => {
-                // A command of one word, without the line that says so.
+                // Encode a one-element array and strip the array header.
                 self.remember(key, command([value].into_iter()).split_off(4).into());
             }
             About::Touched(_) => {}
@@ -100,7 +100,7 @@ impl Memory {
         }
     }
 
-    /// The answer that it would have got, if that is known.
+    /// Returns the cached reply to a command, if there is one.
     pub(crate) fn recall(&self, message: &[u8]) -> Option<Bytes> {
         let known = |key: &[u8]| {
             let known = self.newer.answers.get(key).or_else(|| self.older.answers.get(key));
@@ -108,7 +108,7 @@ impl Memory {
         };
         match about(message) {
             About::Read(key) => known(key),
-            // It lasts as long as it did: the next visit when there is a server again makes it longer.
+            // The expiry stays unchanged. The next request after the outage extends it.
             About::Touched(key) => known(key).map(|_| Bytes::from_static(b":1\r\n")),
             About::Written(..) | About::Other(_) => None,
         }
@@ -148,7 +148,7 @@ mod tests {
             assert_eq!(recalled(&memory, unknown), None, "{unknown}");
         }
         let mut memory = memory;
-        memory.sent(&said("SET a new EX 3600")); // nobody answers that
+        memory.sent(&said("SET a new EX 3600")); // this write is never confirmed
         assert_eq!(recalled(&memory, "GET a").as_deref(), Some("$1\r\nx\r\n"));
     }
 
@@ -157,7 +157,7 @@ mod tests {
         let mut memory = memory(&[("SET a x", "+OK\r\n"), ("SET b x", "+OK\r\n"), ("SET c x", "+OK\r\n")]);
         memory.sent(&said("DEL a"));
         memory.sent(&said("RENAME b d"));
-        // It was asked for before.
+        // The `GET` was sent before the `DEL`.
         memory.answered(&said("GET a"), b"$1\r\nx\r\n");
         memory.answered(&said("DEL a"), b":1\r\n");
         memory.sent(&said("SET c y EX 5"));

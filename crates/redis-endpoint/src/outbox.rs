@@ -1,4 +1,4 @@
-//! The answers to one client, in the order of its commands.
+//! The replies to one client, in the order of its commands.
 
 use crate::listener::ToClient;
 use bytes::{Buf, BytesMut};
@@ -9,35 +9,35 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::AsyncWrite;
 use tokio_util::either::Either;
 
-/// Answers wait for those to commands that came together with theirs, unless they are more bytes than this.
+/// Replies are held back for the rest of their batch until they reach this many bytes.
 const PIECE: usize = 64 * 1024;
 
-/// The answers to one client, in the order of its commands, whichever order they come in.
+/// Delivers the replies to one client in the order of its commands, regardless of their order of arrival.
 #[derive(Default)]
 pub(crate) struct Outbox(RefCell<Inner>);
 
 #[derive(Default)]
 struct Inner {
-    /// The number of the next command.
+    /// Sequence number of the next command.
     next: u64,
-    /// The number of the oldest one without an answer.
+    /// Sequence number of the oldest unanswered command.
     oldest: u64,
-    /// Answers that came before those of older commands, and to how many commands they are.
+    /// Replies that arrived out of order, each with the number of commands that it covers.
     early: BTreeMap<u64, (Box<[u8]>, usize)>,
-    /// The way to the client, until it leaves.
+    /// Write half of the connection, until the client disconnects.
     to: Option<ToClient>,
-    /// What the client has not taken.
+    /// Bytes that the client has not accepted yet.
     out: BytesMut,
-    /// The task of the client: it writes what could not be written at once.
+    /// The client's task, which writes the bytes that could not be written immediately.
     task: Option<Waker>,
-    /// Whether it waits for answers to leave.
+    /// Whether the task is waiting for replies to drain.
     is_full: bool,
-    /// Whether nobody is left who wants answers.
+    /// Whether the client has disconnected.
     has_left: bool,
 }
 
 impl Inner {
-    /// Writes as much as the client takes now. That it is gone shows when it is read from.
+    /// Writes as much as the client accepts now. A disconnect is detected on the next read.
     fn write(&self, answers: &[u8]) -> usize {
         let written = match &self.to {
             Some(Either::Left(to)) => to.try_write(answers),
@@ -67,7 +67,7 @@ impl Outbox {
         Self(RefCell::new(Inner { to: Some(to), ..Inner::default() }))
     }
 
-    /// Commands came: the number of the first one's answer.
+    /// Assigns sequence numbers to new commands and returns the first.
     pub(crate) fn number(&self, commands: usize) -> u64 {
         let mut inner = self.0.borrow_mut();
         let first = inner.next;
@@ -75,7 +75,8 @@ impl Outbox {
         first
     }
 
-    /// The answers to some commands. `more`: those to others that came together with these follow, and can leave with them.
+    /// Adds the replies to some commands. `more` means that further replies of the same batch follow and can
+    /// be written with them.
     pub(crate) fn answer(&self, number: u64, answers: &[u8], commands: usize, more: bool) {
         let mut inner = self.0.borrow_mut();
         let inner = &mut *inner;
@@ -85,12 +86,12 @@ impl Outbox {
         if number != inner.oldest {
             inner.early.insert(number, (answers.into(), commands));
             if !more {
-                inner.flush(); // those that these were to follow wait for others now
+                inner.flush(); // flush the replies that were held back for these
             }
             return;
         }
         inner.oldest += commands as u64;
-        // Mostly these are all there are: then they need not be copied.
+        // Usually these are the only replies, so they can be written without a copy.
         let is_all = inner.out.is_empty() && inner.early.is_empty() && !more;
         let written = if is_all { inner.write(answers) } else { 0 };
         inner.out.extend_from_slice(&answers[written..]);
@@ -105,23 +106,23 @@ impl Outbox {
         }
     }
 
-    /// Nothing follows soon: what there is leaves.
+    /// Writes the buffered replies, because no more will follow soon.
     pub(crate) fn flush(&self) {
         self.0.borrow_mut().flush();
     }
 
-    /// Commands without an answer.
+    /// Returns the number of unanswered commands.
     pub(crate) fn open(&self) -> u64 {
         let inner = self.0.borrow();
         inner.next - inner.oldest
     }
 
-    /// Bytes that the client has not taken.
+    /// Returns the number of bytes that the client has not accepted.
     pub(crate) fn waiting(&self) -> usize {
         self.0.borrow().out.len()
     }
 
-    /// Writes what the client has not taken, and wakes its task when it takes more. An error if it is gone.
+    /// Writes the buffered bytes, and wakes the task when the client accepts more. Fails if the client is gone.
     pub(crate) fn poll_write(&self, cx: &mut Context<'_>) -> Result<(), ()> {
         let mut inner = self.0.borrow_mut();
         let Inner { to: Some(to), out, .. } = &mut *inner else { return Err(()) };
@@ -135,7 +136,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Wakes the client's task when there is something to write for it and, if `is_full`, when there is less to write.
+    /// Registers the client's task. It is woken when there is data to write and, if `is_full`, when the backlog shrinks.
     pub(crate) fn wakes(&self, task: &Waker, is_full: bool) {
         let mut inner = self.0.borrow_mut();
         inner.is_full = is_full;
@@ -144,7 +145,7 @@ impl Outbox {
         }
     }
 
-    /// The client has left: what servers still answer is for nobody.
+    /// Marks the client as disconnected. Later replies are discarded.
     pub(crate) fn close(&self) {
         *self.0.borrow_mut() = Inner { has_left: true, ..Inner::default() };
     }

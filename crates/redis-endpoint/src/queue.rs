@@ -1,4 +1,4 @@
-//! What clients asked for, until it is answered: kept so that it can be said again to another server.
+//! The queue of unanswered commands, kept so that they can be resent to another server.
 
 use crate::frame::Scanner;
 use crate::outbox::Outbox;
@@ -8,27 +8,27 @@ use std::rc::Rc;
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
-/// Commands that wait at once, of all clients; there is a limit in bytes, too.
+/// Maximum waiting commands of all clients. There is also a limit in bytes.
 const WAITING_MAX: usize = 200_000;
-/// Bytes that are gathered before they are written.
+/// Bytes collected for one write.
 const PIECE: usize = 256 * 1024;
 
-/// Commands that came together and go to the server together: one, or some that it may get twice.
+/// One command, or a batch of repeatable commands that arrived together and are forwarded together.
 pub(crate) struct Request {
     pub(crate) message: Bytes,
-    /// How many of them are without an answer.
+    /// Number of unanswered commands.
     pub(crate) commands: usize,
-    /// How many of them, the first, have theirs.
+    /// Number of leading commands that are already answered.
     answered: usize,
-    /// Whether a server must not get it twice.
+    /// Whether the command must not be sent twice.
     pub(crate) once: bool,
     pub(crate) came: Instant,
-    /// Who asked, and the number of the next answer; none if it was told that there is no answer.
+    /// The client's outbox and the sequence number of the next reply; `None` after the request has timed out.
     asker: Option<(Rc<Outbox>, u64)>,
 }
 
 impl Request {
-    /// What a client asks now.
+    /// Creates a request and reserves its places in the client's outbox.
     pub(crate) fn new(
         message: Bytes,
         commands: usize,
@@ -40,7 +40,7 @@ impl Request {
         Self { message, commands, answered: 0, once, came, asker }
     }
 
-    /// Passes on the answers to the next commands. `more`: those to others that came with them follow.
+    /// Delivers the replies to the next commands. `more` means that further replies of the same batch follow.
     fn answer_some(&mut self, answers: &[u8], commands: usize, more: bool) {
         self.commands -= commands;
         self.answered += commands;
@@ -50,18 +50,18 @@ impl Request {
         }
     }
 
-    /// Whether one client said both at once.
+    /// Whether both requests came from one read of the same client.
     fn came_with(&self, other: &Self) -> bool {
         let askers = self.asker.as_ref().zip(other.asker.as_ref());
         self.came == other.came && askers.is_some_and(|((one, _), (other, _))| Rc::ptr_eq(one, other))
     }
 
-    /// Gives every command that has none the same answer.
+    /// Gives every unanswered command the same reply.
     pub(crate) fn answer(mut self, answer: &[u8]) {
         self.answer_some(&answer.repeat(self.commands), self.commands, false);
     }
 
-    /// What is still to be answered, to be said again.
+    /// Returns the unanswered remainder, for resending.
     fn rest(mut self) -> Self {
         let mut scanner = Scanner::of_commands();
         for _ in 0..std::mem::take(&mut self.answered) {
@@ -73,11 +73,11 @@ impl Request {
     }
 }
 
-/// The commands of all clients for one database, in the order in which they came.
+/// The commands of all clients for one database, in order of arrival.
 #[derive(Default)]
 pub(crate) struct Queue {
     requests: VecDeque<Request>,
-    /// How many of them this connection was told.
+    /// Number of requests sent on the current connection.
     sent: usize,
     commands: usize,
     bytes: usize,
@@ -85,7 +85,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Takes commands in, unless too much waits already.
+    /// Queues a request, unless the queue is full.
     pub(crate) fn push(&mut self, request: Request, bytes_max: usize) -> Result<(), Request> {
         if self.commands >= WAITING_MAX || self.bytes + request.message.len() > bytes_max {
             return Err(request);
@@ -99,14 +99,14 @@ impl Queue {
         Ok(())
     }
 
-    /// Wakes whoever writes, when something comes.
+    /// Registers the writer, to be woken when a request arrives.
     pub(crate) fn wake(&mut self, waker: &Waker) {
         if self.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
             self.waker = Some(waker.clone());
         }
     }
 
-    /// Adds to `out` what the connection has not been told, up to a piece.
+    /// Appends unsent requests to `out`, until it holds `PIECE` bytes.
     pub(crate) fn gather(&mut self, out: &mut BytesMut) {
         while out.len() < PIECE {
             let Some(request) = self.requests.get(self.sent) else { return };
@@ -115,37 +115,37 @@ impl Queue {
         }
     }
 
-    /// Whether there is something that the connection has not been told.
+    /// Whether there are unsent requests.
     pub(crate) fn has_more(&self) -> bool {
         self.requests.len() > self.sent
     }
 
-    /// Whether answers are to come.
+    /// Whether replies are outstanding.
     pub(crate) fn is_awaiting(&self) -> bool {
         self.sent > 0
     }
 
-    /// Commands that wait.
+    /// Returns the number of waiting commands.
     pub(crate) const fn len(&self) -> usize {
         self.commands
     }
 
-    /// The bytes of what waits.
+    /// Returns the bytes of the waiting commands.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Commands that the connection was told and has not answered.
+    /// Returns the number of commands that are sent and unanswered.
     pub(crate) fn told(&self) -> usize {
         self.requests.iter().take(self.sent).map(|request| request.commands).sum()
     }
 
-    /// The request that the next answers belong to; none if nothing was asked.
+    /// Returns the request that the next replies belong to; `None` if no request was sent.
     pub(crate) fn awaited(&self) -> Option<&Request> {
         self.requests.front().filter(|_| self.sent > 0)
     }
 
-    /// These are the answers to so many commands of the awaited request.
+    /// Delivers the replies to this many commands of the awaited request.
     pub(crate) fn answered(&mut self, answers: &[u8], commands: usize) {
         let more = self.requests.get(1).is_some_and(|next| next.came_with(&self.requests[0]));
         let Some(request) = self.requests.front_mut().filter(|_| self.sent > 0) else { return };
@@ -158,18 +158,18 @@ impl Queue {
         }
     }
 
-    /// The connection is lost: what it was told is to be told again, but for what must not be. Gives that back. `refused`: the
-    /// oldest was surely not carried out.
+    /// Handles a lost connection. Requeues the sent requests, and returns those that must not be resent.
+    /// `refused` means that the oldest was certainly not executed.
     pub(crate) fn cut(&mut self, refused: bool) -> Vec<Request> {
         if let Some((outbox, _)) = self.requests.front().and_then(|request| request.asker.as_ref()) {
-            outbox.flush(); // the answers that others were to follow
+            outbox.flush(); // flush the replies that were held back for later ones
         }
         let told = std::mem::take(&mut self.sent);
         let again: Vec<_> = self.requests.drain(..told).collect();
         let mut lost = Vec::new();
         for (index, request) in again.into_iter().enumerate().rev() {
             if request.asker.is_none() {
-                continue; // told long ago that there is no answer
+                continue; // already timed out
             }
             let was_refused = refused && index == 0;
             if request.once && !was_refused {
@@ -188,7 +188,7 @@ impl Queue {
         self.commands = self.requests.iter().map(|request| request.commands).sum();
     }
 
-    /// Takes out what can be answered otherwise, with the answers, of what no server was told.
+    /// Removes the unsent requests that `answer` can serve, and returns them with their replies.
     pub(crate) fn recall(&mut self, answer: impl Fn(&[u8]) -> Option<Bytes>) -> Vec<(Request, Bytes)> {
         let mut recalled = Vec::new();
         for request in self.requests.split_off(self.sent) {
@@ -206,12 +206,12 @@ impl Queue {
         self.requests.iter().any(|request| request.commands > 1)
     }
 
-    /// When the oldest command that still waits came.
+    /// Returns the arrival time of the oldest command that still waits.
     pub(crate) fn oldest(&self) -> Option<Instant> {
         self.requests.iter().find(|request| request.asker.is_some()).map(|request| request.came)
     }
 
-    /// What has waited for so long gets this instead of an answer from the server. Gives to how many commands that was said.
+    /// Sends `answer` to all commands that have waited for `patience`. Returns their number.
     pub(crate) fn expire(&mut self, patience: Duration, answer: &[u8]) -> usize {
         let (mut expired, mut looked_at) = (0, 0);
         for request in self.requests.iter_mut().take_while(|request| request.came.elapsed() >= patience) {
@@ -221,7 +221,7 @@ impl Queue {
                 expired += request.commands;
             }
         }
-        // Answers will still come to those that were sent; the others leave.
+        // Sent requests stay queued, because their replies will still arrive. Unsent ones are removed.
         if looked_at > self.sent {
             self.requests.drain(self.sent..looked_at);
             self.count();

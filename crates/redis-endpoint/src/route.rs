@@ -1,40 +1,40 @@
-//! Where commands go, and for how long that may be relied on.
+//! The destination of commands, and its validity period.
 
 use std::fmt;
 use std::sync::Arc;
 use twinsite_model::{BootTime, Token};
 use twinsite_sessions::RedisServer;
 
-/// Where commands go now.
+/// The current destination of commands.
 #[derive(Clone)]
 pub enum Route {
-    /// To nobody; they wait.
+    /// No server is available, so commands wait.
     Nowhere {
-        /// One line: why.
+        /// The reason, in one line.
         why: String,
     },
-    /// To a server.
+    /// Commands go to a server.
     To {
-        /// The way to it.
+        /// Connection settings of the server.
         server: Arc<RedisServer>,
-        /// By what right, if the cluster decides which server is primary.
+        /// The permit to use the server, if the cluster decides which one is primary.
         under: Option<Permit>,
     },
 }
 
-/// The right to use a server as the primary. An answer that comes after its end does not count: by then another server may
-/// have taken its place. That is why the end is looked at when an answer comes, not when a command goes: a process that stood
-/// still in between has then done nothing wrong.
+/// The right to use a server as the primary. A reply that arrives after the permit expires is discarded,
+/// because another server may be primary by then. The expiry is checked on the reply, not just on sending, so
+/// that a process that stalls in between stays safe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Permit {
-    /// Which agreement on the primary it follows from.
+    /// Token of the committed choice of primary.
     pub token: Token,
-    /// Its end, on this machine's clock.
+    /// Expiry time, on this machine's clock.
     pub until: BootTime,
 }
 
 impl Route {
-    /// Whether a connection for the one is good for the other: only the end of the permit differs.
+    /// Whether both routes can share a connection, because they differ at most in the permit's expiry.
     pub(crate) fn is_same_way(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::To { server, under }, Self::To { server: other, under: right }) => {
@@ -45,7 +45,7 @@ impl Route {
         }
     }
 
-    /// Why nobody may be asked, if that is so.
+    /// Returns why the route cannot be used, assuming that it cannot.
     pub(crate) fn why_not(&self) -> String {
         match self {
             Self::Nowhere { why } => why.clone(),
@@ -53,7 +53,7 @@ impl Route {
         }
     }
 
-    /// Whether an answer that came this way counts now.
+    /// Whether a reply received over `way` is valid now.
     pub(crate) fn permits(&self, way: &Self, clock: fn() -> BootTime) -> bool {
         let until = match self {
             Self::To { under, .. } => under.map(|permit| permit.until),

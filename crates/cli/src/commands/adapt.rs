@@ -1,4 +1,4 @@
-//! `twinsite adapt`: a Caddyfile as a part of a specification, or put into a whole one.
+//! `twinsite adapt`: converts a Caddyfile to a specification fragment, or merges it into a full specification.
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -26,22 +26,22 @@ An upstream is at the site that `--upstream-site` says, else at that one of the 
 begins (`gra-1:3443` at `gra`), else at the one of `--site`. What twinsite cannot do is an error and nothing is printed; what
 it does otherwise than one might think is a warning. `twinsite apply new.toml --dry-run` shows what it would change.")]
 pub struct AdaptArguments {
-    /// The Caddyfile; `{$NAME}` in it is the variable NAME of the environment
+    /// Caddyfile to convert; `{$NAME}` in it expands to the environment variable NAME
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Print this specification with the Caddyfile's upstreams, routes, health checks and certificates
+    /// Print this specification with its upstreams, routes, health checks and certificates taken from the Caddyfile
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
-    /// The site of upstreams whose names do not say it
+    /// Site for upstreams whose host name does not begin with a site name
     #[arg(long, value_name = "NAME")]
     pub site: Option<SiteName>,
-    /// The site of one upstream; may be given several times
+    /// Set the site of one upstream; can be repeated
     #[arg(long = "upstream-site", value_name = "HOST:PORT=SITE", value_parser = upstream_site)]
     pub upstream_sites: Vec<(String, SiteName)>,
-    /// Leave `ip_hash` on Socket.IO as it is, instead of keeping the people of a room together
+    /// Keep `ip_hash` on Socket.IO routes instead of sending all clients of a room to one instance
     #[arg(long)]
     pub keep_ip_hash: bool,
-    /// Print JSON, with the warnings in it
+    /// Print JSON, including the warnings
     #[arg(long)]
     pub json: bool,
 }
@@ -52,7 +52,7 @@ fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
     Ok((address.to_owned(), site.parse().map_err(|error| format!("{error}"))?))
 }
 
-/// Prints what the Caddyfile means, or everything that is wrong with it.
+/// Prints the converted Caddyfile, or all its errors.
 pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let cluster = arguments.cluster.as_deref().map(read_cluster).transpose()?;
     let text = fs::read_to_string(&arguments.file)
@@ -73,7 +73,7 @@ pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     }
 }
 
-/// Tells everything that is wrong, each in a line of its own.
+/// Prints each error on its own line.
 fn wrong(errors: impl IntoIterator<Item: std::fmt::Display>) -> Exit {
     for error in errors {
         anstream::eprintln!("{error}");
@@ -97,7 +97,7 @@ fn wishes(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> Wishes {
     }
 }
 
-/// A site for an upstream that there is none of is a slip of the pen.
+/// Rejects an `--upstream-site` for an unknown upstream, which is probably a typo.
 fn check_named(arguments: &AdaptArguments, adapted: &Adapted) -> Result<(), CliError> {
     let is_known = |address: &String| adapted.upstreams.iter().any(|upstream| upstream.address == *address);
     match arguments.upstream_sites.iter().find(|(address, _)| !is_known(address)) {
@@ -108,7 +108,7 @@ fn check_named(arguments: &AdaptArguments, adapted: &Adapted) -> Result<(), CliE
     }
 }
 
-/// What a Caddyfile says, as `cluster.toml` has it.
+/// The converted Caddyfile, in the layout of `cluster.toml`.
 #[derive(Serialize)]
 struct Part<'a> {
     upstream: &'a [UpstreamSpec],
@@ -155,7 +155,7 @@ fn print_whole(
     adapted.put_into(&mut cluster);
     let text =
         spec::to_toml(&cluster).map_err(|error| CliError::Usage(format!("TOML cannot hold it: {error}")))?;
-    // What was read may not be what can be agreed on: an upstream at a site that there is none of, say.
+    // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
         Err(error) => return Ok(wrong([error.in_file(arguments.file.display())])),
@@ -193,7 +193,7 @@ fn print(
     Ok(Exit::Done)
 }
 
-/// What this process has around it: its environment, and its files.
+/// The real environment variables and files of this process.
 struct Host;
 
 impl Surroundings for Host {
@@ -212,7 +212,8 @@ impl Surroundings for Host {
     }
 }
 
-/// The file, or those that a name with `*` stands for, in their order. None is no error then, as a folder may be empty.
+/// Returns the path itself, or the sorted files that match a name with `*`. No match is not an error, because
+/// a folder may be empty.
 fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     let written = path.to_string_lossy();
     if !written.contains('*') {
@@ -228,7 +229,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     for entry in fs::read_dir(folder).map_err(|error| error.to_string())? {
         let path = entry.map_err(|error| error.to_string())?.path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        // Files that are hidden are so for a reason: an editor's copies, for one.
+        // Skip hidden files, such as an editor's backup copies.
         if !name.starts_with('.') && is_like(&pattern, &name) && path.is_file() {
             found.push(path);
         }
@@ -237,7 +238,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
     Ok(found)
 }
 
-/// Whether a name is like a pattern in which each `*` stands for anything.
+/// Whether a name matches a pattern in which each `*` stands for any text.
 fn is_like(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = parts.next().and_then(|begin| name.strip_prefix(begin)) else { return false };

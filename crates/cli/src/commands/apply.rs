@@ -1,4 +1,4 @@
-//! `twinsite apply`: the specification in a file becomes the agreed one, after a look at what that changes.
+//! `twinsite apply`: shows the changes in a specification file, then commits them.
 
 use super::arguments::ClientArguments;
 use super::confirm;
@@ -16,10 +16,10 @@ use twinsite_model::spec::diff::{Change, changes};
 use twinsite_model::spec::{self, ClusterSpec, validate};
 use twinsite_model::{Revision, WallTime};
 
-/// How often the change is tried anew when something else of the cluster has changed meanwhile.
+/// Maximum number of attempts when unrelated state changes keep advancing the revision.
 const TRIES: usize = 10;
 
-/// Shows what would change, and changes it unless it is only to be shown.
+/// Shows the changes and applies them, unless this is a dry run.
 pub(super) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
     let wanted = read_cluster(&arguments.file)?;
     let client = connect(&arguments.client)?;
@@ -27,7 +27,7 @@ pub(super) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
     agree_on(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
-/// A specification that a person wants.
+/// A specification that an operator wants to apply.
 pub(super) struct Proposed<'a> {
     /// The specification.
     pub wanted: &'a ClusterSpec,
@@ -38,16 +38,16 @@ pub(super) struct Proposed<'a> {
 /// How to treat changes that undo an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Undoes {
-    /// Undoing is the purpose.
+    /// The operator intends to undo the change.
     OnPurpose,
-    /// The file may be older than the change that it undoes. `ask`: at a terminal, ask before it is applied.
+    /// The file may be older than the change that it undoes.
     ByAccident {
-        /// Whether to ask.
+        /// Whether to ask for confirmation at a terminal.
         ask: bool,
     },
 }
 
-/// Shows what a specification would change, and has it agreed on unless it is only to be shown.
+/// Shows the changes that a specification makes and commits them, unless this is a dry run.
 pub(super) async fn agree_on(
     client: &Client,
     arguments: &ClientArguments,
@@ -57,7 +57,7 @@ pub(super) async fn agree_on(
     let wanted = proposed.wanted;
     let (former, revision) = agreed(client).await?;
     let found = changes(&former, wanted);
-    // A program that asks what would change is told in the same form that nothing does.
+    // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
         return done(arguments, revision, "nothing changes: this is what the cluster has agreed on");
     }
@@ -81,7 +81,7 @@ pub(super) async fn agree_on(
     done(arguments, applied, &format!("applied: {}", counted(&found)))
 }
 
-/// What the cluster has agreed on, and at which revision it was seen.
+/// Returns the committed specification and the revision at which it was read.
 async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec = spec::from_json(state.spec_json.as_bytes()).map_err(|error| {
@@ -90,8 +90,8 @@ async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
     Ok((spec, Revision(state.revision)))
 }
 
-/// The earlier specifications that the cluster keeps and this program can read. They are for a warning only, so their
-/// absence is not an error.
+/// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
+/// because the result only feeds a warning.
 async fn earlier(client: &Client) -> Vec<Earlier> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {
@@ -136,7 +136,7 @@ fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliEr
     Ok(Exit::Done)
 }
 
-/// Lists changes for people.
+/// Prints the changes and warnings as text.
 fn list(found: &[Change], reverted: &[Reverted], warnings: &[String]) -> Result<(), CliError> {
     for change in found {
         output::line(&change.to_string())?;
@@ -162,7 +162,7 @@ fn counted(found: &[Change]) -> String {
     }
 }
 
-/// Applies what was shown, and nothing else: if somebody has changed the specification since, it is left as it is.
+/// Applies exactly the changes that were shown. Fails if the specification has changed since then.
 async fn apply(
     client: &Client,
     former: &ClusterSpec,
@@ -192,7 +192,7 @@ fn json_of(spec: &ClusterSpec) -> String {
     String::from_utf8_lossy(&spec::to_json(spec)).into_owned()
 }
 
-/// Whether only the revision was another one.
+/// Whether the request failed only because of a revision mismatch.
 fn is_stale(error: &ApiError) -> bool {
     error.reason == Reason::RevisionMismatch
 }

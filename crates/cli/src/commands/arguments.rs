@@ -6,11 +6,11 @@ use twinsite_host::telemetry::LogFormat;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::{FloatingIpName, UpstreamName};
 
-/// How the cluster is reached.
+/// Connection and output options.
 #[derive(Debug, Clone, Args)]
 pub struct ClientArguments {
-    /// File that names the nodes and the certificates [default: ./client.toml, then /etc/twinsite/client.toml, then
-    /// the running demo's]
+    /// Client file with node addresses and certificates [default: ./client.toml, then
+    /// /etc/twinsite/client.toml, then the running demo's]
     #[arg(long, env = "TWINSITE_CLIENT", value_name = "FILE")]
     pub client: Option<PathBuf>,
     /// Print JSON
@@ -21,7 +21,7 @@ pub struct ClientArguments {
 /// A query without arguments of its own.
 #[derive(Debug, Args)]
 pub struct QueryArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
 }
@@ -33,13 +33,13 @@ pub struct QueryArguments {
   twinsite status --json | jq .floating_ips
   twinsite status --watch")]
 pub struct StatusArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Show it again whenever it changes
+    /// Print the status again whenever it changes
     #[arg(long)]
     pub watch: bool,
-    /// Ask for this node's own view, however old
+    /// Show the contacted node's own view, even if it is stale
     #[arg(long)]
     pub local: bool,
 }
@@ -50,10 +50,10 @@ pub struct StatusArguments {
   twinsite watch
   twinsite watch --since 1042 --json")]
 pub struct WatchArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Begin after this revision instead of now
+    /// Start after this revision instead of now
     #[arg(long, value_name = "REVISION")]
     pub since: Option<u64>,
 }
@@ -64,10 +64,10 @@ pub struct WatchArguments {
   twinsite explain
   twinsite explain --ip public --json")]
 pub struct ExplainArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Only this floating IP
+    /// Explain only this floating IP
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
 }
@@ -75,22 +75,22 @@ pub struct ExplainArguments {
 /// `switchover` and `failover`.
 #[derive(Debug, Args)]
 pub struct MoveArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The floating IP [default: the only one]
+    /// Floating IP to move [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
-    /// The site or node that shall own it [default: the best one]
+    /// Site or node to move it to [default: the best candidate]
     #[arg(long, value_name = "SITE|NODE")]
     pub to: Option<String>,
-    /// Print steps, rules and the outage to expect, and do nothing
+    /// Print the steps, safety rules and expected outage without moving the address
     #[arg(long)]
     pub plan: bool,
-    /// Override a safety rule by its name; may be given several times
+    /// Override the named safety rule; can be repeated
     #[arg(long = "override", value_name = "RULE")]
     pub overrides: Vec<String>,
-    /// Return as soon as the move has begun
+    /// Return as soon as the move has started
     #[arg(long)]
     pub no_wait: bool,
 }
@@ -103,13 +103,13 @@ pub struct MoveArguments {
 
 Possible until the address itself moves; after that a move only goes forward.")]
 pub struct AbortArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The floating IP [default: the only one]
+    /// Floating IP whose move to abort [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub ip: Option<FloatingIpName>,
-    /// Why, for those who read the journal
+    /// Reason to record in the journal
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -117,7 +117,7 @@ pub struct AbortArguments {
 /// `breaker`.
 #[derive(Debug, Subcommand)]
 pub enum BreakerCommand {
-    /// Let automatic moves happen again, although there were too many of them lately
+    /// Allow automatic moves again after too many of them opened the breaker
     #[command(after_help = "Examples:
   twinsite status                                  says whether the breaker is open
   twinsite breaker reset")]
@@ -129,13 +129,13 @@ pub enum BreakerCommand {
 #[command(after_help = "Examples:
   twinsite pause --for 30m --reason 'switch replacement at gra'")]
 pub struct PauseArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// How long; a pause always ends by itself [default: the cluster's policy]
+    /// Length of the pause; every pause expires automatically [default: the cluster's policy]
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     pub duration: Option<HumanDuration>,
-    /// Why, for those who find it
+    /// Reason to show to other operators
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -143,10 +143,10 @@ pub struct PauseArguments {
 /// `node` and `guardian`.
 #[derive(Debug, Args)]
 pub struct NodeArguments {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
-    /// How log lines look
+    /// Log format
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log: LogFormat,
 }
@@ -158,16 +158,16 @@ pub struct NodeArguments {
   twinsite check --config node.toml --network      when the other nodes run
   twinsite check --timing --profile wan")]
 pub struct CheckArguments {
-    /// The node's configuration
+    /// Node configuration file to check
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Try every port that this host needs of others: nodes, meeting instances, the session store
+    /// Also connect to every remote port that this host needs: other nodes, meeting instances, the session store
     #[arg(long, requires = "config")]
     pub network: bool,
-    /// Print every timing inequality with its numbers
+    /// Print every timing inequality with its values
     #[arg(long)]
     pub timing: bool,
-    /// The profile to look at, if there is no configuration
+    /// Timing profile to check when --config is not given: lan or wan
     #[arg(long, default_value = "wan")]
     pub profile: String,
     /// Print JSON
@@ -184,13 +184,13 @@ pub struct CheckArguments {
 The node must be stopped. Its membership becomes itself alone, the generation grows, and every node of an older
 generation is refused until it rejoins under a new id. Commands that only the lost nodes acknowledged are gone.")]
 pub struct RecoverArguments {
-    /// The survivor's configuration
+    /// Configuration file of the surviving node
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
-    /// A voter that is lost; name every one but the survivor
+    /// Name of a lost voter; repeat for every voter except the survivor
     #[arg(long, value_name = "NODE", required = true)]
     pub lost: Vec<String>,
-    /// Attest that these nodes are powered off, to skip the waiting; type every lost name again
+    /// Confirm that the lost nodes are powered off, which skips the safety wait; list every lost node again
     #[arg(long, value_name = "NODE,NODE", value_delimiter = ',')]
     pub attest_power_off: Vec<String>,
     /// Print JSON
@@ -206,16 +206,16 @@ pub struct RecoverArguments {
   twinsite demo --exercise owner-frozen --runs 20 --json
   twinsite demo --list")]
 pub struct DemoArguments {
-    /// Run this exercise, print its report, and end
+    /// Run this scenario, print its report and exit
     #[arg(long, value_name = "NAME")]
     pub exercise: Option<String>,
-    /// List the exercises
+    /// List the scenarios that --exercise accepts
     #[arg(long)]
     pub list: bool,
-    /// The timings: lan or wan [default: those of the exercise, or lan]
+    /// Timing profile [default: the scenario's, or lan]
     #[arg(long, value_enum)]
     pub profile: Option<ProfileArgument>,
-    /// How often the exercise runs
+    /// Number of times to run the scenario
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub runs: u32,
     /// Print the report as JSON
@@ -227,23 +227,23 @@ pub struct DemoArguments {
     /// Keep session placement in the replicated state, without Redis
     #[arg(long)]
     pub embedded: bool,
-    /// Give every host a network namespace, and put the floating IP on a real interface (needs root)
+    /// Give every host a network namespace and put the floating IP on a real interface (needs root)
     #[arg(long, conflicts_with = "redis")]
     pub lab: bool,
-    /// Use IPv6 in the lab, and no IPv4
+    /// Use IPv6 instead of IPv4 in the lab
     #[arg(long, requires = "lab")]
     pub ipv6: bool,
-    /// Where the cluster's files go [default: a new folder, removed at the end]
+    /// Folder for the cluster's files [default: a temporary folder, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub directory: Option<PathBuf>,
 }
 
-/// A profile on the command line.
+/// A timing profile on the command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ProfileArgument {
-    /// Fast recovery, sites a millisecond apart
+    /// Fast recovery, for sites about a millisecond apart
     Lan,
-    /// Patient, sites on a wide-area network
+    /// Longer timeouts, for sites on a wide-area network
     Wan,
 }
 
@@ -259,13 +259,13 @@ impl From<ProfileArgument> for twinsite_model::Profile {
 /// `compare-failover`.
 #[derive(Debug, Args)]
 pub struct CompareArguments {
-    /// How often each system meets each cause
+    /// Number of runs for each system and failure cause
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub runs: u32,
-    /// Only this system; may be given several times
+    /// Test only this system; can be repeated
     #[arg(long, value_name = "NAME")]
     pub system: Vec<String>,
-    /// Only this cause; may be given several times
+    /// Test only this failure cause; can be repeated
     #[arg(long, value_name = "NAME")]
     pub cause: Vec<String>,
 }
@@ -273,22 +273,22 @@ pub struct CompareArguments {
 /// `meeting-instance`.
 #[derive(Debug, Args)]
 pub struct MeetingArguments {
-    /// Where it listens
+    /// Address to listen on
     #[arg(long)]
     pub listen: std::net::SocketAddr,
-    /// Its name
+    /// Name of the instance
     #[arg(long)]
     pub name: UpstreamName,
-    /// The file from which it reads the address that it announces
+    /// File that holds the media address to announce
     #[arg(long)]
     pub announced_file: PathBuf,
-    /// The file from which it reads how it answers: well, slow, errors, wrong or truncated
+    /// File that selects the response mode: well, slow, errors, wrong or truncated
     #[arg(long)]
     pub answers_file: Option<PathBuf>,
-    /// The Redis in which it keeps who is logged in; nobody logs in without one
+    /// Redis that stores logins; without it, logins are not available
     #[arg(long)]
     pub redis: Option<std::net::SocketAddr>,
-    /// End when standard input closes
+    /// Exit when standard input closes
     #[arg(long)]
     pub exit_with_stdin: bool,
 }
@@ -311,28 +311,28 @@ The real consensus, controller and agents run on simulated clocks, network, disk
 20 seconds of misfortunes and 10 in which all must become well, and the same every time. The exit code is 1 if a rule was
 broken.")]
 pub struct SimArguments {
-    /// Live through this many seeds
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1_000)]
     pub seeds: u64,
-    /// Begin with this seed
+    /// First seed to run
     #[arg(long, default_value_t = 1)]
     pub first: u64,
-    /// Live through this seed only
+    /// Run only this seed
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     pub seed: Option<u64>,
-    /// Print what happened, event by event
+    /// Print every event of the run
     #[arg(long, requires = "seed")]
     pub trace: bool,
-    /// Let only these misfortunes and wishes come to pass, by their numbers in the trace
+    /// Inject only these faults and operator requests, given by their numbers in the trace
     #[arg(long, requires = "seed", value_delimiter = ',', value_name = "NUMBERS")]
     pub only: Option<Vec<u64>>,
-    /// Leave out misfortunes as long as the same rule is broken, and print how to repeat what is left
+    /// Remove faults while the same rule still breaks, then print how to reproduce the smallest case
     #[arg(long, requires = "seed")]
     pub shrink: bool,
-    /// Threads [default: as many as there are cores]
+    /// Number of threads [default: one per core]
     #[arg(long, conflicts_with = "seed")]
     pub threads: Option<usize>,
-    /// Print the outcome as JSON
+    /// Print the result as JSON
     #[arg(long)]
     pub json: bool,
 }

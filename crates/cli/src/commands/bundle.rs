@@ -1,4 +1,4 @@
-//! `twinsite bundle`: what somebody needs who is to help and was not there, in one file. It holds no keys, passwords or names of rooms.
+//! `twinsite bundle`: writes a support bundle as one file. It contains no keys, passwords or room names.
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -16,13 +16,13 @@ use tokio::process::Command;
 use tokio::time::timeout;
 use twinsite_host::config;
 
-/// How long each part may take: a part that hangs says something, too.
+/// Timeout for each part. A timeout is recorded in the bundle, because it is evidence too.
 const PART_WITHIN: Duration = Duration::from_secs(20);
-/// What is kept of each part, in bytes: its end.
+/// Maximum size of each part, in bytes. A longer part loses its beginning.
 const PART_BYTES_MAX: usize = 16 << 20;
-/// The newest reports of failovers and drills.
+/// Number of the newest failover and drill reports to include.
 const REPORTS_MAX: usize = 20;
-/// Lines of each service's log.
+/// Number of log lines to include for each service.
 const LOG_LINES: &str = "20000";
 
 /// `bundle`.
@@ -33,15 +33,15 @@ const LOG_LINES: &str = "20000";
 
 Run it as root on each host that has a part in the trouble. Read it before you send it: it names hosts and addresses.")]
 pub struct BundleArguments {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
-    /// The folder for the file
+    /// Folder to write the bundle to
     #[arg(long, value_name = "FOLDER", default_value = ".")]
     pub out: PathBuf,
 }
 
-/// What this program is asked for the bundle.
+/// File names in the bundle, and the twinsite commands that fill them.
 const ASKED: [(&str, &[&str]); 9] = [
     ("status.txt", &["status"]),
     ("status.json", &["status", "--json"]),
@@ -54,7 +54,7 @@ const ASKED: [(&str, &[&str]); 9] = [
     ("spec-history.json", &["spec", "history", "--json"]),
 ];
 
-/// What the system is asked.
+/// File names in the bundle, and the system commands that fill them.
 const OF_SYSTEM: [(&str, &[&str]); 10] = [
     ("system/kernel.txt", &["uname", "-a"]),
     ("system/clock.txt", &["timedatectl"]),
@@ -97,7 +97,7 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
             Some(loaded.node.data.clone()),
             loaded.node.metrics.as_ref().map(|metrics| metrics.listen),
         ),
-        // A configuration that cannot be read may be the trouble itself.
+        // Continue, because an unreadable configuration may be the problem under investigation.
         Err(_) => ("twinsite".to_owned(), None, None),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
@@ -164,7 +164,7 @@ impl Bundle {
     }
 }
 
-/// What a command says, errors too.
+/// Runs a command and returns its output, including errors.
 async fn asked(words: &[&str]) -> String {
     let Some((program, arguments)) = words.split_first() else { return String::new() };
     let mut command = Command::new(program);
@@ -183,7 +183,7 @@ async fn asked(words: &[&str]) -> String {
     }
 }
 
-/// What this host's node exports.
+/// Fetches the local node's metrics page.
 fn page(metrics: SocketAddr) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&metrics, PART_WITHIN)?;
     stream.set_read_timeout(Some(PART_WITHIN))?;
@@ -193,8 +193,8 @@ fn page(metrics: SocketAddr) -> io::Result<String> {
     Ok(page)
 }
 
-/// The newest reports in their machine-readable form, each with its name in the bundle; none if there is no folder. Each
-/// report is in a folder of its own and all files are called `report.json`, so the folder is part of the name.
+/// Returns the newest JSON reports with their names in the bundle, or none if the folder is missing. The name
+/// includes the report's folder, because every file is called `report.json`.
 fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut reports: Vec<_> = entries
@@ -208,7 +208,7 @@ fn newest(folder: &Path) -> Vec<(String, PathBuf)> {
     reports.into_iter().map(|path| (name(&path), path)).collect()
 }
 
-/// Addresses may hold a user and a password (`redis://user:password@host`): what stands before the `@` is left out.
+/// Masks the credentials before the `@` in URLs such as `redis://user:password@host`.
 fn without_passwords(text: &str) -> String {
     let mut clean = String::with_capacity(text.len());
     let mut rest = text;

@@ -31,7 +31,7 @@ pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
     }
 }
 
-/// The way to a cluster from the machine with its folder: as it was named, else with the certificate of an admin there.
+/// Returns the named client file, or else that of an admin in the cluster folder.
 pub(super) fn client_file(folder: &Folder, named: Option<&Path>) -> Result<ClientFile, CliError> {
     match (named, folder.admin()) {
         (None, Some(admin)) => ClientFile::find(Some(&admin)),
@@ -39,7 +39,7 @@ pub(super) fn client_file(folder: &Folder, named: Option<&Path>) -> Result<Clien
     }
 }
 
-/// The specification that the cluster has agreed on.
+/// Returns the cluster's committed specification.
 pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     spec::from_json(state.spec_json.as_bytes())
@@ -49,7 +49,7 @@ pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError
 async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let folder = Folder::at(&arguments.folder);
     let file = client_file(&folder, arguments.client.client.as_deref())?;
-    // Nodes may have been added since the folder was last brought in line.
+    // Nodes may have been added since the folder was last updated.
     let spec = match agreed_spec(&client(&file)?).await {
         Ok(spec) => spec,
         Err(error) => {
@@ -83,7 +83,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     report(arguments, &outcomes)
 }
 
-/// Commands that bring a host its files and have its running node use them.
+/// Returns the shell commands that copy the files to a host and install them in its running node.
 fn by_hand(home: &Path, host: &str) -> String {
     let home = home.display().to_string();
     let home = shlex::try_quote(&home).map_or_else(|_| home.clone(), std::borrow::Cow::into_owned);
@@ -155,7 +155,7 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// A line of the list.
+/// One row of the certificate list.
 struct Listed {
     serial: String,
     holder: String,
@@ -214,14 +214,14 @@ async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// Lines of `status` about certificates that end soon: those of nodes, and that of the person who asks.
+/// Returns the `status` lines about node certificates and the caller's certificate that expire soon.
 pub(super) async fn due(client: &Client, file: Option<&Path>) -> Vec<String> {
     let now = TokioRuntime::wall_now();
-    // An older node does not know the call, and one without a leader no other node.
+    // An older node lacks this call, and a node without a leader knows no other node's certificate.
     let known = client.certificates().await.unwrap_or_default();
     let own = ClientFile::find(file).ok().and_then(|file| live_credentials::of_command(&file.tls).ok());
     let own = own.and_then(|own| CertificateStatus::of(&own).ok());
-    // Root on a host has the certificate of its node.
+    // Root on a host uses the node's certificate, which is listed already.
     let own = own.filter(|own| !known.nodes.iter().any(|node| node.serial == own.serial.as_str()));
     let mut ending: Vec<_> = known
         .nodes

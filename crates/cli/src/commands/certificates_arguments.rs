@@ -8,26 +8,27 @@ use twinsite_model::CertificateSerial;
 /// `certificates`.
 #[derive(Debug, Subcommand)]
 pub enum CertificatesCommand {
-    /// List certificates: those that nodes use, those that the cluster's folder issued, and those that were withdrawn
+    /// List certificates that nodes use, that the cluster folder issued, or that were withdrawn
     #[command(after_help = "Examples:
   twinsite certificates list
   twinsite certificates list --folder meet         with those of people, from the cluster's folder")]
     List(ListArguments),
-    /// Renew the certificates of all nodes and people; running nodes use theirs without a restart
+    /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
-    /// Withdraw a certificate before its end: no node accepts it any more
+    /// Revoke a certificate before it expires, so that every node rejects it
     Withdraw(WithdrawArguments),
-    /// Have the running node of this host use the certificate files that were brought to it
+    /// Load newly copied certificate files into this host's running node
     Install(InstallArguments),
 }
 
 /// `certificates list`.
 #[derive(Debug, Args)]
 pub struct ListArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The cluster's folder, as `twinsite init` made it [default: only what the cluster knows]
+    /// Also list the certificates issued from this cluster folder, created by `twinsite init` [default: only
+    /// those known to the cluster]
     #[arg(long, value_name = "FOLDER")]
     pub folder: Option<PathBuf>,
 }
@@ -41,13 +42,13 @@ pub struct ListArguments {
 Run it where the cluster's folder is: the authority's key is there, and stays there. It is due when `twinsite status` says so, 60 days
 before the first end. The former certificates stay valid until their own end.")]
 pub struct RenewArguments {
-    /// How the cluster is reached [default: with the certificate of an admin in the folder]
+    /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
     pub client: ClientArguments,
-    /// Only these nodes and people
+    /// Renew only the certificates of these nodes and users
     #[arg(value_name = "NAME")]
     pub names: Vec<String>,
-    /// The cluster's folder, as `twinsite init` made it
+    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
 }
@@ -60,16 +61,16 @@ pub struct RenewArguments {
 
 Nothing undoes it. The person or node gets a new certificate by `twinsite certify` or `twinsite certificates renew NAME`.")]
 pub struct WithdrawArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
     /// Serial number of the certificate, in hexadecimal
     #[arg(value_name = "SERIAL")]
     pub serial: CertificateSerial,
-    /// Reason, for those who read the journal
+    /// Reason to record in the journal
     #[arg(long, default_value = "")]
     pub reason: String,
-    /// Withdraw it even if a node uses it now
+    /// Withdraw the certificate even if a node is using it; that node is then cut off
     #[arg(long)]
     pub force: bool,
 }
@@ -81,7 +82,7 @@ pub struct WithdrawArguments {
 
 systemd hands a service its files when it starts. This command passes newer ones on, so that no restart is needed.")]
 pub struct InstallArguments {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
 }

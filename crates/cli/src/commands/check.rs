@@ -1,4 +1,4 @@
-//! `twinsite check`: what can be known before a node starts.
+//! `twinsite check`: preflight checks to run before a node starts.
 
 mod host;
 mod network;
@@ -21,7 +21,7 @@ use twinsite_model::{FloatingIpName, Profile, Timing};
 use twinsite_node::tasks::{Customers, Handshake, destination, may_hold};
 use twinsite_proxy::{CertificateFinding, Descriptors, examine_certificates};
 
-/// How long a provider may take for each answer.
+/// Timeout for each provider call.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Problems and warnings, one line each.
@@ -85,7 +85,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     show(arguments, Some((&loaded, fits)), &loaded.spec.timing(), &found, reached)
 }
 
-/// Prints what was found. `of`: the node, and whether its certificate can be used.
+/// Prints the findings. `of` is the node, and whether its certificate is usable.
 fn show(
     arguments: &CheckArguments,
     of: Option<(&Loaded, bool)>,
@@ -148,7 +148,7 @@ fn of_certificate(loaded: &Loaded, credentials: &Credentials) -> Result<Findings
     Ok(found)
 }
 
-/// What stands in the way of the addresses that this host may hold.
+/// Returns the host settings that interfere with the floating IPs that this node may hold.
 fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
     let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
     let found = held.flat_map(|ip| {
@@ -163,7 +163,7 @@ fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
     found.collect()
 }
 
-/// Asks them where the addresses are routed, and whether they could be moved. Nothing is changed.
+/// Asks the providers where the addresses are routed and whether they can be moved. Read-only.
 fn of_providers(loaded: &Loaded) -> Result<Findings, CliError> {
     let customers = Customers::new(&loaded.node.provider)?;
     let ways = loaded

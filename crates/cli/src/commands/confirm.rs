@@ -1,9 +1,9 @@
-//! Questions to the person at the terminal, before a change that hurts when it was not meant.
+//! Confirmation prompts before risky changes.
 
 use crate::error::CliError;
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// Whether a person types and reads here. Scripts are never asked.
+/// Whether standard input and standard error are terminals. Scripts are never prompted.
 pub(super) fn is_interactive() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
@@ -18,7 +18,7 @@ pub(super) fn ask(question: &str) -> Result<bool, CliError> {
     Ok(is_yes(&answer))
 }
 
-/// Asks at a terminal, and refuses to go on without a yes. Scripts go on, and so does a person who answered beforehand with `--yes`.
+/// Prompts at a terminal and fails unless the answer is yes. Scripts and `--yes` skip the prompt.
 pub(super) fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     if yes || !is_interactive() || ask(question)? {
         return Ok(());

@@ -1,22 +1,22 @@
-//! The way from a command to the cluster.
+//! Connects a command to the cluster.
 
 use super::arguments::ClientArguments;
 use crate::client_file::{ClientFile, client};
 use crate::error::CliError;
 use twinsite_api::{ApiError, Client, Reason};
 
-/// A client by the file that was named or found.
+/// Creates a client from the named or default client file.
 pub(super) fn connect(arguments: &ClientArguments) -> Result<Client, CliError> {
     client(&ClientFile::find(arguments.client.as_deref())?)
 }
 
 /// Enters the cluster's network namespace, if it runs in a lab. Threads that start later inherit the namespace.
 pub(super) fn enter_by(client: &ClientArguments) -> Result<(), CliError> {
-    // Without a usable file, whoever needs it says so.
+    // If the file is unusable, the command that needs it reports the error.
     ClientFile::find(client.client.as_deref()).map_or(Ok(()), |file| file.enter())
 }
 
-/// Whether nobody could be asked, or nobody with a quorum.
+/// Whether the error means that no node with a quorum could be reached.
 pub(super) fn is_out_of_reach(error: &ApiError) -> bool {
     matches!(error.reason, Reason::NoQuorum | Reason::Unavailable | Reason::NotLeader | Reason::Busy)
 }

@@ -1,4 +1,4 @@
-//! A whole cluster on this machine: to look at, to try, and to break on purpose.
+//! `twinsite demo`: runs a whole cluster on this machine, to explore and to break on purpose.
 
 use super::arguments::DemoArguments;
 use crate::error::{CliError, Exit};
@@ -15,7 +15,7 @@ use twinsite_testbed::lab::Lab;
 use twinsite_testbed::layout::{Family, Ground, Shape};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher};
 
-/// Makes the lab, if one is wanted, and goes where its clients are, before there is a runtime with threads of its own.
+/// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.
 pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<Lab>>, CliError> {
     if !arguments.lab || arguments.list {
         return Ok(None);
@@ -25,14 +25,14 @@ pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<Lab>>, C
     local_cluster::enter_lab(&shape).map(Some)
 }
 
-/// How many of what, and with which addresses.
+/// Returns the cluster's size and address family.
 fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> Shape {
     let shape = scenario.map_or_else(Shape::default, Scenario::shape);
     let family = if arguments.ipv6 { Family::Ipv6 } else { shape.family };
     Shape { family, ..shape }
 }
 
-/// Starts the cluster; then follows it until Ctrl-C, or runs an exercise and ends.
+/// Starts the cluster. Then prints its changes until Ctrl-C, or runs a scenario and exits.
 pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Result<Exit, CliError> {
     if arguments.list {
         return scenarios::list("EXERCISE", arguments.json);
@@ -44,7 +44,7 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Resu
     let (redis, embedded) = (arguments.redis.as_deref(), arguments.embedded);
     let store = local_cluster::store(redis, embedded, scenario.as_ref(), &launcher)?;
     if let Some(scenario) = &scenario {
-        // Said before anything is started for it.
+        // Reject an unsuitable scenario before any process starts.
         let ground = if lab.is_some() { Ground::Lab } else { Ground::Loopback };
         engine::suits(scenario, ground, &store)?;
     }
@@ -60,7 +60,7 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Resu
     let mut interrupts = Interrupts::new();
     let mut local = tokio::select! {
         started = LocalCluster::start(options, &progress) => started?,
-        () = interrupts.next() => return Ok(Exit::Refused), // dropped: everything that was started ends
+        () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
     };
     let outcome = tokio::select! {
         outcome = attend(&arguments, scenario.as_ref(), &mut local, &progress, &as_client) => outcome,
@@ -98,7 +98,7 @@ async fn attend(
     Ok(report.verdict.into())
 }
 
-/// Prints what to try, then every change.
+/// Prints suggested commands, then every change.
 async fn follow(
     cluster: &Cluster,
     api: &DrillApi,
@@ -115,7 +115,7 @@ async fn follow(
     Err(CliError::Unreachable("the cluster's API went away".to_owned()))
 }
 
-/// `as_client` is what comes before a command where the cluster is reached.
+/// Returns the welcome text. `as_client` is the prefix that runs a command where the cluster is reachable.
 fn introduction(cluster: &Cluster, as_client: &str) -> String {
     let layout = cluster.layout();
     format!(

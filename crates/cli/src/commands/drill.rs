@@ -1,4 +1,4 @@
-//! `twinsite drill`: which subcommand, and where the reports are.
+//! `twinsite drill`: dispatches the subcommands.
 
 use super::arguments::ClientArguments;
 use super::drill_arguments::{DrillCommand, LiveRunArguments, ReportFormat};
@@ -37,7 +37,7 @@ pub(super) fn run(command: &DrillCommand) -> Result<Exit, CliError> {
     }
 }
 
-/// Asks the cluster that serves people.
+/// Runs a subcommand against the live cluster.
 fn on_live(
     client: &ClientArguments,
     work: impl Future<Output = Result<Exit, CliError>>,

@@ -1,4 +1,4 @@
-//! What can be typed after `twinsite drill`.
+//! Arguments of `twinsite drill`.
 
 use super::arguments::{ClientArguments, ProfileArgument};
 use clap::{Args, Subcommand, ValueEnum};
@@ -9,12 +9,12 @@ use twinsite_model::FloatingIpName;
 /// `drill`.
 #[derive(Debug, Subcommand)]
 pub enum DrillCommand {
-    /// List the scenarios that come with the program
+    /// List the built-in scenarios
     #[command(after_help = "Examples:
   twinsite drill list
   twinsite drill list --json | jq -r '.[] | select(.needs_lab) | .name'")]
     List(ListArguments),
-    /// Check scenario files: every error with file, line and key
+    /// Validate scenario files and report every error with file, line and key
     #[command(after_help = "Examples:
   twinsite drill check scenarios/*.toml
   twinsite drill check my.toml --json
@@ -22,47 +22,47 @@ pub enum DrillCommand {
 
 The exit code is 2 if a file is wrong.")]
     Check(CheckFilesArguments),
-    /// Run a scenario on a cluster of its own, or planned moves on the live one, and report what clients saw
+    /// Run a scenario on a test cluster, or planned moves on the live cluster, and report the effect on clients
     Run(RunArguments),
-    /// Run faults that are drawn from a seed, each mended before the next
+    /// Inject random faults generated from a seed, repairing each before the next
     Random(RandomArguments),
-    /// End the drill that runs: it goes its way back and reports
+    /// Abort the running drill; it runs its cleanup steps and writes its report
     #[command(after_help = "Examples:
   twinsite drill abort
   twinsite drill abort --live --reason 'a big meeting begins'
 
 Without --live it is the one that runs on this machine, and the command returns when the drill has ended. Its verdict is `aborted`, and what was seen until then is audited.")]
     Abort(AbortDrillArguments),
-    /// List the reports that are kept
+    /// List saved drill reports
     #[command(after_help = "Examples:
   twinsite drill history
   twinsite drill history --live                  those that the cluster remembers
   twinsite drill history --json | jq '.[] | select(.verdict != \"pass\") | .id'")]
     History(HistoryArguments),
-    /// Show a report that is kept
+    /// Show a saved drill report
     Report(ReportArguments),
 }
 
-/// Whether the cluster that serves people is meant.
+/// Selects the live cluster instead of a test cluster.
 #[derive(Debug, Clone, Args)]
 pub struct LiveArguments {
-    /// The cluster that serves people, not one of the drill's own
+    /// Use the live (production) cluster instead of a test cluster
     #[arg(long)]
     pub live: bool,
-    /// With --live: file that names the nodes and the certificates [default: ./client.toml, then
+    /// With --live: client file with node addresses and certificates [default: ./client.toml, then
     /// /etc/twinsite/client.toml, then the running demo's]
     #[arg(long, env = "TWINSITE_CLIENT", value_name = "FILE")]
     pub client: Option<PathBuf>,
 }
 
 impl LiveArguments {
-    /// How the cluster is reached.
+    /// Returns the connection options.
     pub fn client(&self, json: bool) -> ClientArguments {
         ClientArguments { client: self.client.clone(), json }
     }
 }
 
-/// Where reports are kept.
+/// Location of the report archive.
 #[derive(Debug, Clone, Args)]
 pub struct ArchiveArguments {
     /// Folder of the reports
@@ -86,7 +86,7 @@ pub struct ListArguments {
 /// `drill check`.
 #[derive(Debug, Args)]
 pub struct CheckFilesArguments {
-    /// Scenario files
+    /// Scenario files to validate
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Print JSON
@@ -94,43 +94,43 @@ pub struct CheckFilesArguments {
     pub json: bool,
 }
 
-/// On which cluster a drill is run.
+/// Options of a drill's test cluster.
 #[derive(Debug, Clone, Args)]
 pub struct ClusterArguments {
-    /// In a lab: a network namespace for every host [default: as root, if a lab can be made]
+    /// Run in a lab, with a network namespace for every host [default: as root, if a lab can be created]
     #[arg(long, conflicts_with_all = ["no_lab", "redis"])]
     pub lab: bool,
-    /// As processes on loopback addresses
+    /// Run as plain processes on loopback addresses
     #[arg(long)]
     pub no_lab: bool,
-    /// The timings: lan or wan [default: those of the scenario, or lan]
+    /// Timing profile [default: the scenario's, or lan]
     #[arg(long, value_enum)]
     pub profile: Option<ProfileArgument>,
     /// Keep session placement in the replicated state, without Redis
     #[arg(long)]
     pub embedded: bool,
-    /// Use this Redis instead of starting one; on loopback addresses
+    /// Use this Redis instead of starting one; the drill then runs on loopback addresses
     #[arg(long, value_name = "URL", conflicts_with = "embedded")]
     pub redis: Option<String>,
-    /// Put the cluster's files and logs into this folder, and leave them there; drills have them in memory otherwise, if there
-    /// is room (or where TMPDIR says)
+    /// Write the cluster's files and logs to this folder and keep them; otherwise they are temporary, in
+    /// TMPDIR if set, or in memory if there is room
     #[arg(long, value_name = "DIR")]
     pub keep: Option<PathBuf>,
 }
 
-/// What becomes of the report.
+/// Output options for the report.
 #[derive(Debug, Clone, Args)]
 pub struct OutcomeArguments {
-    /// Where reports are kept
+    /// Report archive
     #[command(flatten)]
     pub archive: ArchiveArguments,
     /// Print the report as JSON
     #[arg(long)]
     pub json: bool,
-    /// Write the report as JUnit XML to this file too
+    /// Also write the report to this file as JUnit XML
     #[arg(long, value_name = "FILE")]
     pub junit: Option<PathBuf>,
-    /// Write the report as a page to this file too
+    /// Also write the report to this file as HTML
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
 }
@@ -155,19 +155,19 @@ drill, and always the way back. There it runs on a node: Ctrl-C stops the watchi
 Exit codes: 0 everything held; 1 something did not, or the drill was aborted; 2 wrong usage or a wrong file; 5 something
 came too late, but this machine itself stood still meanwhile (verdict `disturbed`): run it again.")]
 pub struct RunArguments {
-    /// A scenario by its name, or a .toml file
+    /// Name of a built-in scenario, or a .toml file
     #[arg(value_name = "NAME|FILE")]
     pub scenario: String,
-    /// How often
+    /// Number of times to run the scenario
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub runs: u32,
-    /// The cluster
+    /// Test cluster options
     #[command(flatten)]
     pub cluster: ClusterArguments,
-    /// The report
+    /// Report options
     #[command(flatten)]
     pub outcome: OutcomeArguments,
-    /// The live cluster
+    /// Live cluster options
     #[command(flatten)]
     pub live: LiveRunArguments,
 }
@@ -176,20 +176,20 @@ pub struct RunArguments {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "On the live cluster")]
 pub struct LiveRunArguments {
-    /// On the cluster that serves people, not on one of the drill's own
+    /// Run on the live (production) cluster instead of a test cluster
     #[arg(long, conflicts_with_all = ["lab", "no_lab", "profile", "embedded", "redis", "keep", "runs"])]
     pub live: bool,
-    /// File that names the nodes and the certificates [default: ./client.toml, then /etc/twinsite/client.toml, then the
-    /// running demo's]
+    /// Client file with node addresses and certificates [default: ./client.toml, then
+    /// /etc/twinsite/client.toml, then the running demo's]
     #[arg(long, env = "TWINSITE_CLIENT", value_name = "FILE")]
     pub client: Option<PathBuf>,
-    /// Say what would be done and what forbids it, and do nothing
+    /// Print the steps and any guards that block them, without running the drill
     #[arg(long, requires = "live")]
     pub plan: bool,
-    /// The floating IP [default: the only one]
+    /// Floating IP to move [default: the only one]
     #[arg(long, value_name = "NAME", requires = "live")]
     pub ip: Option<FloatingIpName>,
-    /// The node that runs the drill and measures [default: the first that answers]
+    /// Node that runs and measures the drill [default: the first that responds]
     #[arg(long, value_name = "NODE", requires = "live")]
     pub on: Option<String>,
 }
@@ -203,19 +203,19 @@ pub struct LiveRunArguments {
 
 The same seed, minutes and cluster draw the same faults. The scenario is kept beside the report.")]
 pub struct RandomArguments {
-    /// From which everything is drawn [default: a new one, which is printed]
+    /// Seed for the random faults [default: a new one, which is printed]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// About how long
+    /// Approximate duration in minutes
     #[arg(long, value_name = "M", default_value_t = 5, value_parser = minutes)]
     pub minutes: u32,
-    /// Only print the scenario
+    /// Print the generated scenario without running it
     #[arg(long)]
     pub print: bool,
-    /// The cluster
+    /// Test cluster options
     #[command(flatten)]
     pub cluster: ClusterArguments,
-    /// The report
+    /// Report options
     #[command(flatten)]
     pub outcome: OutcomeArguments,
 }
@@ -228,13 +228,13 @@ fn minutes(text: &str) -> Result<u32, String> {
 /// `drill abort`.
 #[derive(Debug, Args)]
 pub struct AbortDrillArguments {
-    /// Where reports are kept
+    /// Report archive
     #[command(flatten)]
     pub archive: ArchiveArguments,
-    /// Which cluster
+    /// Cluster selection
     #[command(flatten)]
     pub live: LiveArguments,
-    /// Why, for those who read the history
+    /// Reason to record in the drill history
     #[arg(long, value_name = "TEXT", requires = "live", default_value = "")]
     pub reason: String,
 }
@@ -242,10 +242,10 @@ pub struct AbortDrillArguments {
 /// `drill history`.
 #[derive(Debug, Args)]
 pub struct HistoryArguments {
-    /// Where reports are kept
+    /// Report archive
     #[command(flatten)]
     pub archive: ArchiveArguments,
-    /// Which cluster
+    /// Cluster selection
     #[command(flatten)]
     pub live: LiveArguments,
     /// Print JSON
@@ -253,21 +253,21 @@ pub struct HistoryArguments {
     pub json: bool,
 }
 
-/// How a report is shown.
+/// Output format of a report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum ReportFormat {
-    /// For people
+    /// Human-readable text
     Text,
-    /// All of it, for machines
+    /// The complete report, for programs
     Json,
-    /// JUnit XML: a test case for each thing that must hold
+    /// JUnit XML, with one test case per check
     Junit,
-    /// One page with the timeline drawn to scale, which needs nothing else
+    /// A self-contained page with the timeline drawn to scale
     Html,
 }
 
 impl ReportArguments {
-    /// How it is shown.
+    /// Returns the selected output format.
     pub fn format(&self) -> ReportFormat {
         if self.json { ReportFormat::Json } else { self.format }
     }
@@ -281,21 +281,21 @@ impl ReportArguments {
   twinsite drill report 20261128T104421Z-site-loss --format json | jq .runs[].gap_ms
   twinsite drill report 1234 --live                as the cluster remembers it")]
 pub struct ReportArguments {
-    /// Which, as `drill history` names it [default: the newest]
+    /// Report id from `drill history` [default: the newest]
     pub id: Option<String>,
-    /// How it is shown
+    /// Output format
     #[arg(long, value_enum, default_value_t = ReportFormat::Text)]
     pub format: ReportFormat,
-    /// The same as --format json
+    /// Same as --format json
     #[arg(long, conflicts_with = "format")]
     pub json: bool,
-    /// Write it to this file
+    /// Write the report to this file instead of standard output
     #[arg(long, short, value_name = "FILE")]
     pub output: Option<PathBuf>,
-    /// Where reports are kept
+    /// Report archive
     #[command(flatten)]
     pub archive: ArchiveArguments,
-    /// Which cluster
+    /// Cluster selection
     #[command(flatten)]
     pub live: LiveArguments,
 }

@@ -1,4 +1,4 @@
-//! `twinsite drill check`: everything that is wrong with scenario files.
+//! `twinsite drill check`: reports all errors in scenario files.
 
 use super::drill_arguments::CheckFilesArguments;
 use crate::error::{CliError, Exit};

@@ -1,4 +1,4 @@
-//! `twinsite drill history` and `report`: what was measured before.
+//! `twinsite drill history` and `report`: shows saved reports.
 
 use super::drill_arguments::{ArchiveArguments, HistoryArguments, ReportArguments, ReportFormat};
 use crate::error::{CliError, Exit};
@@ -31,7 +31,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
                     entry.id.clone(),
                 ]);
             }
-            // Named, and in the way of nothing.
+            // Report an unreadable entry and continue with the others.
             Err(error) => anstream::eprintln!("twinsite: {error}"),
         }
     }
@@ -63,7 +63,7 @@ fn as_json(entry: &Entry) -> serde_json::Value {
     }
 }
 
-/// The middle of all runs that have the number, the higher of two.
+/// Returns the median over the runs that have the value. For an even count it is the upper middle value.
 fn median(report: &Report, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
     let mut numbers: Vec<_> = report.runs.iter().filter_map(number).collect();
     numbers.sort_unstable();
@@ -103,13 +103,13 @@ fn write(file: &Path, text: &[u8]) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// The archive that is meant.
+/// Returns the archive given by `--reports`, or the default one.
 pub(super) fn archive(arguments: &ArchiveArguments) -> Result<Archive, CliError> {
     if let Some(folder) = &arguments.reports {
         return Ok(Archive::at(folder));
     }
     let home = || Some(PathBuf::from(env::var_os("HOME")?).join(".local/state"));
-    // One that is not absolute is to be ignored, says its specification.
+    // The XDG specification requires ignoring a relative path.
     let state =
         env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute()).or_else(home);
     let missing = || {

@@ -1,4 +1,4 @@
-//! What a drill is doing, for those who watch.
+//! Progress display for a running drill.
 
 use crate::progress::Progress;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
 use twinsite_drill::engine::DrillProgress;
 
-/// How often the line on a terminal is written anew.
+/// Refresh interval of the progress line on a terminal.
 const EVERY: Duration = Duration::from_millis(250);
 
-/// Shows on a terminal what happens and what clients see meanwhile; elsewhere a line for each change.
+/// Shows the current step and client counters on a terminal. Without a terminal it prints one line per change.
 pub(super) struct Watching {
     progress: Progress,
     scenario: String,
@@ -19,7 +19,7 @@ pub(super) struct Watching {
 }
 
 impl Watching {
-    /// From now on. Needs a tokio runtime.
+    /// Starts the display. Needs a tokio runtime.
     pub(super) fn new(progress: Progress, scenario: &str) -> Self {
         let now: Arc<Mutex<Option<DrillProgress>>> = Arc::default();
         let mut watching =
@@ -44,7 +44,7 @@ impl Watching {
         ticking.abort_handle()
     }
 
-    /// Takes in what happens now.
+    /// Updates the display with the current step.
     pub(super) fn now(&self, at: DrillProgress) {
         let line = line(&self.scenario, &at);
         if self.progress.is_on_terminal() {

@@ -1,4 +1,4 @@
-//! `twinsite drill random`: faults that are drawn from a seed.
+//! `twinsite drill random`: faults generated from a seed.
 
 use super::drill_arguments::RandomArguments;
 use super::drill_run::{Plan, conduct, ground};
@@ -9,7 +9,7 @@ use twinsite_drill::random::{self, Wish};
 use twinsite_testbed::layout::{Shape, Store};
 use twinsite_testbed::process::Launcher;
 
-/// A seed that is drawn is short enough to be typed again.
+/// Upper bound of a generated seed, so that it is short enough to retype.
 const SEED_MAX: u64 = 1_000_000_000;
 
 /// `twinsite drill random`.

@@ -1,4 +1,4 @@
-//! `twinsite drill run` and `abort`: a scenario on a cluster of its own.
+//! `twinsite drill run` and `abort`: runs a scenario on a test cluster.
 
 use super::drill_arguments::{AbortDrillArguments, ClusterArguments, OutcomeArguments, RunArguments};
 use super::drill_history::archive;
@@ -24,26 +24,26 @@ use twinsite_testbed::lab;
 use twinsite_testbed::layout::{Ground, Store};
 use twinsite_testbed::process::{ClusterOptions, Launcher};
 
-/// How often is looked whether somebody wants the drill to end.
+/// Polling interval for abort requests.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// How long a drill may take to go its way back and to take its cluster down.
+/// Time allowed for a drill to run its cleanup steps and stop its cluster.
 const WAY_BACK_MAX: Duration = Duration::from_mins(5);
-/// A file system in memory that Linux has for everybody.
+/// The in-memory file system that Linux offers to all users.
 const MEMORY: &str = "/dev/shm";
-/// How much room it must have, in bytes.
+/// Free space that `MEMORY` must have, in bytes.
 const MEMORY_MIN: u64 = 1 << 30;
 
-/// What is to be done.
+/// Parameters of a drill run.
 pub(super) struct Plan {
     /// The scenario.
     pub chosen: Chosen,
-    /// How often.
+    /// Number of runs.
     pub runs: u32,
-    /// Where.
+    /// Loopback addresses or a lab.
     pub ground: Ground,
-    /// With which session store.
+    /// The session store.
     pub store: Store,
-    /// The programs.
+    /// Starts the cluster's programs.
     pub launcher: Launcher,
 }
 
@@ -58,7 +58,7 @@ pub(super) fn run(arguments: &RunArguments) -> Result<Exit, CliError> {
     conduct(plan, &arguments.cluster, &arguments.outcome)
 }
 
-/// Where a drill is run: in a lab if one was asked for, needed, or can be made; what was not asked for is said.
+/// Chooses a lab if one is requested, required or possible. Prints a notice when it falls back to loopback addresses.
 pub(super) fn ground(arguments: &ClusterArguments, scenario: Option<&Scenario>) -> Result<Ground, CliError> {
     let needed = scenario.is_some_and(needs_lab);
     if arguments.lab {
@@ -66,7 +66,7 @@ pub(super) fn ground(arguments: &ClusterArguments, scenario: Option<&Scenario>) 
         return Ok(Ground::Lab);
     }
     if arguments.no_lab || arguments.redis.is_some() {
-        // If it needs one, the engine says so.
+        // The engine rejects the scenario if it needs a lab.
         return Ok(Ground::Loopback);
     }
     match lab::require() {
@@ -88,7 +88,7 @@ pub(super) fn ground(arguments: &ClusterArguments, scenario: Option<&Scenario>) 
     }
 }
 
-/// Runs a drill from its beginning to the end, and keeps and prints the report. For a process without threads yet.
+/// Runs a drill, then saves and prints its report. The process must not have started threads yet.
 pub(super) fn conduct(
     plan: Plan,
     cluster: &ClusterArguments,
@@ -109,7 +109,7 @@ pub(super) fn conduct(
         Ground::Loopback => None,
         Ground::Lab => match local_cluster::enter_lab(&shape) {
             Ok(lab) => Some(lab),
-            // Nobody asked for one, and nothing needs one.
+            // The lab was neither requested nor required.
             Err(error) if !cluster.lab && !needs_lab(scenario) => {
                 anstream::eprintln!("on loopback addresses, for no lab can be made: {error}");
                 None
@@ -128,7 +128,7 @@ pub(super) fn conduct(
     let runtime = runtime()?;
     let ended = runtime.block_on(attend(&plan.chosen, plan.runs, options, &claim, &mut reports));
     runtime.shutdown_timeout(Duration::from_millis(200));
-    // The lab goes with the last one that knows it.
+    // Dropping the last reference removes the lab.
     drop(lab);
     drop(temporary);
     drop(janitor);
@@ -141,8 +141,8 @@ pub(super) fn conduct(
     Ok(report.verdict.into())
 }
 
-/// Where the cluster's files are, until the end: in memory, if that is large enough and `TMPDIR` does not say where. Nodes
-/// have disks of their own in reality; here all would share one, and wait for each other's writes.
+/// Creates the temporary folder for the cluster's files, in memory if there is room and `TMPDIR` is unset.
+/// Real nodes have their own disks; here they would share one and wait for each other's writes.
 fn temporary_folder() -> Result<tempfile::TempDir, CliError> {
     let mut named = tempfile::Builder::new();
     named.prefix("twinsite-");
@@ -156,7 +156,7 @@ fn has_room(folder: &Path) -> bool {
     room.is_ok_and(|room| room >= MEMORY_MIN)
 }
 
-/// Where the report goes when there is one. What cannot be written is said before the drill, not after it.
+/// Destinations of the report. They are opened early, so that a write error appears before the drill starts.
 pub(super) struct Reports {
     archive: Archive,
     junit: Option<ReportFile>,
@@ -165,7 +165,7 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    /// Opens what will be written.
+    /// Opens the archive and the output files.
     pub(super) fn open(outcome: &OutcomeArguments) -> Result<Self, CliError> {
         let archive = archive(&outcome.archive)?;
         let junit = outcome.junit.as_deref().map(create).transpose()?;
@@ -173,7 +173,7 @@ impl Reports {
         Ok(Self { archive, junit, html, kept: None })
     }
 
-    /// Keeps a report, and writes it to the files that were named.
+    /// Saves a report in the archive and writes it to the output files.
     pub(super) fn keep(&mut self, report: &Report, scenario: &str) -> Result<(), CliError> {
         self.kept = Some(self.archive.keep(report, Some(scenario))?);
         if let Some(file) = &mut self.junit {
@@ -185,7 +185,7 @@ impl Reports {
         Ok(())
     }
 
-    /// Says where the report is.
+    /// Prints the path of the saved report.
     pub(super) fn say_where(&self) {
         if let Some(folder) = &self.kept {
             anstream::eprintln!("report: {}", folder.join(PAGE).display());
@@ -193,8 +193,7 @@ impl Reports {
     }
 }
 
-/// Runs the drill while listening for those who want it to end; no report if it ends before its cluster is there, or
-/// at once.
+/// Runs the drill and handles abort requests. Returns no report after an abort during start-up or a forced stop.
 async fn attend(
     chosen: &Chosen,
     runs: u32,
@@ -212,7 +211,7 @@ async fn attend(
             outcome = &mut work => break outcome,
             () = interrupts.next() => {
                 if abort.is_cancelled() {
-                    // Dropped: everything that was started ends.
+                    // Dropping the future stops all started processes.
                     break Ok(None);
                 }
                 progress.say("aborting: first the way back; Ctrl-C again ends everything at once");
@@ -228,7 +227,7 @@ async fn attend(
     outcome
 }
 
-/// Waits until somebody wants the drill to end.
+/// Waits for an abort request.
 async fn wish(claim: &Claim) {
     while !claim.abort_is_wanted() {
         tokio::time::sleep(LOOK_EVERY).await;
@@ -252,7 +251,7 @@ async fn perform(
     let mut tell = |at: engine::DrillProgress| watching.now(at);
     let report = engine::run(scenario, &mut local.cluster, &local.api, &options, &mut tell).await;
     drop(watching);
-    // Before the cluster goes: whatever becomes of us then, the report is kept.
+    // Save the report before stopping the cluster, so that it survives a failure during shutdown.
     let kept = report.map_err(CliError::from).and_then(|report| {
         reports.keep(&report, text)?;
         Ok(Some(report))
@@ -271,7 +270,7 @@ fn print(report: &Report, json: bool) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A file that a report is written to when there is one.
+/// An output file for the report, opened in advance.
 struct ReportFile {
     path: PathBuf,
     file: File,

@@ -1,4 +1,4 @@
-//! `events` and `watch`: what happened, and what happens.
+//! `events` and `watch`: past moves and live changes.
 
 use super::arguments::{QueryArguments, WatchArguments};
 use super::connect::connect;
@@ -11,7 +11,7 @@ use twinsite_api::{WatchMessage, v1};
 use twinsite_drill::engine::WatchItem;
 use twinsite_model::{Event, Revision, WallTime};
 
-/// A change on one line.
+/// Formats a change as one line.
 pub(super) fn line(names: &Names, item: &WatchItem) -> String {
     format!("{}  r{:<6} {}", item.at, item.revision, told(names, &item.event))
 }
@@ -87,7 +87,7 @@ pub(super) async fn list(arguments: &QueryArguments) -> Result<Exit, CliError> {
     Ok(exit)
 }
 
-/// A move in a few lines: what, why, and how long each step took.
+/// Formats a move with its reason and the duration of each step.
 pub(super) fn operation_text(operation: &v1::Operation) -> String {
     let from = operation.from.as_ref().map_or("nobody", |owner| owner.node_name.as_str());
     let by = if operation.by.is_empty() { String::new() } else { format!(" by {}", operation.by) };
@@ -119,7 +119,7 @@ pub(super) fn operation_text(operation: &v1::Operation) -> String {
     text
 }
 
-/// A move for programs.
+/// Formats a move as JSON.
 pub(super) fn operation_json(operation: &v1::Operation) -> Value {
     let steps = operation.steps.iter().map(|step| {
         json!({

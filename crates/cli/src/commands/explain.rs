@@ -1,4 +1,4 @@
-//! `explain`: why things are as they are, and what could happen now.
+//! `explain`: the reasons for the current placement, and the failover forecast.
 
 use super::arguments::ExplainArguments;
 use super::connect::connect;
@@ -111,7 +111,7 @@ fn text(explained: &v1::Explanation) -> String {
     text
 }
 
-/// What each instance tells its clients for media, since when, and whether that is right.
+/// Formats the media address that each instance announces, its age, and the expected address if that differs.
 fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut text = "announced for media\n".to_owned();
     for upstream in upstreams {
@@ -177,7 +177,7 @@ fn to_json(explained: &v1::Explanation) -> Value {
     })
 }
 
-/// A rule for programs.
+/// Formats a rule result as JSON.
 pub(super) fn rule_json(rule: &v1::RuleResult) -> Value {
     json!({
         "rule": rule.rule,

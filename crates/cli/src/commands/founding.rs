@@ -1,4 +1,4 @@
-//! `twinsite init`, `invite`, `join` and `certify`: how a cluster begins, and how hosts and people come to it.
+//! `twinsite init`, `invite`, `join` and `certify`: creates a cluster and adds hosts and users to it.
 
 use super::arguments::{ClientArguments, duration};
 use super::certificates::client_file;
@@ -19,7 +19,7 @@ use twinsite_host::config::ConfigError;
 use twinsite_model::spec::{self, ClusterSpec, HumanDuration, ProviderKind, ServerName, validate};
 use twinsite_model::{ClusterName, Generation, Holder, InterfaceName, NodeName, PersonName, Profile, Role};
 
-/// Where an invitation waits.
+/// Default port on which an invitation listens.
 const INVITATION_PORT: u16 = 7_109;
 
 /// `init`.
@@ -35,69 +35,69 @@ const INVITATION_PORT: u16 = 7_109;
 Run it on the machine of whoever runs the cluster: the folder holds the key that can make anybody a member. Doing it again
 brings the hosts' folders in line with the specification, and keeps keys and every node.toml.")]
 pub struct InitArguments {
-    /// The cluster's name
+    /// Name of the cluster
     #[arg(long, default_value = "meet", value_name = "NAME")]
     pub cluster: ClusterName,
-    /// A site that serves, with the addresses of its hosts; the preferred site first
+    /// Serving site and the addresses of its hosts; repeat for each site, the preferred one first
     #[arg(long = "site", value_name = "SITE=IP,...", required_unless_present = "spec")]
     pub sites: Vec<Group<IpAddr>>,
-    /// The witness, at a third place: it votes and serves nothing
+    /// Witness at a third location; it votes but serves no traffic
     #[arg(long, value_name = "SITE=IP")]
     pub witness: Option<Group<IpAddr>>,
-    /// Meeting instances of a site
+    /// Meeting instances of a site; repeat for each site
     #[arg(long = "instance", value_name = "SITE=IP:PORT,...")]
     pub instances: Vec<Group<SocketAddr>>,
-    /// What they announce for media: the site's public address
+    /// Public address that a site's instances announce for media; repeat for each site
     #[arg(long = "announce", value_name = "SITE=IP")]
     pub announced: Vec<Group<IpAddr>>,
-    /// The address that clients use
+    /// Floating IP that clients connect to
     #[arg(long, value_name = "IP")]
     pub floating_ip: Option<IpAddr>,
-    /// Who moves it: its holder itself, in a network that all hosts share, or a provider that routes it
+    /// Method that moves the floating IP: the owner itself on a shared network, or a provider that routes it
     #[arg(long, value_enum, default_value_t = Provider::Netlink, requires = "floating_ip")]
     pub provider: Provider,
-    /// The interface on which hosts have it [default with a provider that routes it: lo]
+    /// Network interface for the floating IP [default with a routing provider: lo]
     #[arg(long, value_name = "NAME", requires = "floating_ip")]
     pub interface: Option<InterfaceName>,
-    /// What the provider calls the servers of a site, in the order of --site
+    /// Provider's names for a site's servers, in the same order as in --site
     #[arg(long = "server", value_name = "SITE=NAME,...", requires = "floating_ip")]
     pub servers: Vec<Group<ServerName>>,
-    /// Where rooms are noted [default: in the cluster itself]
+    /// Redis that stores room placement [default: the cluster's replicated state]
     #[arg(long, value_name = "URL")]
     pub redis: Option<String>,
-    /// How far the sites are apart: `lan` if it is about a millisecond
+    /// Timing profile: `lan` if the sites are about a millisecond apart
     #[arg(long, value_enum, default_value_t = Distance::Wan)]
     pub profile: Distance,
-    /// A specification that there is already, instead of all these
+    /// Use an existing specification instead of the options above
     #[arg(long, value_name = "FILE", conflicts_with_all = ["sites", "witness", "instances", "announced", "floating_ip", "servers", "redis"])]
     pub spec: Option<PathBuf>,
-    /// You, as the journal names you
+    /// Your name, as recorded in the journal
     #[arg(long, default_value = "admin", value_name = "NAME")]
     pub me: PersonName,
-    /// The folder [default: the cluster's name, or where the specification is]
+    /// Cluster folder to write [default: the cluster's name, or the folder of --spec]
     #[arg(long, value_name = "FOLDER")]
     pub out: Option<PathBuf>,
 }
 
-/// Who moves the floating IP.
+/// Method that moves the floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Provider {
-    /// Its holder: a local network, or one stretched over the sites (a vRack)
+    /// The owner adds the address itself; needs a local network or one that spans the sites (a vRack)
     Netlink,
-    /// OVH routes it to one server
+    /// OVH routes the address to one server
     Ovh,
-    /// Hetzner routes it to one server
+    /// Hetzner routes the address to one server
     HetznerRobot,
-    /// A program of yours has it routed
+    /// Your own program changes the routing
     Exec,
 }
 
-/// How far sites are apart.
+/// Timing profile, chosen by the latency between the sites.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Distance {
-    /// About a millisecond
+    /// Sites about a millisecond apart
     Lan,
-    /// More
+    /// Sites further apart
     Wan,
 }
 
@@ -109,16 +109,16 @@ pub enum Distance {
 
 It prints the command to type on the new host, and waits for it. The host makes its private key itself.")]
 pub struct InviteArguments {
-    /// The host, as `cluster.toml` names its node
+    /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// The cluster's folder, as `twinsite init` made it
+    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
-    /// An address of this machine that the new host can reach [default port: 7109]
+    /// Local address to listen on; the new host must be able to reach it [default port: 7109]
     #[arg(long, value_name = "IP[:PORT]", value_parser = address)]
     pub listen: SocketAddr,
-    /// How long to wait
+    /// Time to wait for the host to join
     #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
     pub patience: HumanDuration,
 }
@@ -129,13 +129,13 @@ pub struct InviteArguments {
   twinsite join 10.1.0.1:7109/mB1d...                the command that `twinsite invite` prints
   twinsite join 10.1.0.1:7109/mB1d... --to /etc/twinsite && systemctl enable --now twinsite-guardian twinsite-node")]
 pub struct JoinArguments {
-    /// What `twinsite invite` printed; it works once
+    /// Single-use token printed by `twinsite invite`
     #[arg(value_name = "TOKEN")]
     pub token: Token,
-    /// Where the files go
+    /// Folder to write the node's files to
     #[arg(long, value_name = "FOLDER", default_value = "/etc/twinsite")]
     pub to: PathBuf,
-    /// Replace the files of a node that was here before
+    /// Overwrite the files of a node previously set up on this host
     #[arg(long)]
     pub replace: bool,
 }
@@ -148,10 +148,10 @@ pub struct JoinArguments {
 It brings the folder in line with what the cluster agrees on. Keep a copy of the folder where the hosts are not: with the
 authority's key in it, it is all that `twinsite restore` needs.")]
 pub struct BackupArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The cluster's folder, as `twinsite init` made it
+    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
 }
@@ -164,7 +164,7 @@ pub struct BackupArguments {
 Only when the data of all hosts is lost: while one of them has it, `twinsite recover` there loses less. The new cluster goes on
 counting where the former one was, so that Redis and meeting instances take it for the newer.")]
 pub struct RestoreArguments {
-    /// The cluster's folder, as of the last `twinsite backup`
+    /// Cluster folder as saved by the last `twinsite backup`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
 }
@@ -178,13 +178,13 @@ pub struct RestoreArguments {
 
 Give the person the folder that it prints; every command finds the cluster with `--client FOLDER/client.toml`.")]
 pub struct CertifyArguments {
-    /// The person, or the program of one, as the journal shall name it
+    /// Name of the user or program, as recorded in the journal
     #[arg(value_name = "NAME")]
     pub name: PersonName,
-    /// What it may do
+    /// Role that sets the certificate's permissions
     #[arg(long, value_name = "viewer|operator|admin")]
     pub role: Role,
-    /// The cluster's folder, as `twinsite init` made it
+    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
 }
@@ -252,7 +252,7 @@ fn draft(arguments: &InitArguments) -> Draft {
     }
 }
 
-/// What there is now, and what comes next, as commands to copy.
+/// Prints a summary and the commands to run next.
 fn tell(file: &Path, spec: &ClusterSpec, founded: &Founded) -> Result<(), CliError> {
     output::line(&format!(
         "cluster {}: {} hosts. Read {} once: everything that the cluster agrees on is there.\n\n\
@@ -311,12 +311,12 @@ pub async fn invite(arguments: &InviteArguments) -> Result<Exit, CliError> {
         && let Ok(client) = client_file(&folder, None).and_then(|file| client(&file))
         && let Ok((known, _)) = keep_agreed(&folder, &client).await
     {
-        spec = known; // it was added to the cluster, and not to the folder
+        spec = known; // the node was added to the cluster, but not to the folder
     }
     hand_over_files(&folder, &spec, &arguments.node, arguments.listen, arguments.patience).await
 }
 
-/// Updates the folder to the cluster's agreed specification.
+/// Updates the folder to the cluster's committed specification.
 pub async fn keep_agreed(folder: &Folder, client: &Client) -> Result<(ClusterSpec, u64), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec =
@@ -328,7 +328,7 @@ pub async fn keep_agreed(folder: &Folder, client: &Client) -> Result<(ClusterSpe
     Ok((spec, state.revision))
 }
 
-/// Waits for a host, and gives it its files as the specification in the folder has them now.
+/// Waits for a host to join and sends it its files, generated from the folder's current specification.
 pub async fn hand_over_files(
     folder: &Folder,
     spec: &ClusterSpec,
@@ -368,7 +368,7 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
         )));
     }
     let write = |path: &Path, source| CliError::Write { path: path.to_owned(), source };
-    // Before the token is spent.
+    // Check that the folder is writable before using up the token.
     let credentials = to.join("credentials");
     let home = DirBuilder::new().recursive(true).mode(0o700).create(&credentials);
     home.map_err(|source| write(&credentials, source))?;
@@ -377,7 +377,7 @@ pub async fn join(arguments: &JoinArguments) -> Result<Exit, CliError> {
         .and_then(|()| fs::remove_file(&probe))
         .map_err(|source| write(to, source))?;
     let files = accept(&arguments.token).await?;
-    // Names come from another machine: no other than these are written.
+    // The file names come from another machine, so write only the known ones.
     for (name, mode) in HOST_FILES {
         if let Some(text) = files.get(name) {
             let path = to.join(name);

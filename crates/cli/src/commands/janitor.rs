@@ -1,8 +1,8 @@
-//! Who takes away what a killed drill leaves.
+//! Cleans up after a killed drill.
 //!
-//! A process of its own waits until its standard input closes, which the kernel does however the runner ends. Processes of
-//! the cluster end by themselves then (the drill crate's reaper); the lab's namespaces and mounts, and the cluster's
-//! folder, are removed here.
+//! A separate process waits until its standard input closes, which the kernel does however the runner exits.
+//! The cluster's processes then exit automatically (see the reaper). This process removes the lab's
+//! namespaces and mounts, and the cluster's folder.
 
 use crate::error::{CliError, Exit};
 use clap::Args;
@@ -14,27 +14,27 @@ use std::{fs, io};
 use twinsite_testbed::lab::leftovers;
 use twinsite_testbed::lab::life::Life;
 
-/// How long a runner whose pipe has closed may take to be gone.
+/// Time allowed for the runner to exit after its pipe has closed.
 const DEATH_MAX: Duration = Duration::from_secs(60);
-/// How often it is tried to remove the folder, while processes that are being killed may still write into it.
+/// Number of attempts to remove the folder. Processes that are being killed may still write to it.
 const ATTEMPTS: u32 = 50;
 const AGAIN: Duration = Duration::from_millis(100);
 
-/// `janitor`, which people do not type.
+/// `janitor`, an internal command.
 #[derive(Debug, Args)]
 pub struct JanitorArguments {
-    /// The number of the runner
+    /// Process id of the drill runner
     #[arg(long)]
     pid: u32,
-    /// When it was started
+    /// Start time of the drill runner
     #[arg(long)]
     started: u64,
-    /// The cluster's folder
+    /// Cluster folder to remove
     #[arg(long)]
     folder: Option<PathBuf>,
 }
 
-/// Waits for the runner's end, and takes away what it has left.
+/// Waits for the runner to exit, then removes its leftovers.
 pub(super) fn run(arguments: &JanitorArguments) -> Exit {
     drop(io::copy(&mut io::stdin().lock(), &mut io::sink()));
     let runner = Life { pid: arguments.pid, started: arguments.started };
@@ -61,12 +61,12 @@ fn remove(folder: &Path) {
     }
 }
 
-/// A janitor that waits. Dropping it means that nothing was left.
+/// Handle of the waiting cleanup process. Dropping it kills the process, because no cleanup is needed then.
 #[derive(Debug)]
 pub(super) struct Janitor(Child);
 
 impl Janitor {
-    /// Starts one for this process. Before it goes into a lab, which the janitor must not live in.
+    /// Starts the cleanup process. Call it before entering a lab, because the cleanup process must run outside.
     pub(super) fn start(folder: Option<&Path>) -> Result<Self, CliError> {
         let failed = |source| CliError::System { what: "start the janitor", source };
         let own = Life::own().map_err(failed)?;
@@ -76,7 +76,7 @@ impl Janitor {
         if let Some(folder) = folder {
             command.arg("--folder").arg(folder);
         }
-        // In a group of its own: Ctrl-C is not for it.
+        // A separate process group keeps Ctrl-C from reaching it.
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         command.spawn().map(Self).map_err(failed)
     }

@@ -1,4 +1,4 @@
-//! `twinsite lab`: a lab that stands by itself.
+//! `twinsite lab`: manages a persistent lab.
 
 use super::lab_arguments::{
     CutArguments, DownArguments, LabCommand, LinkArguments, ProcessArguments, ShellArguments, UpArguments,
@@ -20,14 +20,14 @@ use twinsite_drill::standing::{
 use twinsite_testbed::lab::life::Life;
 use twinsite_testbed::lab::{self, leftovers};
 
-/// How long a lab may take to hear that it shall go down.
+/// Time allowed for a lab to acknowledge a shutdown request.
 const HEARING_MAX: Duration = Duration::from_secs(5);
-/// How long a lab that goes down may take.
+/// Time allowed for a lab to shut down after acknowledging.
 const GOING_DOWN_MAX: Duration = Duration::from_secs(40);
-/// How long one may take that did not hear.
+/// Time allowed for a lab to exit after a signal.
 const TERMINATION_MAX: Duration = Duration::from_secs(10);
 
-/// How long a process that was killed may take to be gone.
+/// Time allowed for a killed process to disappear.
 const DYING_MAX: Duration = Duration::from_secs(1);
 
 /// `twinsite lab`.
@@ -56,7 +56,7 @@ fn up(arguments: &UpArguments) -> Result<Exit, CliError> {
     }
 }
 
-/// The lab that was named, or the only one.
+/// Returns the named lab, or the only one.
 pub(super) fn find(name: Option<&LabName>) -> Result<Found, CliError> {
     let register = Register::default();
     if let Some(name) = name {
@@ -73,13 +73,13 @@ pub(super) fn find(name: Option<&LabName>) -> Result<Found, CliError> {
     }
 }
 
-/// What is noted of a lab, if it is kept.
+/// Returns the lab's record, if its supervisor is running.
 fn kept(found: &Found) -> Result<&Record, CliError> {
     let record = found.record.as_ref().filter(|_| found.is_kept());
     record.ok_or_else(|| CliError::Unreachable(nobody_keeps(found)))
 }
 
-/// What is said of a lab whose process has ended.
+/// Returns the error text for a lab whose supervisor has exited.
 pub(super) fn nobody_keeps(found: &Found) -> String {
     let name = &found.name;
     let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.keeper.pid));
@@ -89,7 +89,7 @@ pub(super) fn nobody_keeps(found: &Found) -> String {
     )
 }
 
-/// Asks the process that keeps a lab.
+/// Sends a request to the lab's supervisor.
 pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> {
     let record = kept(found)?;
     if !found.control().exists() {
@@ -99,7 +99,7 @@ pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> 
     }
     match ask(&found.control(), wish, ANSWER_PATIENCE) {
         Ok(answer) => Ok(answer),
-        // One that was killed just now refuses before it is gone.
+        // A supervisor that was just killed refuses connections before its process is gone.
         Err(ControlError::Silent { .. }) if record.keeper.wait(DYING_MAX) => {
             Err(CliError::Unreachable(nobody_keeps(found)))
         }
@@ -108,7 +108,7 @@ pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> 
     }
 }
 
-/// Asks for something to be done, and prints what is so now.
+/// Sends a change request and prints the resulting state.
 fn have_done(name: Option<&LabName>, wish: Wish) -> Result<Exit, CliError> {
     match ask_keeper(&find(name)?, wish)? {
         Answer::Done(said) => output::line(&said).map(|()| Exit::Done),
@@ -150,7 +150,7 @@ fn cut(arguments: &CutArguments) -> Result<Exit, CliError> {
     have_done(arguments.name.as_ref(), Wish::Host { name: arguments.host.clone(), cut: !arguments.heal })
 }
 
-/// Becomes a shell, or the command, on a host.
+/// Replaces this process with a shell or command on a lab host.
 fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     let found = find(arguments.name.as_ref())?;
     let record = kept(&found)?;
@@ -181,7 +181,7 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     let prompt = format!("({} {}) ", found.name, host.name);
     command.env("TWINSITE_LAB", found.name.as_str()).env("TWINSITE_LAB_HOST", &host.name);
     command.env("TWINSITE_CLIENT", found.client_file());
-    // For sh; bash gets its prompt from its start-up files, and puts ours before it.
+    // `PS1` is for sh. bash sets its prompt in its start-up files, so `PROMPT_COMMAND` prepends ours.
     command.env("PS1", format!("{prompt}# "));
     command.env("PROMPT_COMMAND", format!("case $PS1 in '{prompt}'*) ;; *) PS1=\"{prompt}$PS1\";; esac"));
     command.env("PATH", path_with_this_program());
@@ -189,7 +189,7 @@ fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     Err(CliError::System { what: "run `ip netns exec`", source })
 }
 
-/// The search path on which `twinsite` is this program.
+/// Returns a search path in which `twinsite` resolves to this program.
 fn path_with_this_program() -> OsString {
     let usual = std::env::var_os("PATH").unwrap_or_default();
     let own = std::env::current_exe().ok().and_then(|program| program.parent().map(PathBuf::from));
@@ -203,7 +203,7 @@ fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
         None if arguments.all => register.labs()?,
         name => match find(name.as_ref()) {
             Ok(found) => vec![found],
-            // It is down already.
+            // The lab is already down.
             Err(CliError::Register(RegisterError::Unknown { .. }) | CliError::Unreachable(_)) => Vec::new(),
             Err(error) => return Err(error),
         },
@@ -219,7 +219,7 @@ fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
     for found in &labs {
         take_down(found)?;
     }
-    // What a killed demo has left, too.
+    // Also remove the leftovers of a killed demo.
     lab::remove_leftovers();
     Ok(Exit::Done)
 }
@@ -250,12 +250,12 @@ fn take_down(found: &Found) -> Result<(), CliError> {
     })
 }
 
-/// Has the process that keeps a lab take it down; one that does not do so is killed, and what it leaves is removed later.
+/// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
 fn end_keeper(found: &Found, keeper: Life) -> Result<(), CliError> {
     let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
     let patience = match ask(&found.control(), Wish::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
-        // It starts, or hangs, or was told before.
+        // The supervisor is starting, hung, or already shutting down.
         Err(_) => {
             keeper.signal(Signal::TERM).map_err(failed)?;
             TERMINATION_MAX

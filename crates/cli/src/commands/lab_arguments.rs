@@ -1,4 +1,4 @@
-//! What can be typed after `twinsite lab`.
+//! Arguments of `twinsite lab`.
 
 use super::arguments::{ProfileArgument, duration};
 use clap::{Args, Subcommand};
@@ -12,48 +12,48 @@ use twinsite_testbed::wan::Percent;
 /// `lab`.
 #[derive(Debug, Subcommand)]
 pub enum LabCommand {
-    /// Make a lab and start a cluster in it, which goes on when this command has ended
+    /// Create a lab and start a cluster in it; both keep running after this command exits
     Up(UpArguments),
-    /// Show what runs, how the links are, and which hosts have the floating address
+    /// Show the lab's processes, its links, and the hosts that have the floating IP
     #[command(after_help = "Examples:
   twinsite lab status
   twinsite lab status --json | jq '.hosts[].processes[] | select(.state != \"running\")'
 
 The exit code is 4 if there is no lab, or if nobody keeps it any more.")]
     Status(LabQueryArguments),
-    /// Open a shell on a host, or run a command there
+    /// Open a shell or run a command on a lab host
     Shell(ShellArguments),
-    /// Make a direction between two sites slow, narrow or lossy, cut it, or heal it
+    /// Delay, throttle, drop, cut or heal the traffic from one site to another
     Link(LinkArguments),
-    /// Cut a host off, as a switch that dies does: nothing passes, and its interface stays up
+    /// Disconnect a host like a failed switch: all packets are dropped, but its interface stays up
     Cut(CutArguments),
-    /// kill -9 of a process
+    /// Kill a process (SIGKILL)
     #[command(after_help = "Examples:
   twinsite lab kill gra-1
   twinsite lab kill gra-1/guardian
   twinsite lab kill redis")]
     Kill(ProcessArguments),
-    /// Stop a process in its tracks (SIGSTOP)
+    /// Freeze a process (SIGSTOP)
     #[command(after_help = "Examples:
   twinsite lab freeze gra-1
   twinsite lab freeze redis")]
     Freeze(ProcessArguments),
-    /// Let a frozen process go on
+    /// Resume a frozen process
     #[command(after_help = "Examples:
   twinsite lab thaw gra-1")]
     Thaw(ProcessArguments),
-    /// Start a process that does not run
+    /// Start a process that is not running
     #[command(after_help = "Examples:
   twinsite lab start gra-1")]
     Start(ProcessArguments),
-    /// End everything of a lab, and remove all that it made
+    /// Stop a lab and remove everything that it created
     Down(DownArguments),
 }
 
-/// Which lab.
+/// Selects a lab.
 #[derive(Debug, Args)]
 pub struct LabQueryArguments {
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
     /// Print JSON
@@ -80,43 +80,43 @@ a script can turn the others into what a server wants.
 Needs root, iproute2 and /dev/net/tun. Nothing outside the lab is touched: every host is a network namespace of its own,
 called twinsite-lab-PID-HOST.")]
 pub struct UpArguments {
-    /// The timings
+    /// Timing profile
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
     pub profile: ProfileArgument,
-    /// Proxies at each of the two sites
+    /// Number of proxy nodes at each of the two sites
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub nodes_per_site: u8,
-    /// Meeting instances at each of the two sites
+    /// Number of meeting instances at each of the two sites
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=8))]
     pub instances_per_site: u8,
-    /// Use IPv6, and no IPv4
+    /// Use IPv6 instead of IPv4
     #[arg(long)]
     pub ipv6: bool,
     /// Keep session placement in the replicated state, without Redis
     #[arg(long, conflicts_with = "redis")]
     pub embedded: bool,
-    /// Do not do without a Redis [default: with one, if there is a redis-server]
+    /// Require Redis, and fail if it is not installed [default: use Redis if redis-server is found]
     #[arg(long)]
     pub redis: bool,
-    /// Serve HTTPS too, with a certificate for `localhost`; login cookies need it
+    /// Also serve HTTPS, with a certificate for `localhost`; login cookies need it
     #[arg(long)]
     pub https: bool,
     /// Run a managed Redis at each site for logins; the meeting program gets --redis ADDRESS:PORT
     #[arg(long)]
     pub managed_redis: bool,
-    /// The program of the meeting instances, with its arguments [default: a sample server]
+    /// Program and arguments to run as each meeting instance [default: a sample server]
     #[arg(long, value_name = "COMMAND")]
     pub meeting_program: Option<Words>,
-    /// What the lab and its cluster are called
+    /// Name of the lab and its cluster
     #[arg(long, value_name = "NAME", default_value = "lab")]
     pub name: LabName,
-    /// Keep the lab in this process, until Ctrl-C or `twinsite lab down`
+    /// Run the lab in this process until Ctrl-C or `twinsite lab down`
     #[arg(long)]
     pub foreground: bool,
-    /// Print how the lab is reached as JSON
+    /// Print the lab's connection details as JSON
     #[arg(long)]
     pub json: bool,
-    /// How `lab up` starts the process that keeps the lab
+    /// Run as the lab's background supervisor (used by `lab up`)
     #[arg(long, hide = true)]
     pub detached: bool,
 }
@@ -132,13 +132,13 @@ pub struct UpArguments {
 The exit code is that of the shell or command. TWINSITE_LAB and TWINSITE_LAB_HOST say where it runs, and commands of
 twinsite find the lab's cluster there.")]
 pub struct ShellArguments {
-    /// The host: a node, a meeting instance, `redis` or `clients`
+    /// Host to enter: a node, a meeting instance, `redis` or `clients`
     #[arg(value_name = "NODE")]
     pub host: String,
-    /// What to run there [default: a shell]
+    /// Command to run on the host [default: a shell]
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -155,49 +155,49 @@ pub struct ShellArguments {
 
 What is not named stays as it is. Clients reach every site whatever becomes of the links.")]
 pub struct LinkArguments {
-    /// The site that sends
+    /// Sending site
     #[arg(required_unless_present = "all")]
     pub from: Option<SiteName>,
-    /// The site that receives
+    /// Receiving site
     #[arg(required_unless_present = "all")]
     pub to: Option<SiteName>,
-    /// What becomes of packets
+    /// Link impairments
     #[command(flatten)]
     pub change: ShapeArguments,
-    /// Make it whole
+    /// Remove all impairments from the link
     #[arg(long, conflicts_with = "ShapeArguments")]
     pub heal: bool,
-    /// Every direction between any two sites
+    /// Heal all links in both directions, and all hosts
     #[arg(long, requires = "heal", conflicts_with = "from")]
     pub all: bool,
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
 
-/// What becomes of packets.
+/// Impairments of a link.
 #[derive(Debug, Args)]
 #[group(required = false, multiple = true)]
 pub struct ShapeArguments {
-    /// How long each packet is on its way
+    /// Delay each packet by this time
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub delay: Option<HumanDuration>,
-    /// Up to so much more, at random; the order is kept
+    /// Add a random delay of up to this time; packets stay in order
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub jitter: Option<HumanDuration>,
-    /// So many of a hundred packets are lost
+    /// Drop this percentage of packets
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     pub loss: Option<Percent>,
-    /// So many bytes a second
+    /// Limit the bandwidth to this many bytes per second
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub rate: Option<u64>,
-    /// Nothing passes
+    /// Drop all packets
     #[arg(long)]
     pub cut: bool,
 }
 
 impl ShapeArguments {
-    /// Whether nothing is said.
+    /// Whether no impairment was given.
     pub fn is_empty(&self) -> bool {
         let Self { delay, jitter, loss, rate, cut } = self;
         delay.is_none() && jitter.is_none() && loss.is_none() && rate.is_none() && !cut
@@ -211,12 +211,12 @@ impl ShapeArguments {
   twinsite lab cut gra-1 --heal
   twinsite lab link --heal --all                           all hosts and links")]
 pub struct CutArguments {
-    /// The host, as `lab status` shows it
+    /// Host name, as shown by `lab status`
     pub host: String,
-    /// Give it the network back
+    /// Reconnect the host
     #[arg(long)]
     pub heal: bool,
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -224,9 +224,9 @@ pub struct CutArguments {
 /// `lab kill`, `freeze`, `thaw` and `start`.
 #[derive(Debug, Args)]
 pub struct ProcessArguments {
-    /// The process, as `lab status` shows it
+    /// Process name, as shown by `lab status`
     pub process: String,
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME")]
     pub name: Option<LabName>,
 }
@@ -241,10 +241,10 @@ pub struct ProcessArguments {
 Ends what runs in the lab's namespaces too, shells included. Done again, or after the process that keeps the lab was
 killed, it removes what is left.")]
 pub struct DownArguments {
-    /// Which lab [default: the only one]
+    /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME", conflicts_with = "all")]
     pub name: Option<LabName>,
-    /// Every lab of this machine
+    /// Stop every lab on this machine
     #[arg(long)]
     pub all: bool,
 }

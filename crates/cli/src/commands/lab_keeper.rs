@@ -1,5 +1,4 @@
-//! The process that keeps a lab, and what it says to who started it: a person at its terminal, or `twinsite lab up`, which
-//! reads a line of JSON for each thing that it should know.
+//! The lab's supervisor process. It reports start-up progress to the terminal, or to `twinsite lab up` as lines of JSON.
 
 use super::lab_arguments::UpArguments;
 use crate::error::{CliError, Exit};
@@ -22,59 +21,59 @@ use twinsite_testbed::lab::{Lab, leftovers};
 use twinsite_testbed::layout::{Family, Ground, HTTPS_PORT, Layout, Shape, Store};
 use twinsite_testbed::process::{self, Cluster, ClusterOptions, Launcher, MeetingProgram};
 
-/// What the process says on its standard output while it starts.
+/// A message that the supervisor writes to standard output during start-up.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Word {
-    /// What it waits for.
+    /// Start-up is waiting for a stage to complete.
     Waiting {
-        /// In a few words.
+        /// Short description of the stage.
         stage: String,
-        /// How many of them are ready.
+        /// Number of items that are ready.
         done: usize,
-        /// How many there are.
+        /// Total number of items.
         of: usize,
     },
     /// The lab is up.
     Ready(Box<Ready>),
-    /// It could not be made, and nothing is left of it.
+    /// Start-up failed, and the lab has been removed.
     Failed {
-        /// In one line.
+        /// The reason, in one line.
         why: String,
         /// The exit code.
         code: u8,
     },
 }
 
-/// A lab that is up.
+/// Details of a running lab.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Ready {
-    /// Its name.
+    /// Name of the lab.
     pub name: LabName,
-    /// The process that keeps it.
+    /// Process id of the supervisor.
     pub pid: u32,
-    /// What is in it, in a sentence.
+    /// One-sentence description of the lab's contents.
     pub what: String,
     /// The floating address.
     pub floating: SocketAddr,
-    /// The same with the port for HTTPS, if there is one.
+    /// The floating address with the HTTPS port, if the lab serves HTTPS.
     pub https: Option<SocketAddr>,
-    /// The file by which commands reach its cluster.
+    /// Client file for the lab's cluster.
     pub client_file: PathBuf,
-    /// The folder with a folder for each process, and its log in it.
+    /// Folder with one subfolder per process, which holds its log.
     pub directory: PathBuf,
-    /// The network namespace from which clients come.
+    /// Network namespace of the clients.
     pub clients: String,
-    /// A node to look at.
+    /// A node to use in the suggested commands.
     pub a_node: Option<NodeName>,
-    /// The sites, for those who change links.
+    /// Site names, for the suggested `lab link` command.
     pub sites: Vec<SiteName>,
     /// The site to which a planned move would go.
     pub elsewhere: String,
 }
 
 impl Ready {
-    /// What a person may try.
+    /// Returns the welcome text with suggested commands.
     pub(super) fn introduction(&self) -> String {
         let name = if self.name.as_str() == "lab" { String::new() } else { format!(" --name {}", self.name) };
         let [one, other] = [0, 1].map(|at| self.sites.get(at).map_or("SITE", SiteName::as_str));
@@ -106,11 +105,11 @@ impl Ready {
     }
 }
 
-/// Whom the process tells how far it is.
+/// Receiver of the supervisor's start-up progress.
 enum Listener {
-    /// A person.
+    /// A user at a terminal.
     Terminal { progress: Progress, json: bool },
-    /// `twinsite lab up`. It holds our standard input open for as long as somebody waits for the lab.
+    /// `twinsite lab up`, which keeps our standard input open while it waits for the lab.
     Parent { left: Option<oneshot::Receiver<()>> },
 }
 
@@ -150,7 +149,7 @@ impl Listener {
         }
     }
 
-    /// Done when nobody waits for the lab any more.
+    /// Completes when the parent stops waiting for the lab.
     fn gone(&mut self) -> impl Future<Output = ()> + use<> {
         let left = match self {
             Self::Terminal { .. } => None,
@@ -165,7 +164,7 @@ impl Listener {
     }
 }
 
-/// Who has gone away needs no words.
+/// Sends a message to the parent. Write errors are ignored, because the parent may have exited.
 fn tell(word: &Word) {
     if let Ok(mut line) = serde_json::to_vec(word) {
         line.push(b'\n');
@@ -174,7 +173,7 @@ fn tell(word: &Word) {
     }
 }
 
-/// Says that the lab is up.
+/// Prints the details of the running lab.
 pub(super) fn print(ready: &Ready, json: bool) -> Result<(), CliError> {
     if !json {
         return output::line(&ready.introduction());
@@ -190,7 +189,7 @@ pub(super) fn print(ready: &Ready, json: bool) -> Result<(), CliError> {
     }))
 }
 
-/// Which store the lab's cluster gets.
+/// Chooses the session store of the lab's cluster.
 pub(super) fn store(arguments: &UpArguments, launcher: &Launcher) -> Result<Store, CliError> {
     if arguments.embedded {
         return Ok(Store::Embedded);
@@ -203,11 +202,11 @@ pub(super) fn store(arguments: &UpArguments, launcher: &Launcher) -> Result<Stor
     }
 }
 
-/// Makes a lab and keeps it until it is told to end it. For a process without threads yet.
+/// Creates a lab and supervises it until it is stopped. The process must not have started threads yet.
 pub(super) fn keep(arguments: &UpArguments) -> Result<Exit, CliError> {
     telemetry::start(telemetry::LogFormat::Text);
     let mut listener = Listener::new(arguments);
-    // Named as the person sees files, so before this process goes elsewhere.
+    // The user's paths are relative to the current directory, so record it before changing it.
     let meeting = match &arguments.meeting_program {
         None => MeetingProgram::Sample,
         Some(words) => {
@@ -254,12 +253,12 @@ fn keep_lab(
         shape,
         lab: None,
     };
-    // Who has which address in a lab does not depend on the block.
+    // Addresses in a lab do not depend on the loopback block.
     let mut layout = Layout::on(Ground::Lab, 0, options.profile, &options.shape, options.store.clone());
     layout.cluster = arguments.name.clone();
     let claim = Register::default().claim(&arguments.name, &layout)?;
     let lab = Lab::up(&layout)?;
-    // This thread, and all that the runtime starts.
+    // Applies to this thread and to all threads that the runtime starts.
     lab.enter()?;
     let namespaces: Vec<_> = lab.hosts().iter().map(|host| host.namespace.clone()).collect();
     let options =
@@ -267,17 +266,17 @@ fn keep_lab(
     let runtime = runtime()?;
     let ended = runtime.block_on(attend(options, &claim, &lab, listener));
     runtime.shutdown_timeout(std::time::Duration::from_millis(200));
-    // Shells that somebody has opened there, and what they left running.
+    // Stop any shells opened in the lab, and the processes that they started.
     let left = leftovers::end_inhabitants(&namespaces);
     if !left.is_empty() {
-        tracing::warn!(?left, "these processes in the lab cannot be ended");
+        tracing::warn!(?left, "lab processes could not be stopped");
     }
     drop(lab);
     drop(claim);
     ended
 }
 
-/// Starts the cluster, says so, and does what it is asked to until the end.
+/// Starts the cluster, reports that it is ready, and serves control requests until shutdown.
 async fn attend(
     options: ClusterOptions,
     claim: &Claim,
@@ -298,7 +297,7 @@ async fn attend(
     let mut interrupts = Interrupts::new();
     let cluster = tokio::select! {
         started = start => started?,
-        // Dropped: everything that was started ends.
+        // Dropping the future stops all started processes.
         () = interrupts.next() => return Ok(Exit::Refused),
         () = gone => return Ok(Exit::Refused),
     };

@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// What is there of a lab that nobody keeps.
+/// Prints the leftovers of a lab whose supervisor has exited.
 fn remains(found: &Found, json: bool) -> Result<Exit, CliError> {
     let namespaces = found.namespaces();
     let processes = leftovers::inhabitants(&namespaces);

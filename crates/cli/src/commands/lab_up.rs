@@ -1,4 +1,4 @@
-//! `twinsite lab up`: starts the process that keeps the lab, and waits with the person until it is up.
+//! `twinsite lab up`: starts the lab's supervisor and shows progress until the lab is ready.
 
 use super::lab_arguments::UpArguments;
 use super::lab_keeper::{self, Word};
@@ -15,11 +15,11 @@ use twinsite_drill::standing::Register;
 use twinsite_testbed::layout::Store;
 use twinsite_testbed::process::Launcher;
 
-/// What the process says while it starts, at most.
+/// Maximum number of bytes read from the supervisor during start-up.
 const WORDS_MAX: u64 = 1024 * 1024;
-/// How long it may take to end when it is not wanted any more.
+/// Time allowed for the supervisor to exit after a cancelled or failed start.
 const END_MAX: Duration = Duration::from_secs(30);
-/// How much of its log is shown when it has ended without a word, in bytes.
+/// Bytes of the supervisor's log to show if it exits without a message.
 const TAIL_BYTES: usize = 2_000;
 
 /// `twinsite lab up`, in the background.
@@ -44,7 +44,7 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
 async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliError> {
     let progress = Progress::new();
     progress.hint("making the network");
-    // It gives up when this is closed before it is ready, however we end.
+    // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
     let wanted = keeper.stdin.take();
     let Some(out) = keeper.stdout.take() else { unreachable!("its output is a pipe") };
     let mut words = BufReader::new(out.take(WORDS_MAX)).lines();
@@ -80,13 +80,13 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
     }
 }
 
-/// The process has ended, or makes no sense: why, and nothing of it stays.
+/// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the error.
 async fn without_a_word(arguments: &UpArguments, mut keeper: Child) -> Result<CliError, CliError> {
     let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
     keeper.start_kill().map_err(failed)?;
     let status = keeper.wait().await.map_err(failed)?;
     let tail = match Register::default().find(&arguments.name) {
-        // It is another one's.
+        // Another supervisor owns the lab of this name.
         Ok(found) if found.is_kept() => String::new(),
         Ok(found) => {
             let log = std::fs::read(found.log()).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! `drill run|abort|history|report --live`: drills on the cluster that serves people.
+//! `drill run|abort|history|report --live`: drills on the live cluster.
 
 use super::arguments::ClientArguments;
 use super::connect::connect;
@@ -69,7 +69,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
                 }
             }
             Message::Progress(seen) if !json => {
-                // A log gets a line for what is new, a terminal every number.
+                // A log gets one line per change; a terminal also gets every counter update.
                 let new = (seen.what.clone(), seen.aborting.clone());
                 if new == said {
                     progress.hint(&progress_text(&seen));
@@ -95,7 +95,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
     }
 }
 
-/// The drill goes on, or is ended by its time; only nobody tells.
+/// Returns the error for a lost progress stream. The drill continues, or ends at its deadline.
 fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
     let Some(drill) = begun else { return error.into() };
     CliError::Unreachable(format!(
@@ -103,7 +103,7 @@ fn watching_ended(begun: Option<u64>, error: ApiError) -> CliError {
     ))
 }
 
-/// What messages about the scenario call it.
+/// Returns the file name under which error messages refer to the scenario.
 fn file_name(named: &str) -> String {
     let name = Path::new(named).file_name().map_or_else(|| named.into(), |name| name.to_string_lossy());
     if name.ends_with(".toml") { name.into_owned() } else { format!("{name}.toml") }
@@ -174,7 +174,7 @@ pub(super) async fn report(arguments: &ReportArguments, client: &ClientArguments
     drill_history::put(&report, arguments.format(), arguments.output.as_deref())
 }
 
-/// The drill with its report, if it has one.
+/// Prints the drill and its report, if it has one.
 fn show_report(drill: &v1::Drill, json: bool) -> Result<(), CliError> {
     let report: Option<Value> = serde_json::from_str(&drill.report_json).ok();
     if json {
@@ -183,7 +183,7 @@ fn show_report(drill: &v1::Drill, json: bool) -> Result<(), CliError> {
         return output::json(&value);
     }
     output::line(&history_text(std::slice::from_ref(drill)))?;
-    // One that a newer program wrote is shown as it is.
+    // A report from a newer version is printed unparsed.
     match report.map(serde_json::from_value::<Report>) {
         Some(Ok(report)) => {
             output::line("")?;

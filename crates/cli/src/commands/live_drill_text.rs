@@ -1,11 +1,11 @@
-//! Drills on the live cluster in words, and as JSON.
+//! Text and JSON output for drills on the live cluster.
 
 use crate::{output, words};
 use serde_json::{Value, json};
 use std::time::Duration;
 use twinsite_api::{convert, v1};
 
-/// What a drill would do, or will.
+/// Formats a drill's steps, guards and predicted outage.
 pub(super) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) -> String {
     let note = if nothing_is_done { " (a plan: nothing is done)" } else { "" };
     let mut lines = vec![format!(
@@ -38,7 +38,7 @@ pub(super) fn preview_text(preview: &v1::DrillPreview, nothing_is_done: bool) ->
     lines.join("\n")
 }
 
-/// The same for programs.
+/// Formats the preview as JSON.
 pub(super) fn preview_json(preview: &v1::DrillPreview) -> Value {
     json!({
         "name": preview.name,
@@ -60,7 +60,7 @@ pub(super) fn preview_json(preview: &v1::DrillPreview) -> Value {
     })
 }
 
-/// Where a drill is, on a line.
+/// Formats a drill's progress as one line.
 pub(super) fn progress_text(progress: &v1::DrillProgress) -> String {
     let phase = match progress.phase() {
         v1::DrillPhase::Before => "before: ",
@@ -76,12 +76,12 @@ pub(super) fn progress_text(progress: &v1::DrillProgress) -> String {
     )
 }
 
-/// The word for how a drill ended; `running` while it has not.
+/// Returns the name of a drill's outcome, or `running`.
 pub(super) fn outcome(drill: &v1::Drill) -> &'static str {
     convert::drill_outcome(drill.outcome()).map_or("running", twinsite_model::DrillOutcome::as_str)
 }
 
-/// A line for each drill.
+/// Formats a table with one row per drill.
 pub(super) fn history_text(drills: &[v1::Drill]) -> String {
     let mut table = output::table(&["ID", "BEGAN", "TOOK", "NAME", "OUTCOME", "BY", "RUN BY"]);
     for drill in drills {
@@ -102,7 +102,7 @@ pub(super) fn history_text(drills: &[v1::Drill]) -> String {
     table.to_string()
 }
 
-/// A drill for programs, without its report.
+/// Formats a drill as JSON, without its report.
 pub(super) fn drill_json(drill: &v1::Drill) -> Value {
     let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     json!({
@@ -119,7 +119,7 @@ pub(super) fn drill_json(drill: &v1::Drill) -> Value {
     })
 }
 
-/// What `status` says of drills: the one that runs, or that the newest was never ended.
+/// Returns the `status` line for a running drill, or for the latest drill if it was abandoned.
 pub(super) fn status_line(state: &v1::State) -> Option<String> {
     if let Some(drill) = &state.drill {
         let stopping = if drill.stopped_by.is_empty() {

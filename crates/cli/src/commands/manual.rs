@@ -7,7 +7,7 @@ use clap_mangen::roff::{Roff, roman};
 use std::io;
 use std::path::Path;
 
-/// Stands for the text after the options until the page is rendered.
+/// Placeholder for the text after the options while the page is rendered.
 const MARK: &str = "TEXT-AFTER-OPTIONS";
 
 /// Writes the pages of a command and of all its subcommands into a folder.
@@ -25,7 +25,7 @@ fn write_page(command: Command, folder: &Path) -> io::Result<()> {
     std::fs::write(folder.join(name), text)
 }
 
-/// The name of a page's file, and the page.
+/// Returns the file name and the content of a page.
 fn page(command: Command) -> io::Result<(String, String)> {
     let after = command.get_after_long_help().or_else(|| command.get_after_help()).map(ToString::to_string);
     let command = match &after {
@@ -68,7 +68,7 @@ fn section(text: &str) -> String {
     typewriter(roff.to_roff())
 }
 
-/// Keeps the characters that `groff` would print as typographic ones, which no shell understands.
+/// Escapes the characters that `groff` would print as typographic ones, which no shell understands.
 fn typewriter(page: String) -> String {
     [("'", r"\*(Aq"), ("`", r"\(ga"), ("^", r"\(ha"), ("~", r"\(ti")]
         .iter()

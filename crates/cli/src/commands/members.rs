@@ -1,4 +1,4 @@
-//! `twinsite members remove` and `replace`: a member goes, and another machine takes its place.
+//! `twinsite members`: lists, adds, removes and replaces members.
 
 use super::arguments::QueryArguments;
 use super::certificates::{agreed_spec, client_file};
@@ -22,11 +22,11 @@ use twinsite_api::{Client, v1};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{MoveKind, NodeId, Revision};
 
-/// Longest wait for the consensus to follow a removal.
+/// Time allowed for the Raft membership to reflect a removal.
 const FOLLOW_MAX: Duration = Duration::from_secs(60);
 /// Longest wait for a planned move.
 const MOVE_MAX: Duration = Duration::from_secs(30);
-/// Time between two questions how far it is.
+/// Polling interval.
 const ASK_EVERY: Duration = Duration::from_millis(200);
 
 /// `twinsite members remove`.
@@ -75,7 +75,7 @@ async fn move_away(client: &Client, ip: &str) {
     }
 }
 
-/// Removes a member, and waits until the consensus counts without it.
+/// Removes a member and waits until it has left the Raft membership.
 async fn retire(client: &Client, node: NodeId, name: &str) -> Result<Revision, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
     loop {
@@ -93,7 +93,7 @@ async fn retire(client: &Client, node: NodeId, name: &str) -> Result<Revision, C
     }
 }
 
-/// Whether the leader counts a node as a member. Older programs do not answer whether a removal is done.
+/// Whether the leader counts a node as a member. Needed because older versions do not report that a removal is done.
 async fn is_member(client: &Client, node: NodeId) -> bool {
     let health = client.state().await.ok().and_then(|answer| answer.health);
     health.is_none_or(|health| health.members.iter().any(|member| member.id == node.0))
@@ -102,12 +102,12 @@ async fn is_member(client: &Client, node: NodeId) -> bool {
 /// `twinsite members replace`.
 pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliError> {
     let folder = Folder::at(&arguments.folder);
-    // Before the cluster is changed: without the authority's key there would be no certificate.
+    // Check the CA key before changing the cluster, because the new certificate needs it.
     folder.present_authority(&agreed(&folder)?)?;
     let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
     let known = agreed_spec(&client).await?;
     let former = known.node_named(&arguments.node).cloned();
-    // A node that was removed when this command was interrupted is still in the folder.
+    // A node removed by an interrupted run of this command is still in the folder.
     let of_folder = || agreed(&folder).ok()?.node_named(&arguments.node).cloned();
     let Some(model) = former.clone().or_else(of_folder) else {
         let names: Vec<_> = known.nodes.iter().map(|node| node.name.as_str()).collect();
@@ -158,13 +158,13 @@ async fn remove_former(client: &Client, former: &NodeSpec, yes: bool) -> Result<
     output::line(&format!("{} with id {} is removed", former.name, former.id))
 }
 
-/// Whether a member was added and its host has never joined: then an interrupted replacement goes on.
+/// Whether a member was added but its host never joined. An interrupted replacement then resumes.
 async fn has_never_started(client: &Client, node: NodeId) -> Result<bool, CliError> {
     let nodes = client.state().await?.state.unwrap_or_default().nodes;
     Ok(nodes.iter().any(|known: &v1::NodeState| known.id == node.0 && known.version.is_empty()))
 }
 
-/// The same node on another machine.
+/// Returns the node's specification with the new id and address.
 fn successor(mut node: NodeSpec, id: NodeId, address: Option<IpAddr>) -> NodeSpec {
     node.id = id;
     if let Some(address) = address {

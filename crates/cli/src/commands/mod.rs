@@ -83,7 +83,7 @@ impl From<Exit> for ExitCode {
     }
 }
 
-/// Does what was typed.
+/// Runs the parsed command.
 pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
     match arguments.command {
         Command::Adapt(arguments) => adapt::run(&arguments),

@@ -1,4 +1,4 @@
-//! `switchover`, `failover` and `abort`: moves by hand, planned, followed to their end, or called off.
+//! `switchover`, `failover` and `abort`: plans, starts, follows and aborts manual moves.
 
 use super::arguments::{AbortArguments, MoveArguments};
 use super::connect::connect;
@@ -15,9 +15,9 @@ use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, v1};
 use twinsite_model::{FloatingIpName, MoveKind, OperationId};
 
-/// How often a running move is looked at.
+/// Polling interval for a running move.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-/// How long a move is followed; it goes on without being watched.
+/// Maximum time to follow a move. The move itself continues afterwards.
 const FOLLOW_MAX: Duration = Duration::from_mins(10);
 
 /// `twinsite switchover` and `twinsite failover`.
@@ -59,7 +59,7 @@ pub(super) async fn abort(arguments: &AbortArguments) -> Result<Exit, CliError> 
     done(&arguments.client, revision, "the move is called off; `twinsite events` shows how far it was")
 }
 
-/// A site or a node, by its name.
+/// Resolves a name to a node or a site.
 async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, CliError> {
     let Some(to) = to else { return Ok(None) };
     let state = client.state().await?.state.unwrap_or_default();
@@ -76,7 +76,7 @@ async fn destination(client: &Client, to: Option<&str>) -> Result<Option<To>, Cl
     Err(CliError::Usage(format!("--to {to}: there is no such site or node; there are: {}", known.join(", "))))
 }
 
-/// Follows a move to its end, through the loss of any node.
+/// Follows a move until it ends, even if nodes fail meanwhile.
 async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, CliError> {
     let deadline = Instant::now() + FOLLOW_MAX;
     let mut told = 0;

@@ -1,4 +1,4 @@
-//! `twinsite notify`: whether people would hear of it.
+//! `twinsite notify`: tests the notification targets.
 
 use crate::error::{CliError, Exit};
 use crate::output;
@@ -10,7 +10,7 @@ use twinsite_notify::{Target, beat};
 /// `notify`.
 #[derive(Debug, Subcommand)]
 pub enum NotifyCommand {
-    /// Tell everybody in [notify] that this is a test
+    /// Send a test notification to every target in [notify]
     #[command(after_help = "Examples:
   twinsite notify test
   twinsite notify test --config node.toml
@@ -22,7 +22,7 @@ As root, or whoever may read the files that it names. The exit code is 1 if some
 /// `notify test`.
 #[derive(Debug, Args)]
 pub struct NotifyArguments {
-    /// The node's configuration
+    /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
     pub config: PathBuf,
 }

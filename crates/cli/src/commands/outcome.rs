@@ -7,7 +7,7 @@ use serde_json::json;
 use twinsite_api::{Client, v1};
 use twinsite_model::{NodeId, Revision};
 
-/// Says that a change is made, and at which revision.
+/// Prints the confirmation of a change, or its revision as JSON.
 pub(super) fn done(arguments: &ClientArguments, revision: Revision, text: &str) -> Result<Exit, CliError> {
     if arguments.json {
         output::json(&json!({ "revision": revision.0 }))?;
@@ -21,7 +21,7 @@ async fn state(client: &Client) -> Result<v1::State, CliError> {
     Ok(client.state().await?.state.unwrap_or_default())
 }
 
-/// A member by its name or number.
+/// Resolves a member's name or number to its id.
 pub(super) async fn node_id(client: &Client, node: &str) -> Result<NodeId, CliError> {
     let nodes = state(client).await?.nodes;
     let wanted = node;

@@ -1,4 +1,4 @@
-//! Questions to a cluster that may have lost its quorum: the cluster answers, or else the node that knows most.
+//! Queries a cluster that may have lost its quorum, falling back to the node with the newest state.
 
 use super::connect::is_out_of_reach;
 use crate::error::{CliError, Exit};
@@ -8,14 +8,14 @@ use std::time::Duration;
 use tokio::time::sleep;
 use twinsite_api::{ApiError, Client, Reason, v1};
 
-/// Time after which a question that is still open is worth a look at what the nodes know by themselves.
+/// Time after which a pending query triggers a survey of the nodes' local states.
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
 /// Local states of all nodes that answer.
 pub(super) struct Survey {
     /// The newest state, and the address of the node that has it.
     pub best: (SocketAddr, v1::GetStateResponse),
-    /// Live nodes: they answered this client or another node.
+    /// Nodes known to be up, because they responded to this client or to another node.
     present: BTreeSet<u64>,
 }
 
@@ -46,7 +46,7 @@ impl Survey {
         self.best.1.has_quorum
     }
 
-    /// Whether a node is there, by all that answered.
+    /// Whether any surveyed node reports this node as up.
     pub(super) fn hears(&self, node: u64) -> bool {
         self.present.contains(&node)
     }
@@ -60,7 +60,7 @@ impl Survey {
         self.best.1.health.iter().flat_map(|health| &health.members).filter(|member| member.votes)
     }
 
-    /// Notice for people: the answer's reliability, the missing voters and the remedy, one line each.
+    /// Returns a notice with the age of the data, the missing voters and the remedy, one line each.
     pub(super) fn notice(&self) -> String {
         let answer = &self.best.1;
         let node = answer.health.as_ref().map_or("", |health| &health.node_name);
@@ -106,7 +106,7 @@ pub(super) async fn read<T>(
         return Err(ApiError::new(Reason::NoQuorum, survey.notice()).into());
     };
     let answer = question(&local).await.map_err(|error| match error.reason {
-        // A program of an earlier version answers from local state only for `status`.
+        // An older version serves only `status` from local state.
         Reason::NotLeader | Reason::NoQuorum => {
             ApiError::new(Reason::NoQuorum, survey.notice().replace("\n  ", "; "))
         }
@@ -128,7 +128,7 @@ pub(super) async fn ask<T>(
     }
 }
 
-/// Ends when no node knows of a quorum any more.
+/// Completes when no node reports a quorum.
 async fn lost(client: &Client) -> Survey {
     loop {
         sleep(DOUBT_AFTER).await;

@@ -1,5 +1,5 @@
-//! `twinsite recover`: forced recovery when the quorum is lost for good. Offline, on one survivor, by a person who
-//! names what is lost.
+//! `twinsite recover`: forced recovery after a permanent loss of quorum. It runs offline on one survivor, and
+//! the operator names the lost nodes.
 
 use super::arguments::RecoverArguments;
 use crate::error::{CliError, Exit};
@@ -18,7 +18,7 @@ use twinsite_model::{Generation, NodeId, NodeName};
 use twinsite_node::NodeError;
 use twinsite_node::peer::Peers;
 
-/// How long a node that is named as lost may take to show that it is not.
+/// Timeout of the ping that checks whether a node named as lost is still up.
 const PING_WITHIN: Duration = Duration::from_secs(2);
 
 /// Rewrites the survivor's membership and begins the next generation.
@@ -30,8 +30,8 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     let lost = lost(&loaded, &arguments.lost)?;
     let attested = attested(&arguments.lost, &arguments.attest_power_off)?;
     refuse_if_a_quorum_answers(&loaded, &credentials).await?;
-    // Before the disk is rewritten: a crash between the two must not leave a recovery that nobody stated. A note whose
-    // recovery fails speaks of a generation that does not exist, and is not looked at.
+    // Write the note before rewriting the disk, so that a crash in between cannot leave an unrecorded
+    // recovery. If the recovery fails, the note names a generation that does not exist and is ignored.
     let named = lost.iter().map(|(id, name)| LostNode { id: *id, name: name.to_string() });
     let note = RecoveryNote { generation, lost: named.collect(), attested };
     let data = &loaded.node.data;
@@ -69,8 +69,8 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     Ok(Exit::Done)
 }
 
-/// A recovery divides the cluster for good: every other node that lives would stop at its next word with the survivor. So
-/// nobody shall do it for want of a look at the others.
+/// Refuses the recovery if this node and the reachable voters still form a quorum. A recovery splits the
+/// cluster permanently: every other live node stops at its next contact with the survivor.
 async fn refuse_if_a_quorum_answers(loaded: &Loaded, credentials: &Credentials) -> Result<(), CliError> {
     let tls = credentials
         .peer_tls()
@@ -93,7 +93,7 @@ async fn refuse_if_a_quorum_answers(loaded: &Loaded, credentials: &Credentials) 
     Ok(())
 }
 
-/// What the survivor's disk holds now.
+/// Reads the current contents of the survivor's disk.
 fn present(loaded: &Loaded) -> Result<Contents, CliError> {
     let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
     let identity = Identity { cluster, node, new_disk: 0, new_generation: Generation(1) };
@@ -103,7 +103,7 @@ fn present(loaded: &Loaded) -> Result<Contents, CliError> {
     Ok(contents?)
 }
 
-/// Every other voter of the specification must be named: whoever does this must know what is given up.
+/// Resolves the lost nodes. Every other voter must be named, so that the operator knows which nodes are given up.
 fn lost(loaded: &Loaded, named: &[String]) -> Result<BTreeMap<NodeId, NodeName>, CliError> {
     let mut lost = BTreeMap::new();
     for name in named {
@@ -133,7 +133,7 @@ fn lost(loaded: &Loaded, named: &[String]) -> Result<BTreeMap<NodeId, NodeName>,
     }
 }
 
-/// The attestation holds only if every lost name was typed again.
+/// The attestation is valid only if it repeats every lost name.
 fn attested(lost: &[String], again: &[String]) -> Result<bool, CliError> {
     if again.is_empty() {
         return Ok(false);

@@ -1,4 +1,4 @@
-//! `twinsite redis`: which server of the managed Redis is primary.
+//! `twinsite redis`: shows or changes the primary of the managed Redis.
 
 use super::arguments::QueryArguments;
 use super::connect::connect;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use twinsite_api::convert::redis_loss;
 use twinsite_api::v1;
 
-/// Does it.
+/// Runs `twinsite redis`.
 pub(super) async fn run(command: &RedisCommand) -> Result<Exit, CliError> {
     match command {
         RedisCommand::Show(arguments) => show(arguments).await,
@@ -66,7 +66,7 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
     Ok(exit)
 }
 
-/// The servers that the nodes beside them see now.
+/// Formats each server as its local node currently sees it.
 fn servers_text(servers: &[v1::RedisServer]) -> String {
     let mut table = output::table(&["BESIDE", "IS", "BEHIND", "KEYS"]);
     for server in servers {
@@ -76,7 +76,7 @@ fn servers_text(servers: &[v1::RedisServer]) -> String {
             (false, true) => "replica",
             (false, false) => "replica, FOLLOWS NOBODY",
         };
-        // In whole seconds, rounded up; a replica hears of its primary once in each.
+        // Whole seconds, rounded up. The primary contacts a replica once per second.
         let silence = server.silence_ms.filter(|silence| *silence > 2_000).map(|silence| silence / 1_000);
         let behind = match (server.behind_bytes, silence) {
             (None, _) => "-".to_owned(),
@@ -99,13 +99,13 @@ fn server_json(server: &v1::RedisServer) -> Value {
     })
 }
 
-/// The primary, and one line for each unusable server.
+/// Formats the primary, and one line for each unusable server.
 pub(super) fn summary(redis: &v1::Redis, problems: &[String]) -> String {
     let problems = problems.iter().map(|problem| format!("\n  UNUSABLE   {problem}"));
     std::iter::once(line(redis)).chain(problems).collect()
 }
 
-/// How it stands, on a line.
+/// Formats the state of the primary as one line.
 fn line(redis: &v1::Redis) -> String {
     let primary = redis.primary.as_ref().map_or_else(
         || "no Redis is primary yet".to_owned(),
@@ -124,7 +124,7 @@ fn line(redis: &v1::Redis) -> String {
     }
 }
 
-/// The same for programs.
+/// Formats the Redis state as JSON.
 pub(super) fn redis_json(redis: &v1::Redis) -> Value {
     let primary = redis.primary.as_ref().map(|primary| {
         json!({

@@ -1,4 +1,4 @@
-//! What can be typed after `twinsite redis`.
+//! Arguments of `twinsite redis`.
 
 use super::arguments::{ClientArguments, QueryArguments};
 use clap::{Args, Subcommand};
@@ -6,12 +6,12 @@ use clap::{Args, Subcommand};
 /// `redis`.
 #[derive(Debug, Subcommand)]
 pub enum RedisCommand {
-    /// Show which server is primary, and what became of earlier ones
+    /// Show the current primary and earlier changes of primary
     #[command(after_help = "Examples:
   twinsite redis show
   twinsite redis show --json | jq -r .primary.node")]
     Show(QueryArguments),
-    /// Make the server beside another node primary: commands wait for a moment, and nothing is lost
+    /// Make the Redis on another node primary; commands pause briefly, and no data is lost
     #[command(after_help = "Examples:
   twinsite redis switch sbg-1
   twinsite redis switch sbg-1 --reason 'kernel update at gra'")]
@@ -21,12 +21,12 @@ pub enum RedisCommand {
 /// `redis switch`.
 #[derive(Debug, Args)]
 pub struct RedisSwitchArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The node beside which it runs, by name or id
+    /// Node whose Redis becomes primary, by name or id
     pub node: String,
-    /// Why, for the record
+    /// Reason to record with the change
     #[arg(long, default_value = "a person asked for it")]
     pub reason: String,
 }

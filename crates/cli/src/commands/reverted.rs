@@ -27,8 +27,8 @@ pub(super) struct Reverted {
     pub keys: Vec<String>,
 }
 
-/// Returns what `wanted`, changes to the specification in force, undoes; the newest first. `earlier` is in the order of
-/// time.
+/// Returns the earlier changes that `wanted` reverts, newest first. `wanted` holds the changes to the current
+/// specification, and `earlier` is ordered oldest first.
 pub(super) fn find(earlier: &[Earlier], current: &ClusterSpec, wanted: &[Change]) -> Vec<Reverted> {
     let mut left: Vec<&Change> = wanted.iter().collect();
     let mut found = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `rto`: how long moves took, phase by phase, and so how long the next one will take.
+//! `rto`: the duration of past moves by phase, as an estimate for the next one.
 
 use super::arguments::QueryArguments;
 use super::connect::connect;
@@ -48,7 +48,7 @@ fn spread_json(spread: Option<&v1::Spread>) -> Value {
     })
 }
 
-/// A table for each way, and what its words mean.
+/// Formats the durations for each move trigger, followed by a legend.
 fn text(rows: &[v1::LedgerRow]) -> String {
     let mut table = output::table(&["MOVES", "PHASE", "COUNT", "MEDIAN", "P90", "P99", "LONGEST"]);
     for row in rows {

@@ -17,7 +17,7 @@ use twinsite_model::ClusterSpec;
 
 With `#:schema ./cluster.schema.json` in its first line, editors that know TOML check and complete a file.")]
 pub struct SchemaArguments {
-    /// The format
+    /// File format whose schema to print
     #[arg(value_enum)]
     pub format: Format,
 }
@@ -25,11 +25,11 @@ pub struct SchemaArguments {
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// What the cluster agrees on: cluster.toml
+    /// Cluster specification (cluster.toml)
     Cluster,
-    /// What one host knows by itself: node.toml
+    /// Configuration of one node (node.toml)
     Node,
-    /// The file that describes a drill
+    /// Drill scenario
     Scenario,
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use crate::commands::schema::*;
     use serde_json::Value;
 
-    /// Walks through a file beside its schema: each key must be known there, and described.
+    /// Checks that the schema has every key of a file. Returns the number of keys.
     fn known(root: &Value, schema: &Value, file: &Value, at: &str) -> usize {
         if let Some(reference) = schema["$ref"].as_str() {
             return known(root, root.pointer(&reference[1..]).unwrap(), file, at);

@@ -1,4 +1,4 @@
-//! `twinsite sessions`: rooms and where they are, and taking them elsewhere before a site is worked on.
+//! `twinsite sessions`: lists rooms, and moves them away from a site before maintenance.
 
 use super::arguments::ClientArguments;
 use super::connect::connect;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use twinsite_api::{Client, v1};
 use twinsite_model::{Revision, UpstreamName};
 
-/// Does it.
+/// Runs `twinsite sessions`.
 pub(super) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError> {
     match &arguments.command {
         None => list(&arguments.client).await,
@@ -22,7 +22,7 @@ pub(super) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError>
     }
 }
 
-/// Has these take no new rooms for so long, or take them again. Gives the revision of the last change.
+/// Drains the upstreams with the given deadline, or undrains them for `None`. Returns the revision of the last change.
 pub(super) async fn set_drains(
     client: &Client,
     upstreams: &[&v1::UpstreamState],
@@ -37,7 +37,7 @@ pub(super) async fn set_drains(
     Ok(revision)
 }
 
-/// Whoever drains takes new rooms again.
+/// Undrains all draining upstreams.
 async fn stay(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let client = connect(arguments)?;
     let answer = client.state().await?;

@@ -1,4 +1,4 @@
-//! What `twinsite sessions` can be told.
+//! Arguments of `twinsite sessions`.
 
 use super::arguments::{ClientArguments, QueryArguments, duration};
 use clap::{Args, Subcommand};
@@ -10,16 +10,16 @@ use twinsite_model::spec::HumanDuration;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct SessionsArguments {
-    /// What to do with them [default: list them]
+    /// Action to take [default: list the rooms]
     #[command(subcommand)]
     pub command: Option<SessionsCommand>,
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
 }
 
 impl SessionsArguments {
-    /// How the cluster is reached.
+    /// Returns the connection options.
     pub fn client(&self) -> &ClientArguments {
         match &self.command {
             None => &self.client,
@@ -32,7 +32,7 @@ impl SessionsArguments {
 /// `sessions move` and `stay`.
 #[derive(Debug, Subcommand)]
 pub enum SessionsCommand {
-    /// Empty the meeting instances of all other sites: no new rooms there, and what is left at the end is moved
+    /// Evacuate all other sites: drain their instances, then move the rooms that remain at the deadline
     #[command(after_help = "Examples:
   twinsite sessions move --to sbg --within 2h
   twinsite sessions move --to sbg --within 2h && twinsite switchover --to sbg
@@ -41,7 +41,7 @@ pub enum SessionsCommand {
 Nobody is disturbed before the time is over. Interrupt it whenever you like: the instances go on taking no new rooms, the same
 command goes on where it was, and `twinsite sessions stay` undoes it.")]
     Move(SessionsMoveArguments),
-    /// Let every instance take new rooms again
+    /// End all drains, so that every instance accepts new rooms again
     #[command(after_help = "Examples:
   twinsite sessions stay")]
     Stay(QueryArguments),
@@ -50,22 +50,22 @@ command goes on where it was, and `twinsite sessions stay` undoes it.")]
 /// `sessions move`.
 #[derive(Debug, Args)]
 pub struct SessionsMoveArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The site whose instances take the rooms
+    /// Site to move the rooms to
     #[arg(long, value_name = "SITE")]
     pub to: SiteName,
-    /// How long to wait until meetings end by themselves
+    /// Time to wait for meetings to end before moving them
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub within: HumanDuration,
-    /// In what time the rest is moved, one room after the other
+    /// Period over which the remaining rooms are moved, one at a time
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "1m")]
     pub over: HumanDuration,
 }
 
 impl SessionsMoveArguments {
-    /// The pause between two of so many rooms.
+    /// Returns the pause between two moves for this number of rooms.
     pub fn pause(&self, rooms: usize) -> Duration {
         self.over.0 / u32::try_from(rooms.max(1)).unwrap_or(u32::MAX)
     }

@@ -1,4 +1,4 @@
-//! `twinsite sessions move`: meetings end where they are, new ones begin elsewhere, and what is left at the end is moved.
+//! `twinsite sessions move`: sends new meetings to the target site, waits for running ones to end, then moves the rest.
 
 use super::connect::connect;
 use super::sessions::set_drains;
@@ -12,30 +12,30 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use twinsite_api::{ApiError, Client, v1};
 
-/// How often it is looked who is there.
+/// Polling interval for the list of rooms.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long people may take to come back to a room that was moved; Socket.IO tries every few seconds.
+/// Time allowed for participants to rejoin a moved room. Socket.IO retries every few seconds.
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
-/// A room by its key.
+/// The key of a room.
 type Room = Vec<u8>;
 
-/// What became of the rooms that were there, and of their people.
+/// Counts of rooms by outcome, and of moved participants.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Outcome {
-    /// Ended by themselves.
+    /// Rooms that ended before the deadline.
     ended: usize,
-    /// Moved, and people are in them again.
+    /// Moved rooms that participants rejoined.
     moved: usize,
-    /// Moved, and nobody came back.
+    /// Moved rooms that no participant rejoined.
     lost: usize,
-    /// Still there: they could not be moved.
+    /// Rooms that could not be moved.
     left: usize,
-    /// People who were moved.
+    /// Number of participants moved.
     people: u32,
 }
 
-/// Does it.
+/// Runs `twinsite sessions move`.
 pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let state = client.state().await?.state.unwrap_or_default();
@@ -96,14 +96,14 @@ impl Evacuation {
         Ok(outcome)
     }
 
-    /// The rooms with people in them that are to be left, and how many people.
+    /// Returns the occupied rooms on the draining instances, with their instance and participant count.
     async fn occupied(&self) -> Result<BTreeMap<Room, (String, u32)>, ApiError> {
         let pins = self.client.pins().await?.into_iter();
         let concerned = pins.filter(|pin| pin.participants > 0 && self.leaving.contains(&pin.upstream));
         Ok(concerned.map(|pin| (pin.room, (pin.upstream, pin.participants))).collect())
     }
 
-    /// Waits for the end of the meetings. Gives every room that was seen.
+    /// Waits for the meetings to end. Returns every room that was seen.
     async fn wait_until_empty(&self, within: Duration) -> Result<BTreeSet<Room>, CliError> {
         let deadline = Instant::now() + within;
         let (mut seen, mut said) = (BTreeSet::new(), usize::MAX);
@@ -123,7 +123,7 @@ impl Evacuation {
                         return Ok(seen);
                     }
                 }
-                // A node that is asked may end; another one answers.
+                // The queried node may have stopped; the retry reaches another one.
                 Err(error) if error.retryable() && Instant::now() < deadline => {}
                 Err(error) => return Err(error.into()),
             }
@@ -131,7 +131,7 @@ impl Evacuation {
         }
     }
 
-    /// Moves one room after the other to the instance with the fewest people.
+    /// Moves the rooms one at a time, each to the instance with the fewest participants.
     async fn move_all(
         &self,
         rest: &BTreeMap<Room, (String, u32)>,
@@ -156,7 +156,7 @@ impl Evacuation {
                     moved.insert(room.clone());
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a room could not be moved");
+                    tracing::debug!(%error, "room move failed");
                     outcome.left += 1;
                 }
             }

@@ -1,4 +1,4 @@
-//! `twinsite shadow`: what a cluster would have done, beside what stands there today.
+//! `twinsite shadow`: predicts a cluster's decisions while observing the existing setup.
 
 use super::arguments::duration;
 use crate::error::{CliError, Exit};
@@ -18,17 +18,17 @@ Best run where the witness will be. A host counts as alive if it answers at its 
 there: a firewall that drops packets to that port makes it look dead. Nothing is bound, written or changed; instances
 are probed as a node would.")]
 pub struct ShadowArguments {
-    /// The specification that the cluster would have
+    /// Specification of the planned cluster
     pub file: PathBuf,
-    /// End after so long
+    /// Stop after this time
     #[arg(long = "for", value_name = "DURATION", value_parser = duration)]
     pub within: Option<HumanDuration>,
-    /// Print JSON, an object on each line
+    /// Print JSON, one object per line
     #[arg(long)]
     pub json: bool,
 }
 
-/// Watches until it is over.
+/// Observes until the time limit or Ctrl-C.
 pub async fn run(arguments: &ShadowArguments) -> Result<Exit, CliError> {
     let spec = read_cluster(&arguments.file)?;
     let over = async {

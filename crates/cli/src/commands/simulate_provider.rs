@@ -1,4 +1,4 @@
-//! `twinsite simulate-provider`: a provider to rehearse with.
+//! `twinsite simulate-provider`: a simulated provider API for rehearsals.
 
 use super::simulate_provider_arguments::{
     SimulateProviderArguments, SimulateProviderCommand, SimulatorArguments,
@@ -14,7 +14,7 @@ use twinsite_provider_simulator::{
     Config, EXAMPLE, Provider, Scheduled, ServerName, Simulator, StartError, TaskId, View,
 };
 
-/// What its folder is called, wherever that is.
+/// Name of the simulator's folder.
 const FOLDER: &str = "twinsite-provider-simulator";
 
 /// `twinsite simulate-provider`.
@@ -61,7 +61,7 @@ async fn simulate(
         return output::line(EXAMPLE.trim_end()).map(|()| Exit::Done);
     }
     telemetry::start(arguments.log);
-    // Before anybody learns that it runs, and ends it.
+    // Install the signal handlers before announcing that the simulator runs.
     let mut interrupts = Interrupts::new();
     let usage = |error: twinsite_provider_simulator::ConfigError| CliError::Usage(error.to_string());
     let mut config = match &arguments.config {
@@ -117,7 +117,7 @@ fn status(directory: &Path, json: bool) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-/// For people.
+/// Formats the simulator's state as text.
 fn told(view: &View) -> String {
     let place =
         |server: Option<&ServerName>| server.map_or_else(|| "nowhere".to_owned(), ToString::to_string);
@@ -160,7 +160,7 @@ mod tests {
     use std::collections::BTreeMap;
     use twinsite_host::config::ProvidersConfig;
 
-    /// The text between the blank lines around `[provider.NAME]`, as a person copies it.
+    /// Returns the `[provider.NAME]` paragraph, as a user would copy it.
     fn copied(introduction: &str) -> &str {
         introduction.split("\n\n").find(|part| part.starts_with("[provider.")).unwrap()
     }

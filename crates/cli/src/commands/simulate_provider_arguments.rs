@@ -1,4 +1,4 @@
-//! What can be typed after `twinsite simulate-provider`.
+//! Arguments of `twinsite simulate-provider`.
 
 use clap::{Args, Subcommand, ValueEnum};
 use std::net::SocketAddr;
@@ -15,19 +15,19 @@ use twinsite_provider_simulator::{Status, TimeScale};
   twinsite simulate-provider status                        in another terminal: routes, tasks, troubles
   twinsite simulate-provider trouble down for=10m")]
 pub struct SimulateProviderArguments {
-    /// The simulator's folder: what clients need, and how it is reached by the other commands [default: one in /run for
-    /// root, else in the `XDG_RUNTIME_DIR` or ~/.local/state]
+    /// Folder with the simulator's client files, through which the other subcommands reach it [default: one
+    /// in /run for root, else in the `XDG_RUNTIME_DIR` or ~/.local/state]
     #[arg(long, global = true, env = "TWINSITE_SIMULATOR", value_name = "DIR")]
     pub directory: Option<PathBuf>,
-    /// What to do
+    /// Subcommand to run
     #[command(subcommand)]
     pub command: SimulateProviderCommand,
 }
 
-/// What can be done.
+/// Subcommands of `simulate-provider`.
 #[derive(Debug, Subcommand)]
 pub enum SimulateProviderCommand {
-    /// Imitate the API of OVH, until Ctrl-C
+    /// Simulate the OVH API until Ctrl-C
     #[command(after_help = "Examples:
   twinsite simulate-provider ovh
   twinsite simulate-provider ovh --print-config > simulator.toml
@@ -38,7 +38,7 @@ It refuses what OVH refuses: a wrong signature, a clock too far off, unknown fie
 missing permissions. Moves are tasks that take 20 to 90 seconds. Where a [[server]] has `via`, routed addresses really
 go there, by routes of the kernel, which needs root.")]
     Ovh(SimulatorArguments),
-    /// Imitate Hetzner's Robot, until Ctrl-C
+    /// Simulate the Hetzner Robot API until Ctrl-C
     #[command(after_help = "Examples:
   twinsite simulate-provider hetzner-robot
   twinsite simulate-provider hetzner-robot --config simulator.toml --time-scale 10
@@ -46,7 +46,7 @@ go there, by routes of the kernel, which needs root.")]
 As at Hetzner a move is answered when the address is routed, and only 50 are taken in an hour; --time-scale makes that
 hour pass faster too.")]
     HetznerRobot(SimulatorArguments),
-    /// Show where addresses are routed, the tasks, and what is wrong
+    /// Show the routing of addresses, the tasks and the injected faults
     #[command(after_help = "Examples:
   twinsite simulate-provider status
   twinsite simulate-provider status --json | jq '.tasks[] | select(.status == \"doing\")'")]
@@ -55,37 +55,37 @@ hour pass faster too.")]
         #[arg(long)]
         json: bool,
     },
-    /// Make something go wrong
+    /// Inject a fault into the running simulator
     #[command(after_help = TROUBLES)]
     Trouble {
-        /// What, by its name
+        /// Kind of fault, from the list below
         kind: String,
-        /// What more is to be said of it
+        /// Parameters of the fault
         #[arg(value_name = "KEY=VALUE")]
         details: Vec<String>,
     },
-    /// End one trouble, or all
+    /// Clear one injected fault, or all
     #[command(after_help = "Examples:
   twinsite simulate-provider heal                          all
   twinsite simulate-provider heal 3                        as `status` numbers them")]
     Heal {
-        /// Which
+        /// Number of the fault, as shown by `status` [default: all]
         number: Option<u64>,
     },
-    /// End a task that is stuck, as the provider's people do
+    /// End a stuck task, as the provider's support would
     #[command(after_help = "Examples:
   twinsite simulate-provider end-task 100000001            cancelled
   twinsite simulate-provider end-task 100000001 done       routes the address first")]
     EndTask {
-        /// Its number
+        /// Task number, as shown by `status`
         task: u64,
-        /// How it ends
+        /// Final status of the task
         #[arg(value_enum, default_value_t = TaskEnd::Cancelled)]
         status: TaskEnd,
     },
 }
 
-/// The kinds of trouble. `OVERVIEW.md` of the crate has the same list.
+/// Help text that lists the kinds of fault. The simulator crate's `OVERVIEW.md` has the same list.
 const TROUBLES: &str = "Kinds:
   unreachable          clients get no answer at all: from=10.88.1.0/24[,...], how=silent|refused
   down                 the gateway answers 503 for everybody
@@ -111,39 +111,39 @@ Examples:
 /// `simulate-provider ovh` and `hetzner-robot`.
 #[derive(Debug, Args)]
 pub struct SimulatorArguments {
-    /// Servers, addresses, habits and troubles [default: an example that routes nothing]
+    /// File with the servers, addresses, provider behaviour and faults [default: an example that changes no routes]
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Print the example, to begin with, and do nothing
+    /// Print the example configuration and exit
     #[arg(long, conflicts_with = "config")]
     pub print_config: bool,
-    /// Where the API is reached [default: as in the configuration, or 127.0.0.1:8443]
+    /// Address on which the API listens [default: as in the configuration, or 127.0.0.1:8443]
     #[arg(long, value_name = "ADDRESS:PORT")]
     pub listen: Option<SocketAddr>,
-    /// Let the provider's clock run so many times as fast
+    /// Speed up the provider's clock by this factor
     #[arg(long, value_name = "NUMBER")]
     pub time_scale: Option<TimeScale>,
-    /// What all chance follows from: the same number and calls give the same fates
+    /// Random seed; the same seed and calls give the same results
     #[arg(long)]
     pub seed: Option<u64>,
-    /// How log lines look
+    /// Log format
     #[arg(long, value_enum, default_value_t = LogFormat::Text)]
     pub log: LogFormat,
-    /// Print how it is reached as JSON
+    /// Print the connection details as JSON
     #[arg(long)]
     pub json: bool,
 }
 
-/// How a task ends.
+/// Final status of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum TaskEnd {
-    /// Well: the address is routed
+    /// Succeeded: the address is routed
     Done,
-    /// The customer shall do something
+    /// Failed, and the customer must act
     CustomerError,
-    /// The provider's people shall do something
+    /// Failed, and the provider must act
     OvhError,
-    /// Called off
+    /// Cancelled
     Cancelled,
 }
 

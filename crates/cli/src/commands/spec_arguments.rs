@@ -1,4 +1,4 @@
-//! What can be typed after `twinsite apply` and `twinsite spec`.
+//! Arguments of `twinsite apply` and `twinsite spec`.
 
 use super::arguments::{ClientArguments, QueryArguments};
 use clap::{Args, Subcommand};
@@ -10,16 +10,16 @@ use std::path::PathBuf;
   twinsite apply cluster.toml --dry-run
   twinsite apply cluster.toml")]
 pub struct ApplyArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The whole specification, as in `cluster.toml`
+    /// File with the complete specification, such as `cluster.toml`
     #[arg(value_name = "FILE")]
     pub file: PathBuf,
-    /// Only show what would change, and whether the cluster would accept it
+    /// Only show the changes, and whether the cluster would accept them
     #[arg(long)]
     pub dry_run: bool,
-    /// Apply without confirmation, even if it undoes changes applied since the file was made
+    /// Apply without confirmation, even if the file reverts changes applied since it was written
     #[arg(long, short)]
     pub yes: bool,
 }
@@ -27,30 +27,30 @@ pub struct ApplyArguments {
 /// `spec`.
 #[derive(Debug, Subcommand)]
 pub enum SpecCommand {
-    /// Print the specification as `cluster.toml` has it
+    /// Print the specification in the format of `cluster.toml`
     #[command(after_help = "Examples:
   twinsite spec show > cluster.toml
   twinsite spec show --revision 1234")]
     Show(SpecArguments),
-    /// List what the specification was before
+    /// List earlier versions of the specification
     #[command(after_help = "Examples:
   twinsite spec history
   twinsite spec history --json | jq .earlier")]
     History(QueryArguments),
-    /// Agree on an earlier specification again, after a look at what that changes
+    /// Restore an earlier specification and show the changes
     #[command(after_help = "Examples:
   twinsite spec rollback --dry-run
   twinsite spec rollback --revision 1234")]
     Rollback(RollbackArguments),
 }
 
-/// Which specification.
+/// `spec show`.
 #[derive(Debug, Args)]
 pub struct SpecArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// An earlier one, by the revision at which it was applied
+    /// Show the earlier specification that was applied at this revision
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
 }
@@ -58,13 +58,13 @@ pub struct SpecArguments {
 /// `spec rollback`.
 #[derive(Debug, Args)]
 pub struct RollbackArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The revision at which it was applied, as `twinsite spec history` lists it; without it, the one before this
+    /// Revision to restore, as listed by `twinsite spec history` [default: the previous specification]
     #[arg(long, value_name = "REVISION")]
     pub revision: Option<u64>,
-    /// Only show what would change
+    /// Only show the changes
     #[arg(long)]
     pub dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! `twinsite spec`: the agreed specification, what it was before, and the way back.
+//! `twinsite spec`: shows the committed specification and its history, and rolls it back.
 
 use super::apply::{Proposed, Undoes, agree_on};
 use super::arguments::QueryArguments;
@@ -13,7 +13,7 @@ use twinsite_api::v1;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, diff};
 
-/// Does what was asked for.
+/// Runs `twinsite spec`.
 pub(super) async fn run(command: &SpecCommand) -> Result<Exit, CliError> {
     match command {
         SpecCommand::Show(arguments) => show(arguments).await,

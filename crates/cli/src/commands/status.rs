@@ -1,4 +1,4 @@
-//! `status`: one truth on the first lines, however the cluster is. It never fails because the quorum is lost.
+//! `status`: prints the cluster's state, most important facts first. It also works without a quorum.
 
 use super::arguments::StatusArguments;
 use super::connect::{connect, is_out_of_reach};
@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 use twinsite_api::{Client, WatchMessage, v1};
 
-/// Changes that come within so long are shown together.
+/// Debounce interval: changes within this time cause one redraw.
 const SETTLE: Duration = Duration::from_millis(100);
 
 /// `twinsite status`.
@@ -44,7 +44,7 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
     Ok(if look.answer.has_quorum { Exit::Done } else { Exit::NoQuorum })
 }
 
-/// What is known, and from whom.
+/// The data that `status` prints, with its source.
 struct Look {
     answer: v1::GetStateResponse,
     state: v1::State,
@@ -52,7 +52,7 @@ struct Look {
     explanations: Vec<v1::Explanation>,
     /// Local states of all nodes, if the cluster did not answer.
     survey: Option<Survey>,
-    /// Lines about certificates that end soon.
+    /// Warnings about certificates that expire soon.
     certificates: Vec<String>,
 }
 
@@ -73,7 +73,7 @@ async fn look(client: &Client, local: bool, file: Option<&Path>) -> Result<Look,
     if answer.has_quorum && (local || survey.is_none()) {
         certificates = crate::commands::certificates::due(client, file).await;
         for ip in &state.floating_ips {
-            // A nicety: what it says is left out if the leader is just changing.
+            // The explanation is optional, so it is omitted during a leader change.
             explanations.extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
@@ -169,7 +169,7 @@ impl Look {
         })
     }
 
-    /// Whether a node is there: by the leader, or, if the cluster did not answer, by all nodes that did.
+    /// Whether a node is up, according to the leader or else to the surveyed nodes.
     fn heard(&self, node: u64) -> Option<bool> {
         let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
         self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.hears(node)))
@@ -179,7 +179,7 @@ impl Look {
         self.health.truths.iter().find(|truth| truth.floating_ip == ip).cloned().unwrap_or_default()
     }
 
-    /// Why an address is not routed to its agreed owner, if it is not.
+    /// Returns why an address is not routed to its committed owner, if that is the case.
     fn pending(&self, ip: &str) -> Option<&str> {
         let explained = self.explanations.iter().find(|explanation| explanation.floating_ip == ip)?;
         let pending = explained.quiet.iter().find(|quiet| quiet.code == "failover-pending")?;
@@ -240,7 +240,7 @@ impl Look {
         text
     }
 
-    /// The owner by every source, and where they differ.
+    /// Formats the owner according to each source, and any disagreements.
     fn ip_text(&self, ip: &v1::FloatingIpState) -> String {
         let truth = self.truth(&ip.name);
         let owner = ip.owner.as_ref().map_or_else(
@@ -333,13 +333,13 @@ impl Look {
         text
     }
 
-    /// Where a node is, if that is known.
+    /// Returns ` at SITE` for a known node, or an empty string.
     fn site_in_words(&self, node: u64) -> String {
         let node = self.state.nodes.iter().find(|known| known.id == node);
         node.map_or_else(String::new, |node| format!(" at {}", node.site))
     }
 
-    /// Where the sources do not say the same about the owner.
+    /// Lists the sources that disagree with the committed owner.
     fn disagreements(&self, ip: &v1::FloatingIpState) -> Vec<String> {
         let truth = self.truth(&ip.name);
         let agreed = ip.owner.as_ref().map(|owner| owner.node);
@@ -353,7 +353,7 @@ impl Look {
         held.chain(answered).chain(silent).collect()
     }
 
-    /// Instances that announce something else than who holds the addresses explains.
+    /// Lists the instances whose announced address differs from the one expected for the current owners.
     fn misannounced(&self) -> Vec<String> {
         let wrong = self.state.upstreams.iter().filter_map(|upstream| {
             let (v1::UpstreamState { name, expected_ip, .. }, announced) = (upstream, announcement(upstream));
@@ -385,7 +385,7 @@ impl Look {
     }
 }
 
-/// Where a provider routes an address, by everybody who can ask it, and who could not move it.
+/// Formats the routing that each node reads from the provider, and the nodes that failed to move the address.
 fn provider_text(sights: &[v1::ProviderSight]) -> String {
     let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
     for sight in sights.iter().filter(|sight| sight.answered) {
@@ -422,7 +422,7 @@ pub(super) fn announcement(upstream: &v1::UpstreamState) -> String {
     }
 }
 
-/// The upstreams, with the verdict and the evidence against it.
+/// Formats the upstreams with their verdicts and the evidence.
 pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut table =
         output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
@@ -450,7 +450,7 @@ pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
     table.to_string()
 }
 
-/// Who says what, the same opinion once: `good (answers): gra-1 gra-2`. Lines of another form are left as they are.
+/// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are kept.
 fn by_opinion(evidence: &[String]) -> String {
     let mut opinions: Vec<(&str, Vec<&str>)> = Vec::new();
     for line in evidence {
@@ -464,7 +464,7 @@ fn by_opinion(evidence: &[String]) -> String {
     texts.collect::<Vec<_>>().join("; ")
 }
 
-/// An upstream for programs.
+/// Formats an upstream as JSON.
 pub(super) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
     json!({
         "name": upstream.name,

@@ -1,4 +1,4 @@
-//! Keeps `twinsite restore` from founding a second cluster beside one that lives.
+//! Prevents `twinsite restore` from creating a second cluster while the first still runs.
 
 use crate::client_file::{ClientFile, client};
 use crate::error::CliError;
@@ -16,11 +16,12 @@ struct Living {
     revision: u64,
 }
 
-/// Refuses if a node of this folder's cluster answers and has its state.
+/// Refuses if a node of this folder's cluster responds and still has its state.
 ///
 /// # Errors
 ///
-/// [`CliError::Refused`] then. A folder without a usable client file is no error, because no node can be queried.
+/// Returns [`CliError::Refused`] in that case. A folder without a usable client file is not an error, because
+/// no node can be queried.
 pub(super) fn refuse(folder: &Path) -> Result<(), CliError> {
     let Some((path, file)) = client_file(folder) else { return Ok(()) };
     let runtime = runtime()?;
@@ -34,7 +35,7 @@ pub(super) fn refuse(folder: &Path) -> Result<(), CliError> {
     )))
 }
 
-/// The first usable client file of a person.
+/// Returns the first usable client file of a user.
 fn client_file(folder: &Path) -> Option<(PathBuf, ClientFile)> {
     let people = fs::read_dir(folder.join("people")).ok()?;
     let mut paths: Vec<_> = people.flatten().map(|person| person.path().join("client.toml")).collect();
@@ -46,7 +47,7 @@ async fn find_living(file: &ClientFile) -> Option<Living> {
     let states = client(file).ok()?.local_states().await;
     states.into_iter().find_map(|(api, answer)| {
         let state = answer.ok()?.state?;
-        // A node with an empty disk answers, too.
+        // A node with an empty disk also responds, but has no specification.
         (!state.spec_json.is_empty()).then_some(Living { api, revision: state.revision })
     })
 }

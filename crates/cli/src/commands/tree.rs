@@ -44,129 +44,128 @@ Exit codes: 0 done; 1 refused or failed; 2 wrong usage; 3 no quorum (the answer 
 4 nobody answered; 5 the machine that measured a drill stood still: run it again."
 )]
 pub struct Arguments {
-    /// What to do
+    /// Command to run
     #[command(subcommand)]
     pub command: Command,
 }
 
-/// What can be done.
+/// The top-level commands.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Start a whole cluster on this machine: two sites, a witness, meeting instances, Redis
+    /// Start a demo cluster on this machine: two sites, a witness, meeting instances and Redis
     Demo(DemoArguments),
-    /// Make a network of this machine's own with a cluster in it, which stays: to look at, to enter, and to break
+    /// Run a persistent test cluster on a virtual network, to inspect and to inject faults into
     #[command(subcommand)]
     Lab(LabCommand),
-    /// Break a cluster of its own on purpose, or rehearse moves on the live one; measure what clients see, and keep the
-    /// report
+    /// Inject faults into a test cluster, or rehearse moves on the live one, and report the effect on clients
     #[command(subcommand)]
     Drill(DrillCommand),
-    /// Live through seeded disasters with whole simulated clusters, and see that no rule is broken
+    /// Run the seeded fault simulation and check that no rule is broken
     Sim(SimArguments),
-    /// Found a cluster: its authority, its specification, and the files of each host
+    /// Create a cluster: its certificate authority, its specification and the files for each host
     Init(InitArguments),
-    /// Give one host its files over the network, by a token that works once
+    /// Send one host its files over the network, using a single-use token
     Invite(InviteArguments),
-    /// Take the files of this host from where it was invited
+    /// Fetch this host's files with a token from `twinsite invite`
     Join(JoinArguments),
-    /// Let a person in, or a program: as viewer, operator or admin
+    /// Issue a client certificate for a user or program, as viewer, operator or admin
     Certify(CertifyArguments),
-    /// Keep what a new cluster needs, should everything be lost
+    /// Update the cluster folder with the data that `twinsite restore` needs
     Backup(BackupArguments),
-    /// Found the cluster anew after everything was lost
+    /// Create the cluster again from a backup after all hosts have lost their data
     Restore(RestoreArguments),
-    /// Imitate the API of a provider that routes addresses (OVH, Hetzner), to rehearse without touching yours
+    /// Simulate a routing provider's API (OVH, Hetzner) to rehearse without touching your account
     SimulateProvider(SimulateProviderArguments),
     /// Run one node of a cluster
     #[command(after_help = "Examples:
   twinsite node --config /etc/twinsite/node.toml
   twinsite node --config node.toml --log json")]
     Node(NodeArguments),
-    /// Run the guardian of a node: it outlives the node, ends it when it hangs, and says so to the cluster
+    /// Run a node's guardian, which kills the node if it hangs and reports the node's exit to the cluster
     #[command(after_help = "Examples:
   twinsite guardian --config /etc/twinsite/node.toml      the same file as its node")]
     Guardian(NodeArguments),
-    /// Be the Redis of this host's meeting servers: one that never closes a connection, whatever becomes of the real ones
+    /// Run the local Redis proxy for meeting servers; it keeps client connections open while Redis fails over
     #[command(after_help = "Examples:
   twinsite redis-endpoint --config /etc/twinsite/node.toml      the same file as its node
   redis-cli -p 6379 set a b                                     as a meeting server does")]
     RedisEndpoint(NodeArguments),
-    /// Show who owns what, what is healthy, and whether it could fail over now
+    /// Show the floating IP owners, node and upstream health, and whether failover is possible now
     Status(StatusArguments),
-    /// Follow the cluster's changes as they happen
+    /// Print the cluster's changes as they happen
     Watch(WatchArguments),
-    /// List recent moves of the floating IPs, with the time of each step
+    /// List recent moves of the floating IPs, with the duration of each step
     #[command(after_help = "Examples:
   twinsite events
   twinsite events --json | jq '.[0].steps'")]
     Events(QueryArguments),
-    /// How long failovers and planned moves took, phase by phase: the recovery time to count with
+    /// Show the measured recovery times of failovers and switchovers, phase by phase
     #[command(after_help = "Examples:
   twinsite rto
   twinsite rto --json | jq '.[] | select(.way == \"released\").handover.median_ms'")]
     Rto(QueryArguments),
-    /// Explain why things are as they are, and what could happen now
+    /// Explain why each floating IP is on its current owner, and whether it could fail over now
     Explain(ExplainArguments),
-    /// Move a floating IP while both sides are up: drained, without a failed request
+    /// Move a floating IP from a healthy owner; drains first, so that no request fails
     #[command(after_help = "Examples:
   twinsite switchover --to sbg --plan
   twinsite switchover --to sbg
   twinsite switchover --to gra-2 --no-wait")]
     Switchover(MoveArguments),
-    /// Move a floating IP although its owner is not well
+    /// Move a floating IP away from an unhealthy owner
     #[command(after_help = "Examples:
   twinsite failover --plan
   twinsite failover --to sbg
   twinsite failover --to sbg-2 --override target-reaches-store")]
     Failover(MoveArguments),
-    /// Call off a move that has not moved anything yet
+    /// Abort a move before the address itself has moved
     Abort(AbortArguments),
-    /// Close the breaker after too many automatic moves
+    /// Reset the breaker that stops automatic moves after too many of them
     #[command(subcommand)]
     Breaker(BreakerCommand),
-    /// Show which Redis of the cluster is primary, or make another one
+    /// Show or change the primary of the managed Redis
     #[command(subcommand)]
     Redis(RedisCommand),
-    /// Say what a Caddyfile means as routes and upstreams, and where twinsite does otherwise
+    /// Convert a Caddyfile to routes and upstreams, with warnings where twinsite behaves differently
     Adapt(AdaptArguments),
-    /// Watch what stands there today, and tell what a cluster would have done; touches nothing
+    /// Observe your current setup read-only and report how a twinsite cluster would have acted
     Shadow(ShadowArguments),
-    /// Agree on the specification in a file, after a look at what that changes
+    /// Apply a specification file to the cluster and show the changes
     Apply(ApplyArguments),
-    /// Show the agreed specification, what it was before, and go back
+    /// Show the current specification or its history, or roll it back
     #[command(subcommand)]
     Spec(SpecCommand),
-    /// Stop automatic moves for a while
+    /// Pause automatic moves, including failovers, for a limited time
     Pause(PauseArguments),
-    /// Let automatic moves happen again
+    /// Resume automatic moves
     #[command(after_help = "Examples:
   twinsite resume")]
     Resume(QueryArguments),
-    /// List upstreams, drain one, or end a drain
+    /// List, drain or undrain upstreams
     #[command(subcommand)]
     Upstream(UpstreamCommand),
-    /// List rooms and where they are, or take them to another site
+    /// List rooms per instance, or move them to another site
     #[command(after_help = "Examples:
   twinsite sessions
   twinsite sessions --json | jq .nodes
   twinsite sessions move --to sbg --within 2h")]
     Sessions(SessionsArguments),
-    /// List, add, remove and replace members, and choose who leads
+    /// List, add, remove or replace members, or transfer the leadership
     #[command(subcommand)]
     Members(MembersCommand),
-    /// List, renew and withdraw the certificates of nodes and people
+    /// List, renew, withdraw or install the certificates of nodes and users
     #[command(subcommand)]
     Certificates(CertificatesCommand),
-    /// Check configuration and timing before a node starts
+    /// Check the configuration, host and timing before a node starts
     Check(CheckArguments),
-    /// Try whether people are told when something happens
+    /// Send a test notification
     #[command(subcommand)]
     Notify(NotifyCommand),
-    /// Collect what somebody needs who is to help, without secrets, in one file
+    /// Write a support bundle (state, logs, reports; no secrets)
     Bundle(BundleArguments),
-    /// Forced recovery when the quorum is lost for good: offline, on one survivor, by a person who names what is lost
+    /// Force recovery after a permanent loss of quorum; run it on one stopped survivor and name the lost nodes
     Recover(RecoverArguments),
-    /// Print configuration for what stands beside a cluster: meeting servers, firewalls, systemd, Prometheus
+    /// Generate configuration for meeting servers, firewalls, systemd or Prometheus
     #[command(subcommand)]
     Render(RenderCommand),
     /// Print the JSON Schema of a file format
@@ -176,27 +175,27 @@ pub enum Command {
   twinsite completion bash > /etc/bash_completion.d/twinsite
   twinsite completion zsh > ~/.zfunc/_twinsite")]
     Completion {
-        /// The shell
+        /// Shell to print completions for
         shell: Shell,
     },
-    /// Write the manual pages into a folder; `cargo xtask package` does
+    /// Write the manual pages to a folder (used by `cargo xtask package`)
     #[command(hide = true)]
     Manual {
-        /// The folder
+        /// Output folder
         folder: PathBuf,
     },
-    /// A small meeting server for demos and drills
+    /// Run a small meeting server for demos and drills
     #[command(hide = true)]
     MeetingInstance(MeetingArguments),
-    /// Take away what a killed drill leaves; a drill starts it
+    /// Clean up after a killed drill (started by the drill)
     #[command(hide = true)]
     Janitor(JanitorArguments),
-    /// Measure failovers beside keepalived in a lab; `cargo xtask bench failover` runs it
+    /// Compare failover times with keepalived in a lab (used by `cargo xtask bench failover`)
     #[command(hide = true)]
     CompareFailover(CompareArguments),
 }
 
-/// How the cluster is reached that a command asks.
+/// Returns the connection options of a command that contacts a cluster.
 pub(super) fn client_of(command: &Command) -> Option<&ClientArguments> {
     Some(match command {
         Command::Status(arguments) => &arguments.client,

@@ -1,4 +1,4 @@
-//! What `twinsite upstream` and `members` can be told.
+//! Arguments of `twinsite upstream` and `twinsite members`.
 
 use super::arguments::{ClientArguments, QueryArguments, duration};
 use super::founding::address as invitation_address;
@@ -16,12 +16,12 @@ pub enum UpstreamCommand {
   twinsite upstream list
   twinsite upstream list --json")]
     List(QueryArguments),
-    /// Let an upstream run empty: live rooms stay, new ones go elsewhere
+    /// Drain an upstream: existing rooms stay, new rooms go to other instances
     #[command(after_help = "Examples:
   twinsite upstream drain gra-meet-1
   twinsite upstream drain gra-meet-1 --deadline 2h")]
     Drain(DrainArguments),
-    /// End a drain
+    /// End a drain, so that the upstream accepts new rooms again
     #[command(after_help = "Examples:
   twinsite upstream undrain gra-meet-1")]
     Undrain(DrainArguments),
@@ -30,12 +30,12 @@ pub enum UpstreamCommand {
 /// `upstream drain` and `undrain`.
 #[derive(Debug, Args)]
 pub struct DrainArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The upstream
+    /// Name of the upstream
     pub upstream: UpstreamName,
-    /// When it should be empty, from now
+    /// Time from now by which the upstream should be empty
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub deadline: Option<HumanDuration>,
 }
@@ -43,23 +43,23 @@ pub struct DrainArguments {
 /// `members`.
 #[derive(Debug, Subcommand)]
 pub enum MembersCommand {
-    /// List members, who votes, who leads, and how far each log is
+    /// List members with their Raft role, reachability and log position
     #[command(after_help = "Examples:
   twinsite members list
   twinsite members list --json")]
     List(QueryArguments),
-    /// Add a node: it receives the log first, and gets its vote when it has caught up
+    /// Add a node; it joins as a learner and becomes a voter once it has caught up
     Add(AddArguments),
-    /// Remove a node for good; its id never comes back
+    /// Remove a node permanently; its id cannot be reused
     #[command(after_help = "Examples:
   twinsite members remove sbg-2
 
 Refused if the nodes that remain and are heard would be no quorum. At a terminal it asks before it removes the owner of an
 address.")]
     Remove(RemoveArguments),
-    /// Put a new machine in the place of a dead host: new id, certificate and files
+    /// Replace a dead host with a new machine, which gets a new id, certificate and files
     Replace(ReplaceArguments),
-    /// Hand the leadership to a node
+    /// Transfer the leadership to a node
     #[command(after_help = "Examples:
   twinsite members lead wit-1")]
     Lead(MemberArguments),
@@ -70,20 +70,20 @@ address.")]
 #[command(after_help = "Examples:
   twinsite members add node.toml-fragment.toml     a file with one [[node]] table as in cluster.toml")]
 pub struct AddArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// A file with one [[node]] table, as in cluster.toml
+    /// File with one [[node]] table, as in cluster.toml
     pub file: PathBuf,
 }
 
 /// `members remove`.
 #[derive(Debug, Args)]
 pub struct RemoveArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The node, by name or id
+    /// Node to remove, by name or id
     pub node: String,
     /// Do not ask for confirmation
     #[arg(long, short)]
@@ -99,35 +99,35 @@ pub struct RemoveArguments {
 Run it where the cluster's folder is. The new machine has the package and an empty /var/lib/twinsite. Typed again after an
 interruption, the command goes on where it was.")]
 pub struct ReplaceArguments {
-    /// How the cluster is reached [default: with the certificate of an admin in the folder]
+    /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The node whose host is lost
+    /// Node whose host is lost
     #[arg(value_name = "NODE")]
     pub node: NodeName,
-    /// The cluster's folder, as `twinsite init` made it
+    /// Cluster folder created by `twinsite init`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
     pub folder: PathBuf,
-    /// Address of the new host [default: that of the former one]
+    /// Address of the new host [default: the old host's address]
     #[arg(long, value_name = "IP")]
     pub address: Option<IpAddr>,
-    /// An address of this machine: wait there for the new host, and give it its files [default port: 7109]
+    /// Wait on this local address for the new host to join and fetch its files [default port: 7109]
     #[arg(long, value_name = "IP[:PORT]", value_parser = invitation_address)]
     pub listen: Option<SocketAddr>,
-    /// How long to wait for it
+    /// Time to wait for the new host to join
     #[arg(long = "for", value_name = "TIME", default_value = "15m", value_parser = duration)]
     pub patience: HumanDuration,
-    /// Remove the former node even if it is reachable
+    /// Remove the old node even if it is reachable
     #[arg(long, short)]
     pub yes: bool,
 }
 
-/// A member by name or number.
+/// `members lead`.
 #[derive(Debug, Args)]
 pub struct MemberArguments {
-    /// How the cluster is reached
+    /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,
-    /// The node, by name or id
+    /// Node that becomes leader, by name or id
     pub node: String,
 }

@@ -1,5 +1,4 @@
-//! Brings the text of a `cluster.toml` in line with a specification, and keeps the comments and the order that a person gave
-//! it.
+//! Updates the text of a `cluster.toml` to match a specification, preserving the author's comments and order.
 
 use std::collections::BTreeSet;
 use toml_edit::{ArrayOfTables, DocumentMut, Item, Table, TableLike};
@@ -11,7 +10,7 @@ pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     if known == *wanted {
         return Some(text.to_owned());
     }
-    // Both in the program's own words, so that a default that the person left out is no difference.
+    // Normalise both, so that an omitted default does not count as a difference.
     let [before, after] = [&known, wanted].map(|spec| spec::to_toml(spec).ok()?.parse::<DocumentMut>().ok());
     let mut document: DocumentMut = text.parse().ok()?;
     update_table(document.as_table_mut(), before?.as_table(), after?.as_table());
@@ -19,7 +18,7 @@ pub(crate) fn update_text(text: &str, wanted: &ClusterSpec) -> Option<String> {
     (spec::from_toml(&text).ok().as_ref() == Some(wanted)).then_some(text)
 }
 
-/// Does to a table of the document what leads from `before` to `after`.
+/// Applies the difference between `before` and `after` to a table of the document.
 fn update_table(table: &mut dyn TableLike, before: &dyn TableLike, after: &dyn TableLike) {
     let keys: BTreeSet<_> = before.iter().chain(after.iter()).map(|(key, _)| key.to_owned()).collect();
     for key in keys {
@@ -54,13 +53,13 @@ fn update_item(item: &mut Item, before: &Item, after: &Item) {
     }
     let mut new = without_position(after.clone());
     if let (Some(value), Some(new)) = (item.as_value(), new.as_value_mut()) {
-        // The comment behind the value.
+        // Keep the trailing comment.
         new.decor_mut().clone_from(value.decor());
     }
     *item = new;
 }
 
-/// Tables with a name are the same if the name is.
+/// Updates an array of tables, matching the tables by name.
 fn update_named(array: &mut ArrayOfTables, before: &ArrayOfTables, after: &ArrayOfTables) {
     let named = |tables: &ArrayOfTables, wanted: &str| -> Option<Table> {
         tables.iter().find(|table| name(table) == Some(wanted)).cloned()
@@ -83,7 +82,7 @@ fn name(table: &Table) -> Option<&str> {
     table.get("name")?.as_str()
 }
 
-/// Positions are those of another document. Without one, a table stands behind the one before it.
+/// Clears the positions, which refer to another document. A table without a position follows its predecessor.
 fn without_position(mut item: Item) -> Item {
     match &mut item {
         Item::Table(table) => *table = table_without_position(std::mem::take(table)),
@@ -119,7 +118,7 @@ mod tests {
         text
     }
 
-    /// Lines that are only in one of two texts.
+    /// Returns the lines of `one` that `other` lacks.
     fn differing<'a>(one: &'a str, other: &str) -> Vec<&'a str> {
         one.lines().filter(|line| !line.is_empty() && !other.lines().any(|known| known == *line)).collect()
     }

@@ -1,4 +1,4 @@
-//! A first specification, as a person would write it.
+//! Generates a readable initial specification from the options of `init`.
 
 use std::fmt::{Display, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -6,15 +6,15 @@ use std::str::FromStr;
 use twinsite_model::spec::{ProviderKind, ServerName};
 use twinsite_model::{ClusterName, InterfaceName, Profile, SiteName};
 
-/// Where nodes talk to each other, answer operators, and proxy beside the floating IP.
+/// Default ports: peer traffic, the operator API, and the proxy on the node's own address.
 const PORTS: [(&str, u16); 3] = [("peer", 7_100), ("api", 7_101), ("http", 8_080)];
 
-/// Things of one site: `gra=10.1.0.1,10.1.0.2`.
+/// A site with a list of values: `gra=10.1.0.1,10.1.0.2`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group<T> {
     /// The site.
     pub site: SiteName,
-    /// What is there, in its order.
+    /// The values, in the given order.
     pub members: Vec<T>,
 }
 
@@ -29,78 +29,78 @@ impl<T: FromStr<Err: Display>> FromStr for Group<T> {
     }
 }
 
-/// What is known of a cluster that is to be.
+/// Settings of a new cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct Draft {
-    /// Its name.
+    /// Name of the cluster.
     pub cluster: ClusterName,
-    /// How far its sites are apart.
+    /// Timing profile.
     pub profile: Profile,
-    /// The hosts of the sites that serve; the preferred site first.
+    /// Hosts of the serving sites, the preferred site first.
     pub sites: Vec<Group<IpAddr>>,
     /// The witness.
     pub witness: Option<Group<IpAddr>>,
     /// Meeting instances.
     pub instances: Vec<Group<SocketAddr>>,
-    /// What the instances of each site announce for media.
+    /// Media address that each site's instances announce.
     pub announced: Vec<Group<IpAddr>>,
     /// The floating IP.
     pub floating: Option<Floating>,
-    /// The Redis that keeps rooms; without one the cluster keeps them itself.
+    /// URL of the Redis for room placement. Without one, placement is kept in the replicated state.
     pub redis: Option<String>,
 }
 
-/// The address that clients use.
+/// Settings of the floating IP.
 #[derive(Debug, Clone)]
 pub(crate) struct Floating {
     /// The address.
     pub address: IpAddr,
-    /// Who moves it.
+    /// Provider that moves the address.
     pub provider: ProviderKind,
-    /// The interface on which hosts have it.
+    /// Network interface for the address.
     pub interface: Option<InterfaceName>,
-    /// What a provider that routes it calls the hosts of each site, in their order.
+    /// The routing provider's names for each site's hosts, in host order.
     pub servers: Vec<Group<ServerName>>,
 }
 
-/// Why no specification can be written.
+/// Why the specification cannot be generated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DraftError {
-    /// Something is at a site that there is not.
+    /// An option names an unknown site.
     #[error("--{option} {site}=...: there is no --site {site}")]
     UnknownSite {
         /// The option.
         option: &'static str,
-        /// What it names.
+        /// The unknown site.
         site: SiteName,
     },
-    /// Instances are to announce something.
+    /// A site has instances but no address to announce.
     #[error(
-        "--instance {0}=...: what do they announce for media? Say --announce {0}=ADDRESS, the public address of the site"
+        "--instance {0}=...: the site has no media address; add --announce {0}=ADDRESS with the site's public address"
     )]
     NothingAnnounced(SiteName),
-    /// Nobody knows where a holder is to have the address.
-    #[error("--floating-ip: say --interface NAME, on which its holder has it")]
+    /// The floating IP has no interface.
+    #[error("--floating-ip: no interface given; add --interface NAME, the interface on which the owner adds the address")]
     NoInterface,
-    /// The provider could not be told where to route the address.
+    /// The provider's server names are missing for a site.
     #[error(
-        "--provider {provider}: say --server {site}=NAME,..., what the provider calls each of its {hosts} hosts"
+        "--provider {provider}: add --server {site}=NAME,... with the provider's name for each of the site's {hosts} hosts"
     )]
     UnnamedServers {
-        /// Who routes it.
+        /// The provider.
         provider: &'static str,
         /// The site.
         site: SiteName,
-        /// How many hosts it has.
+        /// Number of hosts at the site.
         hosts: usize,
     },
-    /// Redis is named by something that no TOML string can hold as it is.
-    #[error("--redis: an address like redis://10.3.0.9:6379/0 has no quotes, backslashes or spaces")]
+    /// The Redis URL contains characters that a TOML string would need to escape.
+    #[error("--redis: write a URL like redis://10.3.0.9:6379/0, without quotes, backslashes or spaces")]
     Redis,
 }
 
 impl Draft {
-    /// The text of `cluster.toml`.
+    /// Returns the text of `cluster.toml`.
     pub(crate) fn to_toml(&self) -> Result<String, DraftError> {
         self.check()?;
         let mut text = format!(
@@ -150,7 +150,7 @@ impl Draft {
         })
     }
 
-    /// What the provider of the floating IP calls a host.
+    /// Returns the routing provider's name for a host.
     fn server(&self, site: &SiteName, number: usize) -> Option<&ServerName> {
         let floating = self.floating.as_ref().filter(|floating| floating.provider.is_routed())?;
         floating.servers.iter().find(|servers| servers.site == *site)?.members.get(number)
@@ -228,10 +228,10 @@ impl Draft {
     }
 }
 
-/// On which interface hosts have an address that a provider routes to them.
+/// Default interface for an address that a provider routes.
 const LOOPBACK: &str = "lo";
 
-/// What a meeting service needs.
+/// Routes and health probe for a meeting service.
 const ROUTES: &str = r#"
 # Everybody of a room has to meet on one instance: the room is named in the query.
 [[route]]

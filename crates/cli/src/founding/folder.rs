@@ -1,5 +1,5 @@
-//! The folder of a cluster, on the machine of whoever runs it. Writing it again brings it in line with the specification, and
-//! keeps every key and every file that a person may have changed.
+//! The cluster folder on the operator's machine. Writing it again updates it to the specification, and keeps
+//! all keys and all files that the operator may have edited.
 
 use crate::client_file::ClientFile;
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
@@ -18,15 +18,15 @@ use twinsite_model::{ClusterSpec, Generation, Holder, NodeName, PersonName, Role
 
 /// The file with the generation of the last backup.
 const GENERATION: &str = "generation";
-/// Where a node says how it is.
+/// Default port of a node's metrics.
 const METRICS_PORT: u16 = 7_102;
-/// Whoever reads it may act for the cluster.
+/// Mode of private keys. Any reader could act for the cluster.
 pub(super) const SECRET: u32 = 0o600;
 pub(super) const PLAIN: u32 = 0o644;
 /// Mode of /etc/twinsite.
 const HOST_FOLDER: u32 = 0o750;
 
-/// What a host gets, by name; `credentials` is root's alone, and the service manager hands it to the services.
+/// Names and modes of a host's files. Only root can read `credentials`; the service manager passes them to the services.
 pub(crate) const HOST_FILES: [(&str, u32); 6] = [
     ("node.toml", PLAIN),
     ("cluster.toml", PLAIN),
@@ -37,101 +37,101 @@ pub(crate) const HOST_FILES: [(&str, u32); 6] = [
 ];
 /// The certificate of a host's node.
 pub(super) const HOST_CERTIFICATE: &str = "credentials/node.pem";
-/// Its private key.
+/// The private key of a host's node.
 pub(super) const HOST_KEY: &str = "credentials/node.key";
 
-/// The folder.
+/// A cluster folder.
 pub struct Folder {
     pub(super) root: PathBuf,
 }
 
-/// What is in it.
+/// Paths of the files generated in a cluster folder.
 pub struct Founded {
     /// Each host's folder.
     pub hosts: Vec<(NodeSpec, PathBuf)>,
-    /// How its owner reaches the cluster.
+    /// Client file of the folder's owner.
     pub client: PathBuf,
 }
 
-/// Why it cannot be written.
+/// Why the cluster folder cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundingError {
     /// A file or folder cannot be read or written.
-    #[error("{}: {source}; check the space and the permissions there", path.display())]
+    #[error("{}: {source}; check the free space and the permissions", path.display())]
     File {
-        /// Which.
+        /// The file or folder.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// There is a specification already, which somebody may have changed.
+    /// A specification already exists, and the operator may have edited it.
     #[error(
-        "{} exists already: change it by hand, and `twinsite init --spec` it; or name another folder with --out",
+        "{} already exists; edit it and run `twinsite init --spec` with it, or choose another folder with --out",
         .0.display()
     )]
     Exists(PathBuf),
-    /// The authority is another cluster's, or damaged.
-    #[error("{}: {source}; if the authority is lost, found the cluster in another folder", path.display())]
+    /// The certificate authority is damaged or belongs to another cluster.
+    #[error("{}: {source}; if the certificate authority is lost, create the cluster in another folder", path.display())]
     Authority {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         source: CertificateError,
     },
-    /// A certificate cannot be made.
+    /// A certificate cannot be issued.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// What `backup` writes is damaged.
+    /// The generation file written by `backup` is damaged.
     #[error("{}: write the number of the last generation, as `twinsite backup` does", .0.display())]
     NoGeneration(PathBuf),
-    /// The folder has no authority.
-    #[error("{}: not found; this takes the folder with the authority's key, as `twinsite init` made it", .0.display())]
+    /// The folder has no certificate authority.
+    #[error("{}: not found; this command needs the folder with the CA key, as created by `twinsite init`", .0.display())]
     NoAuthority(PathBuf),
-    /// The authority was made elsewhere.
-    #[error("{}: it ends on {ends}, and twinsite did not make it: renew it where it was made", path.display())]
+    /// The certificate authority expires soon and was created by another tool.
+    #[error("{}: expires on {ends}, and twinsite did not create it; renew it with the tool that did", path.display())]
     OtherAuthority {
         /// The file.
         path: PathBuf,
-        /// The day.
+        /// The expiry date.
         ends: String,
     },
-    /// No holder of this name has a certificate.
+    /// No node or user of this name has a certificate.
     #[error("{} has no certificate of `{name}`; there are: {known}", root.display())]
     UnknownHolder {
         /// The folder.
         root: PathBuf,
         /// The name.
         name: String,
-        /// Those that it has.
+        /// The known names.
         known: String,
     },
-    /// The client's file cannot be put into words.
+    /// The client file cannot be serialised.
     #[error("cannot write client.toml: {0}")]
     Client(#[from] toml::ser::Error),
-    /// The folder has nothing for this host.
+    /// The folder has no files for this host.
     #[error("{} has no host `{name}`; there are: {known}", root.display())]
     UnknownHost {
         /// The folder.
         root: PathBuf,
         /// The name.
         name: NodeName,
-        /// Those that it has.
+        /// The known hosts.
         known: String,
     },
 }
 
 impl Folder {
-    /// The folder at this path, whether it is there or not.
+    /// Refers to the folder at this path, which need not exist.
     pub fn at(root: impl Into<PathBuf>) -> Self {
         Self { root: root.into() }
     }
 
-    /// Its specification.
+    /// Returns the path of the specification.
     pub fn spec_file(&self) -> PathBuf {
         self.root.join("cluster.toml")
     }
 
-    /// Writes a first specification.
+    /// Writes the initial specification.
     pub fn begin(&self, text: &str) -> Result<(), FoundingError> {
         folder(&self.root)?;
         let path = self.spec_file();
@@ -144,7 +144,7 @@ impl Folder {
         }
     }
 
-    /// Writes all that follows from a specification, for its owner and for each host.
+    /// Generates the files of the folder's owner and of each host from a specification.
     pub fn found(
         &self,
         spec: &ClusterSpec,
@@ -156,7 +156,7 @@ impl Folder {
         Ok(Founded { hosts: self.found_hosts(spec, text)?, client: client.join("client.toml") })
     }
 
-    /// Writes what follows from a specification for each host. Returns the hosts with their folders.
+    /// Generates each host's files from a specification. Returns the hosts with their folders.
     pub fn found_hosts(
         &self,
         spec: &ClusterSpec,
@@ -176,7 +176,7 @@ impl Folder {
             write(&credentials.join("ca.pem"), authority.pem(), PLAIN)?;
             let (holder, addresses) = (Holder::Node(node.id), addresses(node));
             self.keep_identity(spec, &credentials, "node", &holder, || authority.node(node.id, &addresses))?;
-            // For whoever is root there.
+            // For root on that host.
             write(&home.join("client.toml"), &client_toml(spec, "credentials/", "node")?, PLAIN)?;
             let config = home.join("node.toml");
             if !config.exists() {
@@ -187,7 +187,7 @@ impl Folder {
         Ok(hosts)
     }
 
-    /// Has a host join the cluster that there is: only the first start of a cluster brings one to life.
+    /// Configures a host to join the existing cluster. Only a cluster's first start may bootstrap.
     pub fn join_only(&self, name: &NodeName) -> Result<(), FoundingError> {
         let config = self.host(name).join("node.toml");
         let text = read(&config)?;
@@ -195,10 +195,10 @@ impl Folder {
         write(&config, &(kept.join("\n") + "\n"), PLAIN)
     }
 
-    /// Keeps what a cluster agrees on now, and how often it was recovered or founded anew.
+    /// Saves the committed specification and the generation, which counts recoveries and restores.
     pub fn keep(&self, spec: &str, generation: Generation) -> Result<(), FoundingError> {
         folder(&self.root)?;
-        // A file with the same values stays as it is, with its comments.
+        // Leave a file with the same values untouched, to keep its comments.
         let says = |text: &str| spec::from_toml(text).ok();
         let present = fs::read_to_string(self.spec_file()).ok().as_deref().and_then(says);
         if present.is_none() || present != says(spec) {
@@ -207,7 +207,8 @@ impl Folder {
         write(&self.root.join(GENERATION), &format!("{generation}\n"), PLAIN)
     }
 
-    /// Has every host begin the next generation with a new data directory, and the first of them bring the cluster to life.
+    /// Configures every host to start the next generation with an empty data directory. The first serving
+    /// host bootstraps the cluster.
     pub fn begin_anew(&self, spec: &ClusterSpec) -> Result<Generation, FoundingError> {
         let path = self.root.join(GENERATION);
         let last: u64 = read(&path)?.trim().parse().map_err(|_| FoundingError::NoGeneration(path))?;
@@ -216,7 +217,7 @@ impl Folder {
         for node in &spec.nodes {
             let config = self.host(&node.name).join("node.toml");
             let text = read(&config)?;
-            // They stand before the first table, where TOML has what belongs to none.
+            // TOML requires top-level keys to precede the first table.
             let is_old =
                 |line: &str| ["bootstrap", "first_generation"].iter().any(|key| line.starts_with(key));
             let mut kept: Vec<_> = text.lines().filter(|line| !is_old(line)).map(str::to_owned).collect();
@@ -230,12 +231,12 @@ impl Folder {
         Ok(next)
     }
 
-    /// Where the files of a host are.
+    /// Returns the folder with a host's files.
     pub fn host(&self, name: &NodeName) -> PathBuf {
         self.root.join("hosts").join(name.as_str())
     }
 
-    /// The files of a host that are no secret, by their names.
+    /// Returns a host's non-secret files with their names.
     pub fn files_of(
         &self,
         spec: &ClusterSpec,
@@ -247,12 +248,12 @@ impl Folder {
             return Err(FoundingError::UnknownHost { root, name: name.clone(), known });
         }
         let open = HOST_FILES.iter().map(|(file, _)| *file);
-        // It makes these itself.
+        // The joining host generates its own key and requests its certificate.
         let open = open.filter(|file| ![HOST_CERTIFICATE, HOST_KEY].contains(file));
         open.map(|file| Ok((file, read(&self.host(name).join(file))?))).collect()
     }
 
-    /// The authority that is there, or a new one.
+    /// Loads the certificate authority, or creates one.
     pub fn authority(&self, spec: &ClusterSpec) -> Result<Authority, FoundingError> {
         let home = self.root.join("authority");
         folder(&home)?;
@@ -267,7 +268,7 @@ impl Folder {
         Ok(authority)
     }
 
-    /// Lets a person, or a program of one, in. Its folder.
+    /// Issues a certificate for a user or program. Returns the folder with its files.
     pub fn certify(
         &self,
         spec: &ClusterSpec,
@@ -275,7 +276,7 @@ impl Folder {
         name: &PersonName,
     ) -> Result<PathBuf, FoundingError> {
         let home = self.person(name);
-        // A certificate of another role would be kept otherwise.
+        // Remove the old certificate, because one with another role would otherwise be kept.
         for file in ["client.pem", "client.key"] {
             match fs::remove_file(home.join(file)) {
                 Err(source) if source.kind() != io::ErrorKind::NotFound => {
@@ -295,8 +296,8 @@ impl Folder {
         self.root.join("people")
     }
 
-    /// Writes a new identity if the present one is missing or unusable for this holder: another node's, or expired. Any
-    /// other identity stays, because others know it.
+    /// Writes a new identity if the current one is missing, expired or another principal's. Any other
+    /// identity stays, because it is already in use.
     fn keep_identity(
         &self,
         spec: &ClusterSpec,
@@ -320,7 +321,7 @@ impl Folder {
         self.write_identity(home, name, holder, &make()?)
     }
 
-    /// Writes a new identity, and notes that it was issued.
+    /// Writes a new identity and records it as issued.
     pub(super) fn write_identity(
         &self,
         home: &Path,
@@ -350,14 +351,14 @@ impl Folder {
     }
 }
 
-/// Where others reach a node.
+/// Returns a node's peer and API addresses.
 pub(super) fn addresses(node: &NodeSpec) -> Vec<IpAddr> {
     let mut addresses = vec![node.peer.ip(), node.api.ip()];
     addresses.dedup();
     addresses
 }
 
-/// How the cluster is reached with the certificate of this name.
+/// Returns a client file that uses the certificate of this name.
 fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, toml::ser::Error> {
     let at = |file: &str| format!("{folder}{file}").into();
     toml::to_string(&ClientFile {
@@ -373,7 +374,7 @@ fn client_toml(spec: &ClusterSpec, folder: &str, name: &str) -> Result<String, t
     })
 }
 
-/// What a host knows by itself.
+/// Returns the initial `node.toml` of a host.
 fn node_toml(spec: &ClusterSpec, node: &NodeSpec, bootstrap: bool) -> String {
     let mut text = format!(
         "# {0}: what this host knows by itself. Paths are relative to this file.\n\
@@ -428,12 +429,12 @@ pub(super) fn write(path: &Path, text: &str, mode: u32) -> Result<(), FoundingEr
     write_whole(path, text, mode).map_err(|source| FoundingError::File { path: path.to_owned(), source })
 }
 
-/// Writes a file with these permissions from its first byte on: all of it, or nothing.
+/// Writes a file atomically. It has the given mode from the moment of its creation.
 pub(crate) fn write_whole(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
     let new = path.with_file_name(name);
-    // One that was left half done may have other permissions.
+    // A leftover temporary file may have other permissions.
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}

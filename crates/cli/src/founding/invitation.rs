@@ -1,8 +1,8 @@
-//! How a host gets its files over the network, before it has a certificate to be known by.
+//! Transfers a host's files over the network before the host has a certificate.
 //!
-//! Whoever has the cluster's folder invites one host, and waits for it. The token that the invited host is given names the address,
-//! the certificate that it will find there, by its hash, and a secret that works once. So neither side talks to a stranger. The
-//! host makes its private key itself and sends a request to certify it.
+//! The operator with the cluster folder invites one host and waits for it. The token contains the address,
+//! the hash of the inviter's certificate, and a single-use secret, so that each side authenticates the other.
+//! The host generates its own private key and sends a certificate signing request.
 
 use super::folder::{HOST_CERTIFICATE, HOST_KEY, addresses};
 use aws_lc_rs::digest::{SHA256, digest};
@@ -27,21 +27,21 @@ use twinsite_certificates::{Authority, CertificateError, KeyRequest};
 use twinsite_model::Holder;
 use twinsite_model::spec::NodeSpec;
 
-/// How long one side waits for the other once they are connected.
+/// Timeout for the other side's part of an exchange.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Wrong secrets before an invitation is taken back: it is being guessed.
+/// Number of wrong secrets after which the invitation is cancelled, to stop guessing.
 const WRONG_MAX: u32 = 5;
-/// A request for a certificate has some five hundred bytes.
+/// Size limit of a request. A certificate signing request has about 500 bytes.
 const REQUEST_BYTES_MAX: u64 = 16 * 1024;
-/// A specification may have two million.
+/// Size limit of the reply. A specification may have two million bytes.
 const FILES_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The name in the certificate that the inviting side shows.
+/// The name in the inviter's certificate.
 const SERVER_NAME: &str = "invitation.twinsite.internal";
 
 const SECRET_BYTES: usize = 16;
 const HASH_BYTES: usize = 32;
 
-/// What the invited host is given: `10.1.0.1:7109/` and 64 characters.
+/// The token for the invited host: `10.1.0.1:7109/` and 64 characters.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token {
     at: SocketAddr,
@@ -56,16 +56,16 @@ impl fmt::Display for Token {
     }
 }
 
-/// It is a secret.
+/// Omits the secret.
 impl fmt::Debug for Token {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Token({}/...)", self.at)
     }
 }
 
-/// This is no token.
+/// The text is not a valid token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this is no whole token: `twinsite invite` prints ADDRESS:PORT/ and 64 characters")]
+#[error("invalid or incomplete token; `twinsite invite` prints ADDRESS:PORT/ followed by 64 characters")]
 pub struct NoToken;
 
 impl FromStr for Token {
@@ -85,45 +85,45 @@ impl FromStr for Token {
 /// Why a host did not get its files.
 #[derive(Debug, thiserror::Error)]
 pub enum InvitationError {
-    /// The address cannot be listened on.
+    /// The listen address cannot be bound.
     #[error("cannot listen on {at}: {source}; choose another address or port with --listen")]
     Listen {
         /// The address.
         at: SocketAddr,
-        /// Why.
+        /// The cause.
         source: io::Error,
     },
-    /// Nobody came.
-    #[error("nobody came within {}; invite again", humantime::format_duration(*.0))]
+    /// No host joined in time.
+    #[error("no host joined within {}; invite again", humantime::format_duration(*.0))]
     Nobody(Duration),
-    /// Somebody guesses.
+    /// Too many wrong tokens were presented.
     #[error(
-        "{WRONG_MAX} wrong tokens: the invitation is taken back; see who can reach this address, and invite again"
+        "invitation cancelled after {WRONG_MAX} wrong tokens; check which hosts can reach this address, then invite again"
     )]
     Guessed,
-    /// There is nobody at the address.
+    /// The inviter is unreachable.
     #[error(
         "{at}: {why}; is `twinsite invite` still waiting there, and does the firewall let this host reach it?"
     )]
     Unreachable {
         /// The address.
         at: SocketAddr,
-        /// Why.
+        /// The cause.
         why: String,
     },
-    /// Somebody else is there.
-    #[error("{0} is not who invited this host: nothing was told or written; invite again")]
+    /// The server's certificate does not match the token.
+    #[error("the server at {0} did not issue this token, so no data was sent or written; invite again")]
     Stranger(SocketAddr),
-    /// The token was used, or is another invitation's.
+    /// The token was already used, or belongs to another invitation.
     #[error("refused: {0}")]
     Refused(String),
-    /// What was said makes no sense.
+    /// The reply is malformed.
     #[error("not understood: {0}; run the same version of twinsite on both sides")]
     Unclear(String),
-    /// A certificate cannot be made.
+    /// A certificate cannot be issued.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
-    /// There is no randomness, or no TLS.
+    /// Random number generation or the TLS setup failed.
     #[error("cannot prepare TLS: {0}")]
     Tls(String),
 }
@@ -141,7 +141,7 @@ enum Reply {
     Refused(String),
 }
 
-/// One host that is waited for.
+/// An open invitation for one host.
 pub(crate) struct Invitation {
     listener: TcpListener,
     acceptor: TlsAcceptor,
@@ -149,7 +149,7 @@ pub(crate) struct Invitation {
 }
 
 impl Invitation {
-    /// Listens there.
+    /// Starts listening on the address.
     pub(crate) async fn new(authority: &Authority, at: SocketAddr) -> Result<Self, InvitationError> {
         let tls = |error: &dyn fmt::Display| InvitationError::Tls(error.to_string());
         let shown = authority.server(SERVER_NAME)?;
@@ -172,12 +172,13 @@ impl Invitation {
         Ok(Self { listener, acceptor: TlsAcceptor::from(Arc::new(config)), token })
     }
 
-    /// What the invited host is given.
+    /// Returns the token for the invited host.
     pub(crate) const fn token(&self) -> &Token {
         &self.token
     }
 
-    /// Waits for the host, and gives it these files and a certificate for its key. Returns its address and the certificate.
+    /// Waits for the host, and sends it these files and a certificate for its key. Returns the host's address
+    /// and the certificate.
     pub(crate) async fn wait(
         self,
         authority: &Authority,
@@ -192,8 +193,8 @@ impl Invitation {
                 match timeout(PATIENCE, self.serve(stream, authority, node, &files)).await {
                     Ok(Ok(Some(certificate))) => return Ok((from, certificate)),
                     Ok(Ok(None)) => wrong += 1,
-                    Ok(Err(error)) => tracing::debug!(%from, %error, "a guest went away"),
-                    Err(_) => tracing::debug!(%from, "a guest said nothing"),
+                    Ok(Err(error)) => tracing::debug!(%from, %error, "invitation connection failed"),
+                    Err(_) => tracing::debug!(%from, "invitation connection timed out"),
                 }
             }
             Err(InvitationError::Guessed)
@@ -201,7 +202,7 @@ impl Invitation {
         timeout(within, guests).await.map_err(|_| InvitationError::Nobody(within))?
     }
 
-    /// The certificate of the invited host, if it was that.
+    /// Serves one connection. Returns the issued certificate, or `None` if the request was refused.
     async fn serve(
         &self,
         stream: TcpStream,
@@ -212,7 +213,7 @@ impl Invitation {
         let mut stream = BufReader::new(self.acceptor.accept(stream).await?);
         let asked: Request = read_line(&mut stream, REQUEST_BYTES_MAX).await?;
         let given = URL_SAFE_NO_PAD.decode(&asked.secret).unwrap_or_default();
-        // Hashes are compared, so that the time it takes says nothing of the secret.
+        // Compare hashes, so that the timing does not leak the secret.
         let is_right = hash(&given) == hash(&self.token.secret);
         let reply = if is_right {
             match authority.sign(&asked.request, &Holder::Node(node.id), &addresses(node)) {
@@ -236,7 +237,7 @@ impl Invitation {
     }
 }
 
-/// Accepts an invitation: the host's files, by their names, its private key among them.
+/// Accepts an invitation. Returns the host's files by name, including its private key.
 pub(crate) async fn accept(token: &Token) -> Result<BTreeMap<String, String>, InvitationError> {
     let unreachable = |why: String| InvitationError::Unreachable { at: token.at, why };
     let late = |_| unreachable("no answer".to_owned());
@@ -248,7 +249,7 @@ pub(crate) async fn accept(token: &Token) -> Result<BTreeMap<String, String>, In
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(|error| InvitationError::Tls(error.to_string()))?
         .dangerous()
-        // Who it is shows in the hash of the certificate, which is looked at before anything is said.
+        // The server is authenticated below by its certificate's hash, before any data is sent.
         .with_custom_certificate_verifier(twinsite_connector::anybody(provider))
         .with_no_client_auth();
     let name = ServerName::try_from(SERVER_NAME).map_err(|error| InvitationError::Tls(error.to_string()))?;
@@ -287,7 +288,7 @@ fn hash(bytes: &[u8]) -> [u8; HASH_BYTES] {
     hash
 }
 
-/// One line of JSON, of so many bytes at most.
+/// Reads one line of JSON of at most `bytes_max` bytes.
 async fn read_line<T: for<'a> Deserialize<'a>>(
     stream: &mut BufReader<impl AsyncRead + Unpin>,
     bytes_max: u64,

@@ -1,12 +1,12 @@
-//! What a new cluster begins with: its authority, its specification, and the files of each host.
+//! Bootstraps a cluster: its certificate authority, its specification, and the files of each host.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `comments` | changes a `cluster.toml` and keeps its comments |
-//! | `draft` | a first `cluster.toml`, out of a few words |
-//! | `folder` | everything in one folder, on the machine of whoever runs the cluster |
-//! | `renewal` | new certificates before the former ones end |
-//! | `invitation` | hands a host its files, once, to whoever has the token; its private key is made there and stays there |
+//! | `comments` | updates a `cluster.toml` and keeps its comments |
+//! | `draft` | generates the initial `cluster.toml` from a few options |
+//! | `folder` | the cluster folder on the operator's machine |
+//! | `renewal` | renews certificates before they expire |
+//! | `invitation` | sends a host its files, once, in exchange for a token; the private key never leaves the host |
 
 mod comments;
 mod draft;

@@ -1,4 +1,4 @@
-//! New certificates for all who have one of the cluster's authority, and the list of those that were issued.
+//! Renews the certificates signed by the cluster's CA, and keeps the list of issued certificates.
 
 use super::folder::{Folder, FoundingError, PLAIN, addresses, folder, read, write};
 use std::fs::{self, OpenOptions};
@@ -14,14 +14,14 @@ use twinsite_model::{ClusterName, ClusterSpec, Holder, NodeId, Role, WallTime};
 
 /// File with a line for each certificate that was issued.
 const ISSUED: &str = "issued";
-/// The authority gets a new certificate while it still lasts longer than any that it signs now.
+/// Remaining validity at which the CA certificate is renewed, so that it outlasts every certificate that it signs.
 const AUTHORITY_DUE: Duration = Duration::from_secs(3 * 366 * 24 * 3_600);
 
 /// A certificate that was renewed.
 pub struct Renewed {
-    /// Its holder.
+    /// Subject of the certificate.
     pub holder: Holder,
-    /// Name of the node or person.
+    /// Name of the node or user.
     pub name: String,
     /// Folder with the new files.
     pub home: PathBuf,
@@ -36,21 +36,21 @@ pub struct Renewed {
 pub struct Issued {
     /// Serial number, in hexadecimal.
     pub serial: String,
-    /// Its holder, as `node 3` or `operator ada`.
+    /// Subject of the certificate, such as `node 3` or `operator ada`.
     pub holder: String,
-    /// End of its validity.
+    /// Expiry time.
     pub ends: WallTime,
 }
 
 impl Folder {
-    /// The authority that the folder has.
+    /// Loads the folder's certificate authority, and fails if there is none.
     pub fn present_authority(&self, spec: &ClusterSpec) -> Result<Authority, FoundingError> {
         let key = self.root.join("authority").join("ca.key");
         if key.exists() { self.authority(spec) } else { Err(FoundingError::NoAuthority(key)) }
     }
 
-    /// Makes new certificates and keys for all nodes and people, or for those that are named. The authority itself gets a new
-    /// certificate years before its end; its key stays, so that old and new certificates go on fitting together.
+    /// Issues new certificates and keys for all nodes and users, or for the named ones. The CA certificate is
+    /// renewed years before it expires. Its key stays, so that old and new certificates remain compatible.
     pub fn renew(
         &self,
         spec: &ClusterSpec,
@@ -104,7 +104,8 @@ impl Folder {
             write(&path, renewed.pem(), PLAIN)?;
             return Ok(renewed);
         }
-        // Another name: certificates that it signed before would be refused. There is time as long as its end is far.
+        // The renewed CA would have another name and reject earlier certificates. Keep the current one until
+        // its expiry is near.
         if left > RENEWAL_DUE {
             Ok(present)
         } else {
@@ -112,14 +113,14 @@ impl Folder {
         }
     }
 
-    /// The `client.toml` of an admin, if the folder has one.
+    /// Returns the `client.toml` of an admin, if the folder has one.
     pub fn admin(&self) -> Option<PathBuf> {
         let people = self.known_people().unwrap_or_default();
         let (_, admin) = people.into_iter().find(|(holder, _)| holder.role() == Role::Admin)?;
         Some(self.people().join(admin).join("client.toml")).filter(|file| file.exists())
     }
 
-    /// People with a certificate in the folder, and the names of their folders.
+    /// Returns the users with a certificate in the folder, and the names of their folders.
     fn known_people(&self) -> Result<Vec<(Holder, String)>, FoundingError> {
         let people = self.people();
         let failed = |source| FoundingError::File { path: people.clone(), source };
@@ -142,7 +143,7 @@ impl Folder {
         Ok(known)
     }
 
-    /// Notes a certificate, so that it can be withdrawn when its files are gone.
+    /// Records a certificate as issued, so that it can be withdrawn after its files are gone.
     pub fn note_issued(&self, holder: &Holder, certificate: &str) -> Result<(), FoundingError> {
         let path = self.root.join("authority").join(ISSUED);
         let Some(status) = CertificateStatus::alone(certificate) else {
@@ -155,7 +156,7 @@ impl Folder {
             .map_err(|source| FoundingError::File { path, source })
     }
 
-    /// Certificates that the authority issued, the oldest first. Those of before the list was kept are missing, unless their
+    /// Returns the issued certificates, oldest first. Those that predate the list are included only if their
     /// files are in the folder.
     pub fn issued(&self, spec: &ClusterSpec) -> Result<Vec<Issued>, FoundingError> {
         let path = self.root.join("authority").join(ISSUED);
@@ -179,7 +180,7 @@ impl Folder {
     }
 }
 
-/// Holder in a URI name, of whichever cluster.
+/// Parses the principal from a URI name of any cluster.
 fn holder_of(uri: &str) -> Option<Holder> {
     let cluster = uri.strip_prefix("twinsite://")?.split('/').next()?;
     Holder::of_uri(&ClusterName::new(cluster).ok()?, uri)

@@ -116,7 +116,7 @@ fn all_certificates_are_renewed_and_the_former_ones_stay_known() {
     let Err(unknown) = folder.renew(&spec, &["sgb-1".to_owned()]) else { panic!("there is no sgb-1") };
     assert!(unknown.to_string().contains("`sgb-1`; there are: gra-1"), "{unknown}");
 
-    // The list was not kept before: the files speak for themselves.
+    // Without the list, the certificates are found from their files.
     fs::remove_file(home.path().join("authority/issued")).unwrap();
     assert_eq!(serials(&folder, &spec).len(), 7);
     assert_eq!(folder.admin(), Some(home.path().join("people/ada/client.toml")));

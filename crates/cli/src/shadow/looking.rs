@@ -1,4 +1,4 @@
-//! What can be seen from this host, by opening connections and closing them.
+//! Probes hosts, addresses and instances from this host by opening and closing connections.
 
 use super::would_be::Seen;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,12 +14,12 @@ use twinsite_health::{Opinions, UpstreamProbes, UpstreamTarget};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
 
-/// The pause after an attempt that was answered.
+/// Pause between two attempts.
 const PAUSE: Duration = Duration::from_millis(250);
-/// The first packet of a connection may get lost, and is sent again only after a second.
+/// Failed attempts before a target counts as down. A lost first packet is retransmitted only after a second.
 const ATTEMPTS: u32 = 2;
 
-/// All that is looked at.
+/// The probes of all hosts, addresses and instances.
 pub(super) struct Doors {
     hosts: BTreeMap<NodeId, Door>,
     addresses: BTreeMap<FloatingIpName, Door>,
@@ -28,20 +28,20 @@ pub(super) struct Doors {
     _tasks: JoinSet<()>,
 }
 
-/// Whether somebody is there; nothing before that is known.
+/// Whether a target responds; `None` until that is known.
 type Door = watch::Receiver<Option<bool>>;
 
-/// What counts as an answer.
+/// The kind of response that counts as success.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Answer {
-    /// That nobody listens, too: the host lives that says so.
+    /// A refused connection counts too, because it shows that the host is up.
     Any,
-    /// A connection.
+    /// Only an accepted connection counts.
     Connection,
 }
 
 impl Doors {
-    /// Looks from now on at what the specification names.
+    /// Starts probing the targets in the specification.
     pub(super) fn open(spec: &ClusterSpec) -> Self {
         let patience =
             (spec.timing().lease / 4).clamp(Duration::from_millis(150), Duration::from_millis(750));
@@ -62,7 +62,7 @@ impl Doors {
         Self { hosts, addresses, opinions: upstreams.opinions(), _upstreams: upstreams, _tasks: tasks }
     }
 
-    /// What is seen now; nothing before every door was tried.
+    /// Returns the current results, or `None` until every host and address has one.
     pub(super) fn look(&mut self) -> Option<Seen> {
         let hosts: Option<BTreeMap<_, _>> =
             self.hosts.iter().map(|(node, door)| Some((*node, (*door.borrow())?))).collect();

@@ -1,13 +1,12 @@
-//! `twinsite shadow`: what a cluster would have done, beside what stands there today.
+//! `twinsite shadow`: predicts a cluster's decisions while observing the existing setup.
 //!
-//! ```text
-//! hosts, instances, addresses ──► looking.rs ──► would_be.rs: the controller with nodes that do as they are told
-//!                                     │                │
-//!                                     └──► story.rs ◄──┘   outages.rs: how long the address was away, in both worlds
-//! ```
+//! * `looking.rs` probes the hosts, instances and addresses.
+//! * `would_be.rs` runs the controller on those results, with ideal nodes.
+//! * `outages.rs` measures each address's downtime, both real and predicted.
+//! * `story.rs` prints the observations, the predictions and the comparison.
 //!
-//! It listens nowhere, writes nothing and changes nothing: it opens connections, as any client does. What it sees, it sees from
-//! one place. A cluster would see it from all of its nodes.
+//! The command opens connections like any client, and does not listen, write or change anything. It observes
+//! from one location, whereas a cluster would observe from all of its nodes.
 
 mod looking;
 mod outages;
@@ -27,10 +26,10 @@ use would_be::WouldBe;
 
 use crate::error::CliError;
 
-/// How often the cluster that would be goes on. Far below every lease over a WAN, and cheap.
+/// Step interval of the shadow cluster. It is cheap, and far shorter than any WAN lease.
 const STEP: Duration = Duration::from_millis(50);
 
-/// Looks and tells until `ended`, then sums up.
+/// Observes and reports until `ended` completes, then prints the summary.
 pub(crate) async fn run(
     spec: ClusterSpec,
     json: bool,
@@ -64,7 +63,7 @@ pub(crate) async fn run(
         for (ip, answers) in &seen.addresses {
             let account = accounts.entry(ip.clone()).or_default();
             if !sees {
-                // Whoever hears nobody has lost its own network more likely than they theirs.
+                // If most hosts are unreachable, the likely cause is this host's own network.
                 account.today.forget();
                 account.would_be.forget();
                 continue;

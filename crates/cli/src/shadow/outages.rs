@@ -1,9 +1,9 @@
-//! How often and how long something was away.
+//! Number and duration of outages.
 
 use std::time::Duration;
 use twinsite_model::BootTime;
 
-/// Times in which something did not answer. They are counted from its first answer on.
+/// Tracks the outages of one target, starting from its first response.
 #[derive(Debug, Default)]
 pub(super) struct Outages {
     has_answered: bool,
@@ -11,28 +11,28 @@ pub(super) struct Outages {
     sum: Sum,
 }
 
-/// All of them.
+/// Totals over all outages.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sum {
-    /// How many have ended.
+    /// Number of outages that have ended.
     pub count: u32,
-    /// The longest.
+    /// Duration of the longest outage.
     pub longest: Duration,
-    /// Together.
+    /// Total duration.
     pub together: Duration,
 }
 
-/// What is new.
+/// The start or end of an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
-    /// It does not answer any more.
+    /// The target stopped responding.
     Began,
-    /// It answers again, after so long.
+    /// The target responds again, after an outage of this length.
     Over(Duration),
 }
 
 impl Outages {
-    /// Whether it answers now.
+    /// Records whether the target responds now.
     pub(super) fn see(&mut self, now: BootTime, answers: bool) -> Option<Change> {
         self.has_answered |= answers;
         match (self.since, answers) {
@@ -52,19 +52,19 @@ impl Outages {
         }
     }
 
-    /// Nobody looks any longer: what is under way has lasted until now.
+    /// Ends the observation. An ongoing outage counts as lasting until now.
     pub(super) fn end(&mut self, now: BootTime) {
         if self.since.is_some() {
             self.see(now, true);
         }
     }
 
-    /// What is under way is not to be counted: nobody knows how it is.
+    /// Discards an ongoing outage, because the target's state is unknown.
     pub(super) fn forget(&mut self) {
         (self.since, self.has_answered) = (None, false);
     }
 
-    /// Those that have ended.
+    /// Returns the totals of the outages that have ended.
     pub(super) const fn sum(&self) -> Sum {
         self.sum
     }

@@ -1,4 +1,4 @@
-//! What was seen and what would have been done, as lines while it happens and as a comparison at the end.
+//! Prints observations and predictions as they happen, and a comparison at the end.
 
 use super::outages::{Change, Outages, Sum};
 use super::would_be::{Said, Seen};
@@ -13,16 +13,16 @@ use twinsite_controller::Notice;
 use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, NodeId, OperationKind, State};
 use twinsite_node::tasks::tidings::{self, Tidings};
 
-/// How long an address was away, in both worlds.
+/// Real and predicted downtime of one address.
 #[derive(Debug, Default)]
 pub(super) struct Account {
-    /// With what stands there today.
+    /// Outages of the existing setup.
     pub today: Outages,
-    /// As it would be.
+    /// Predicted outages with twinsite.
     pub would_be: Outages,
 }
 
-/// Tells.
+/// Prints the shadow report.
 pub(super) struct Story {
     json: bool,
     names: BTreeMap<NodeId, String>,
@@ -32,17 +32,17 @@ pub(super) struct Story {
     before: Seen,
 }
 
-/// Whose line it is.
+/// The kind of a line.
 #[derive(Clone, Copy)]
 enum Column {
-    /// What was seen.
+    /// An observation.
     Seen,
-    /// What twinsite would say or do.
+    /// A prediction of twinsite's notifications or actions.
     Would,
 }
 
 impl Story {
-    /// Of this cluster.
+    /// Creates a reporter for this cluster.
     pub(super) fn new(spec: &ClusterSpec, json: bool) -> Self {
         let addresses = spec.floating_ips.iter().map(|ip| (ip.name.clone(), ip.address.to_string()));
         Self {
@@ -71,14 +71,14 @@ impl Story {
         self.names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"))
     }
 
-    /// What is looked at.
+    /// Prints the number of observed hosts, instances and addresses.
     pub(super) fn begins(&self) -> Result<(), CliError> {
         let (hosts, instances, addresses) = (self.names.len(), self.instances, self.addresses.len());
         let what = format!("{hosts} hosts, {instances} instances, {addresses} addresses");
         self.tell(Column::Seen, "begin", &format!("looking at {what}; nothing is bound, written or changed"))
     }
 
-    /// What is different from before.
+    /// Prints the differences from the previous observation.
     pub(super) fn seen(&mut self, seen: &Seen) -> Result<(), CliError> {
         if *seen == self.before {
             return Ok(());
@@ -116,7 +116,7 @@ impl Story {
         self.addresses.get(ip).map_or_else(|| ip.to_string(), |address| format!("{ip} ({address})"))
     }
 
-    /// An address went away or came back, with what stands there today.
+    /// Prints the start or end of an address's real outage.
     pub(super) fn today(&self, ip: &FloatingIpName, change: Change) -> Result<(), CliError> {
         let address = self.address(ip);
         let text = match change {
@@ -126,12 +126,12 @@ impl Story {
         self.tell(Column::Seen, "address", &text)
     }
 
-    /// It would be answered again.
+    /// Prints the predicted end of an outage.
     pub(super) fn would_answer(&self, ip: &FloatingIpName, away: Duration) -> Result<(), CliError> {
         self.tell(Column::Would, "address", &format!("{ip} would answer again, after {}", human(away)))
     }
 
-    /// From here no quorum is heard, or is again.
+    /// Prints that this host lost or regained contact with a quorum.
     pub(super) fn blind(&self, change: Change) -> Result<(), CliError> {
         let text = match change {
             Change::Began => "most hosts are silent from here: more likely this host's own network; nothing counts meanwhile"
@@ -141,7 +141,7 @@ impl Story {
         self.tell(Column::Seen, "quorum", &text)
     }
 
-    /// What the cluster would say.
+    /// Prints a notification that the cluster would send.
     pub(super) fn said(&mut self, now: BootTime, said: &Said, state: &State) -> Result<(), CliError> {
         let names = self.names.clone();
         let name = |node| names.get(&node).cloned().unwrap_or_else(|| format!("node {node}"));
@@ -167,7 +167,7 @@ impl Story {
         told.map_or(Ok(()), |(about, text)| self.tell(Column::Would, about, &text))
     }
 
-    /// Both worlds beside each other.
+    /// Prints the comparison of real and predicted downtime.
     pub(super) fn ends(
         &self,
         watched: Duration,
@@ -223,7 +223,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// To a tenth of a second: what is seen is no more exact.
+/// Formats a duration to a tenth of a second, which is the precision of the probes.
 fn human(duration: Duration) -> String {
     let tenths = millis(duration) / 100;
     humantime::format_duration(Duration::from_millis(tenths * 100)).to_string()

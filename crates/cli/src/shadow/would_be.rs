@@ -1,5 +1,5 @@
-//! The cluster that there would be: the controller as it is, and nodes that do at once what is agreed. Hosts and instances are as
-//! they were seen. Pure.
+//! The shadow cluster: the real controller, with nodes that carry out its decisions immediately. Host and
+//! instance health comes from the probes. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,37 +14,37 @@ use twinsite_model::{
     WallTime,
 };
 
-/// How long a provider takes to route an address elsewhere. OVH's moves take 20 to 90 s.
+/// Assumed time for a provider to reroute an address. OVH's moves take 20 to 90 s.
 const ROUTING_TAKES: Duration = Duration::from_mins(1);
 
-/// What is seen from one place.
+/// Probe results from one location.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Seen {
     /// Hosts that answer.
     pub hosts: BTreeSet<NodeId>,
-    /// Instances, as far as they have been probed often enough.
+    /// Health of the instances that have been probed often enough.
     pub upstreams: Vec<UpstreamView>,
-    /// Whether the addresses take connections today.
+    /// Whether each address accepts connections in the existing setup.
     pub addresses: BTreeMap<FloatingIpName, bool>,
 }
 
-/// What the cluster would say.
+/// An event that the cluster would report.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Said {
-    /// The controller's word.
+    /// A notice of the controller.
     Notice(Notice),
-    /// A move would be over.
+    /// A move would have ended.
     Ended {
         /// The address.
         ip: FloatingIpName,
         /// The move.
         operation: OperationId,
-        /// How.
+        /// The outcome.
         outcome: Outcome,
     },
 }
 
-/// The cluster that there would be.
+/// A simulated cluster driven by real probe results.
 pub(super) struct WouldBe {
     cluster: InMemoryCluster,
     leadership: Leadership,
@@ -60,19 +60,19 @@ enum Leadership {
     Vacant { since: BootTime },
 }
 
-/// Where a provider would route an address.
+/// Simulated routing of an address at its provider.
 #[derive(Debug, Clone, Default)]
 struct Route {
     to: Option<NodeId>,
-    /// What it was told last, and when it will have done that.
+    /// Target and completion time of the pending routing change.
     under_way: Option<(NodeId, BootTime)>,
     calls: ProviderCalls,
 }
 
 impl WouldBe {
-    /// Nobody leads yet, and nobody holds anything.
+    /// Creates a cluster without a leader or owners.
     pub(super) fn new(mut spec: ClusterSpec, now: BootTime, wall: WallTime) -> Self {
-        // Here decisions are to be carried out.
+        // The simulation must carry out its decisions.
         spec.policy.observe_only = false;
         Self {
             cluster: InMemoryCluster::new(spec, wall),
@@ -84,12 +84,12 @@ impl WouldBe {
         }
     }
 
-    /// What it would have agreed on.
+    /// Returns the simulated committed state.
     pub(super) const fn state(&self) -> &State {
         &self.cluster.state
     }
 
-    /// Time has passed, and this is seen now.
+    /// Advances the simulation to `now` with the latest probe results.
     pub(super) fn step(&mut self, now: BootTime, wall: WallTime, seen: &Seen) -> Vec<Said> {
         self.hosts.clone_from(&seen.hosts);
         self.lead(now, wall);
@@ -104,7 +104,7 @@ impl WouldBe {
         std::mem::take(&mut self.said)
     }
 
-    /// Whether most of those who vote are heard.
+    /// Whether a majority of the voters is reachable.
     pub(super) fn hears_a_quorum(&self) -> bool {
         let voters =
             self.cluster.state.spec.iter().flat_map(|spec| &spec.nodes).filter(|node| node.kind.votes());
@@ -113,7 +113,7 @@ impl WouldBe {
         heard > all / 2
     }
 
-    /// Whether clients would be answered at an address.
+    /// Whether the address would serve clients.
     pub(super) fn answers(&self, now: BootTime, ip: &FloatingIpName) -> bool {
         let Some(owner) = self.cluster.state.owner(ip).filter(|owner| !owner.revoked) else { return false };
         let lease = self.cluster.state.spec.as_ref().map(|spec| spec.timing().lease).unwrap_or_default();
@@ -131,7 +131,8 @@ impl WouldBe {
         named.is_some_and(|ip| ip.provider.is_routed())
     }
 
-    /// A leader without a quorum, or whose host is gone, does not lead; the next one takes an election.
+    /// Updates the leadership. A leader steps down if it loses its quorum or its host; a successor needs one
+    /// election timeout.
     fn lead(&mut self, now: BootTime, wall: WallTime) {
         let quorum = self.hears_a_quorum();
         match self.leadership {
@@ -188,7 +189,7 @@ impl WouldBe {
         is_granted
     }
 
-    /// Renews the leases of living owners, and releases revoked ones.
+    /// Renews the leases of reachable owners, and releases revoked ones.
     fn renew(&mut self, now: BootTime, wall: WallTime) {
         for (ip, owner) in self.cluster.owners() {
             let input = if owner.revoked {
@@ -202,7 +203,7 @@ impl WouldBe {
         }
     }
 
-    /// The report that a node would send.
+    /// Returns the report that a node would send.
     fn report(&mut self, now: BootTime, node: NodeId, seen: &Seen) -> NodeReport {
         let mut report = self.cluster.basic_report(node);
         report.peers_heard.clone_from(&seen.hosts);
@@ -271,7 +272,7 @@ mod tests {
             watch
         }
 
-        /// How long it takes until something holds.
+        /// Steps until the condition holds, and returns the elapsed time.
         #[track_caller]
         fn until(&mut self, within: Duration, holds: impl Fn(&Self) -> bool) -> Duration {
             let began = self.now;

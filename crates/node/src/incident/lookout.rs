@@ -1,4 +1,4 @@
-//! What was seen lately, and of what a report is due. Pure: time is given.
+//! Records recent observations and decides when an incident report is due. No I/O; the caller passes the time.
 
 use super::report;
 use std::collections::{BTreeMap, VecDeque};
@@ -14,65 +14,65 @@ use twinsite_model::{
     WallTime,
 };
 
-/// Lines that are kept: the newest.
+/// Number of the newest timeline lines to keep.
 const LINES_MAX: usize = 512;
-/// How far back a report goes before the decision.
+/// Length of a report's timeline before the decision.
 const BEFORE: Duration = Duration::from_secs(30);
-/// How long is looked on after the end, before the report is made.
+/// Time to keep observing after an incident before its report is created.
 const AFTER: Duration = Duration::from_secs(2);
-/// An owner that is nearly replaced again and again is reported once in so long; every time is in the timeline.
+/// Minimum interval between near-failover reports for one address. The timeline still records every occurrence.
 const NEARLY_EVERY: Duration = Duration::from_mins(1);
 /// Maximum age of a move's end when this node learns of it. A node that was cut off learns of old moves in one batch.
 const NEWS_WITHIN: Duration = Duration::from_mins(1);
-/// Reports that are due at once at most; of more the oldest are made at once.
+/// Maximum number of pending reports. Beyond that, the oldest is created immediately.
 const DUE_MAX: usize = 16;
 
-/// Something that this node saw.
+/// An observation of this node.
 #[derive(Debug, Clone)]
 pub(super) enum Seen {
-    /// A change of the agreed state.
+    /// A change of the committed state.
     Change {
-        /// What changed.
+        /// The events of the change.
         events: Vec<Event>,
-        /// The state after it.
+        /// The state after the change.
         state: Arc<State>,
     },
-    /// What the addresses answer to this node's probes now.
+    /// Current results of this node's external probes.
     Outside(OutsideAnswers),
-    /// What this node's controller says, while it leads.
+    /// A notice from this node's controller, while the node leads.
     Notice(Notice),
 }
 
-/// One line of what was seen.
+/// One line of the timeline.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Line {
-    /// When, by this node's clock.
+    /// Time by this node's clock.
     pub(super) at: WallTime,
-    /// Who says so, in the words of a report's timeline.
+    /// Source of the line, as named in a report's timeline.
     pub(super) source: &'static str,
     pub(super) what: String,
     pub(super) kind: LineKind,
 }
 
-/// What a line means for the numbers of a report.
+/// The role of a line in a report's measurements.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LineKind {
-    /// Nothing.
+    /// Not used for measurements.
     Other,
     /// This move began.
     Began(OperationId),
-    /// This node answers for the address, or nobody.
+    /// The node that now responds at the address, if any.
     Answers(FloatingIpName, Option<String>),
 }
 
-/// What a report is about.
+/// The incident that a report describes.
 #[derive(Debug, Clone)]
 pub(super) enum Subject {
     /// A move that ended.
     Moved(Box<Operation>),
-    /// An owner that was back in time.
+    /// A silent owner that returned in time.
     Nearly { ip: FloatingIpName, owner: NodeId, silent_for: Duration, lease: Duration },
-    /// A move that something forbids.
+    /// A move that was blocked.
     Blocked { ip: FloatingIpName, reason: &'static str, why: Vec<String> },
 }
 
@@ -83,32 +83,32 @@ struct Due {
     subject: Subject,
 }
 
-/// A life of this node.
+/// Identifies one incarnation of this node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Life {
     /// The node.
     pub node: NodeId,
-    /// The life.
+    /// The incarnation.
     pub incarnation: Incarnation,
 }
 
-/// Keeps what this node saw.
+/// Records this node's observations and creates incident reports.
 #[derive(Debug)]
 pub(super) struct Lookout {
     life: Life,
-    /// How far this node's clock is ahead of the agreed time, in milliseconds, at most. `None` until the agreed state knows
-    /// this life: changes before that happened before it.
+    /// Upper bound, in milliseconds, on how far this node's clock is ahead of the cluster's. `None` until the
+    /// committed state contains this incarnation, because earlier changes predate it.
     ahead_ms: Option<i128>,
     lines: VecDeque<Line>,
     outside: BTreeMap<FloatingIpName, OutsideAnswer>,
     state: Arc<State>,
     names: Names,
     due: VecDeque<Due>,
-    /// When an owner was last reported to have been nearly replaced.
+    /// Time of the last near-failover report for each address.
     nearly: BTreeMap<FloatingIpName, WallTime>,
 }
 
-/// Whether a change is one that reports tell of. Rooms come and go all the time.
+/// Whether an event belongs in reports. Room events are too frequent.
 pub(super) fn is_told(event: &Event) -> bool {
     !matches!(event, Event::RoomPinned { .. } | Event::RoomsExpired { .. } | Event::StepStarted { .. })
 }
@@ -127,7 +127,7 @@ impl Lookout {
         }
     }
 
-    /// Takes in what was seen; gives what must be reported without waiting for it to be due.
+    /// Records an observation. Returns a report early if too many are pending.
     pub(super) fn see(&mut self, at: WallTime, seen: Seen) -> Option<Report> {
         match seen {
             Seen::Change { events, state } => {
@@ -146,12 +146,12 @@ impl Lookout {
         crowded.then(|| self.due.pop_front()).flatten().map(|due| self.report(&due))
     }
 
-    /// When the next report is due.
+    /// Returns when the next report is due.
     pub(super) fn next_due(&self) -> Option<WallTime> {
         self.due.front().map(|due| due.at)
     }
 
-    /// A report that is due by now.
+    /// Returns a report that is due, if any.
     pub(super) fn take_due(&mut self, now: WallTime) -> Option<Report> {
         let due = self.due.pop_front_if(|due| due.at <= now)?;
         Some(self.report(&due))
@@ -192,8 +192,8 @@ impl Lookout {
         }
     }
 
-    /// Learns how far the two clocks are apart. A change arrives later than it was agreed on, so the least distance is the
-    /// best estimate.
+    /// Estimates the clock offset. A change always arrives after its commit, so the smallest difference is
+    /// the best estimate.
     fn compare_clocks(&mut self, at: WallTime) {
         let is_recorded = |life: &NodeLife| life.incarnation >= self.life.incarnation;
         if self.ahead_ms.is_some() || self.state.nodes.get(&self.life.node).is_some_and(is_recorded) {
@@ -202,8 +202,8 @@ impl Lookout {
         }
     }
 
-    /// Whether a move has just ended. The log also has the moves from before this life, and from before a connection was
-    /// back: other nodes saw those, and reported them.
+    /// Whether a move has just ended. The log also has moves from before this incarnation or before a
+    /// reconnection; other nodes have reported those.
     fn is_recent(&self, at: WallTime, operation: &Operation) -> bool {
         let ended = operation.ended.map_or(self.state.wall, |(ended, _)| ended);
         let age = |ahead: i128| i128::from(at.0) - ahead - i128::from(ended.0);
@@ -262,7 +262,7 @@ impl Lookout {
     }
 }
 
-/// Whether people should read about a move: not if it was planned and went well, nor of the first placement.
+/// Whether a move needs a report. A successful switchover or initial placement does not.
 fn is_news(operation: &Operation) -> bool {
     let went_well = operation.ended.is_some_and(|(_, outcome)| outcome == Outcome::Verified);
     match operation.kind {

@@ -1,5 +1,5 @@
-//! Failovers that nobody planned: what this node saw of each is put into a report by itself, the same that drills end
-//! with. `lookout` keeps what was seen and says when a report is due, `report` makes it, `writer` writes it.
+//! Automatic reports of unplanned failovers, in the same format as drill reports. `lookout` records
+//! observations and schedules reports, `report` builds them, and `writer` saves them.
 
 mod lookout;
 mod report;

@@ -1,4 +1,4 @@
-//! The report of something that was no drill.
+//! Builds the report of a real incident.
 
 use super::lookout::{Line, LineKind, Subject};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use twinsite_drill::engine::{
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, WallTime};
 
-/// What this node knows of it. `zero` is when it began, by this node's clock.
+/// Builds a report from this node's observations. `zero` is the start of the incident by this node's clock.
 pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &State, names: &Names) -> Report {
     let told = match subject {
         Subject::Moved(operation) => moved(operation, names),
@@ -64,7 +64,7 @@ pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &Sta
     }
 }
 
-/// What differs from subject to subject.
+/// The parts of a report that depend on the kind of incident.
 #[derive(Default)]
 struct Told {
     title: &'static str,
@@ -104,7 +104,7 @@ fn moved(operation: &Operation, names: &Names) -> Told {
     }
 }
 
-/// How long each step took, as the journal has it.
+/// Returns the duration of each step, from the journal.
 fn phases(operation: &Operation) -> PhasesMs {
     let of_step = |step| {
         let record = operation.step(step)?;
@@ -129,7 +129,7 @@ fn ip(subject: &Subject) -> &FloatingIpName {
     }
 }
 
-/// Who answered this node's probes of the address, one after the other: since when, and who.
+/// Returns the sequence of nodes that responded to this node's probes of the address, each with its start time.
 fn answers<'a>(ip: &FloatingIpName, lines: &[&'a Line]) -> Vec<(WallTime, Option<&'a str>)> {
     let answers = lines.iter().filter_map(|line| match &line.kind {
         LineKind::Answers(of, node) if of == ip => Some((line.at, node.as_deref())),
@@ -138,7 +138,7 @@ fn answers<'a>(ip: &FloatingIpName, lines: &[&'a Line]) -> Vec<(WallTime, Option
     answers.collect()
 }
 
-/// The longest time for which nobody answered, of those that ended after the beginning.
+/// Returns the longest gap without a response among those that ended after `zero`.
 fn longest_silence(answers: &[(WallTime, Option<&str>)], zero: WallTime) -> Option<(WallTime, WallTime)> {
     let pairs = answers.windows(2).filter_map(|pair| {
         let [(from, None), (to, Some(_))] = pair else { return None };
@@ -147,7 +147,7 @@ fn longest_silence(answers: &[(WallTime, Option<&str>)], zero: WallTime) -> Opti
     pairs.max_by_key(|(from, to)| to.since(*from))
 }
 
-/// What a drawing to scale needs.
+/// Returns the spans for drawing the timeline to scale.
 fn spans(
     subject: &Subject,
     answers: &[(WallTime, Option<&str>)],
@@ -182,7 +182,7 @@ fn spans(
     }
 }
 
-/// Each step since the decision. The journal's times are of the leader's clock, and so is the decision's.
+/// Returns each step's span relative to the decision. All these times are from the leader's clock.
 fn phase_spans(operation: &Operation) -> Vec<PhaseSpan> {
     let Some(zero) = operation.steps.first().map(|record| record.started) else { return Vec::new() };
     let spans = operation.steps.iter().filter(|record| record.step != Step::Decide).filter_map(|record| {
@@ -193,7 +193,7 @@ fn phase_spans(operation: &Operation) -> Vec<PhaseSpan> {
     spans.collect()
 }
 
-/// Milliseconds since the beginning.
+/// Returns the milliseconds since `zero`.
 fn since(at: WallTime, zero: WallTime) -> i64 {
     at.0.cast_signed().saturating_sub(zero.0.cast_signed())
 }

@@ -1,4 +1,4 @@
-//! Writes reports into a folder of the node's data.
+//! Writes incident reports to the node's data directory.
 
 use super::lookout::{Life, Lookout, Seen, is_told};
 use std::path::{Path, PathBuf};
@@ -13,38 +13,38 @@ use twinsite_drill::engine::Report;
 use twinsite_health::OutsideAnswers;
 use twinsite_model::State;
 
-/// The folder, in the node's data.
+/// Name of the report folder in the data directory.
 const FOLDER: &str = "reports";
-/// Changes that wait to be looked at. More are not kept: a report is worth less than a node's peace.
+/// Capacity of the queue of changes. Further changes are dropped, because reporting must never burden the node.
 const WAITING_MAX: usize = 1_024;
 
-/// Where what happens is told.
+/// Handle that sends changes to the report writer.
 #[derive(Clone)]
 pub(crate) struct Incidents {
     seen: mpsc::Sender<Seen>,
 }
 
 impl Incidents {
-    /// Where to tell, and what writes.
+    /// Creates the handle and its writer.
     pub(crate) fn new(data: &Path, life: Life, state: Arc<State>) -> (Self, Writer) {
         let (seen, inbox) = mpsc::channel(WAITING_MAX);
         let writer = Writer { folder: data.join(FOLDER), inbox, lookout: Lookout::new(life, state) };
         (Self { seen }, writer)
     }
 
-    /// Tells of a change, without waiting.
+    /// Queues a change without blocking.
     pub(crate) fn tell(&self, change: &Change) {
         if !change.events.iter().any(is_told) {
             return;
         }
         let seen = Seen::Change { events: change.events.clone(), state: Arc::clone(&change.state) };
         if self.seen.try_send(seen).is_err() {
-            tracing::debug!("too much happens for a report of all of it");
+            tracing::debug!("incident queue full; change dropped");
         }
     }
 }
 
-/// Makes reports of what it is told, and writes them.
+/// Turns observations into reports and saves them.
 pub(crate) struct Writer {
     folder: PathBuf,
     inbox: mpsc::Receiver<Seen>,
@@ -52,7 +52,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Until told to stop.
+    /// Runs until `stop` is cancelled.
     pub(crate) async fn run(
         mut self,
         mut outside: watch::Receiver<OutsideAnswers>,
@@ -90,7 +90,7 @@ impl Writer {
         }
     }
 
-    /// A report that cannot be written is lost, and said to be.
+    /// Saves a report. On failure the report is dropped and the error is logged.
     async fn write(&self, report: Report) {
         let archive = Archive::at(&self.folder);
         let (what, description) = (report.scenario.clone(), report.description.clone());
@@ -98,10 +98,10 @@ impl Writer {
         let written = tokio::task::spawn_blocking(move || archive.keep(&report, None)).await;
         match written {
             Ok(Ok(path)) => {
-                tracing::warn!(of = %what, %description, path = %path.display(), "a report was written");
+                tracing::warn!(of = %what, %description, path = %path.display(), "incident report written");
             }
-            Ok(Err(error)) => tracing::error!(of = %what, %description, %error, "no report could be written"),
-            Err(error) => tracing::error!(of = %what, %error, "no report could be written"),
+            Ok(Err(error)) => tracing::error!(of = %what, %description, %error, "incident report could not be written"),
+            Err(error) => tracing::error!(of = %what, %error, "incident report could not be written"),
         }
     }
 }

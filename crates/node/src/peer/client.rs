@@ -1,4 +1,4 @@
-//! The calling side.
+//! Client for calls to other nodes.
 
 use super::pb::{self, node_service_client::NodeServiceClient};
 use super::report_wire;
@@ -25,60 +25,60 @@ use twinsite_model::{
 };
 use twinsite_sessions::{Gossip, Pin};
 
-/// How long a connection may take to be made.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How soon a silent connection is probed, and how long the answer may take.
+/// Keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 
-/// A connection on which nothing came back for so long is made anew: TCP may wait for minutes after a partition. One call
-/// that took too long is no reason: many are given up long before an answer could come.
+/// Time without any response after which a connection is replaced, because TCP may wait for minutes after a
+/// partition. One timed-out call is not enough: many callers give up long before a response could arrive.
 const STALE_AFTER: Duration = Duration::from_millis(500);
 
-/// What travels apart, so that neither waits for the other.
+/// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lane {
-    /// What a lease depends on; pings keep it warm.
+    /// Calls that a lease depends on. Pings keep this connection open.
     Urgent,
-    /// Everything else.
+    /// All other calls.
     Ordinary,
 }
 
-/// One lane to one node.
+/// The connection to one node for one traffic class.
 #[derive(Default)]
 struct Connection {
     channel: Option<Channel>,
-    /// Since when calls have gone unanswered.
+    /// Start of the current run of unanswered calls.
     unanswered_since: Option<Instant>,
 }
 
-/// Why a call to a peer came to nothing.
+/// Why a call to a peer failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerError {
-    /// It is not in the specification.
+    /// The node is not in the specification.
     #[error("node {0} is not known")]
     Unknown(NodeId),
-    /// It did not answer.
+    /// The node did not respond.
     #[error("node {0} does not answer")]
     Unreachable(NodeId),
-    /// It answered that it cannot now, or not at all.
+    /// The node refused the call, temporarily or permanently.
     #[error("node {node}: {why}")]
     Refused {
         /// The node.
         node: NodeId,
-        /// What it said.
+        /// The node's reason.
         why: String,
     },
-    /// Its answer makes no sense.
+    /// The response is malformed.
     #[error(transparent)]
     Malformed(#[from] Malformed),
 }
 
-/// How a node answered a message that asks for nothing.
+/// Result of a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Echo {
-    /// From the question to the answer.
+    /// Round-trip time.
     pub took: Duration,
-    /// The node's clock when it answered; none from a program that does not say.
+    /// The node's clock when it responded; `None` if its version does not send it.
     pub clock: Option<WallTime>,
 }
 
@@ -98,7 +98,7 @@ struct Inner {
 }
 
 impl Peers {
-    /// Connections as the specification names them; made when they are needed.
+    /// Creates a client for the nodes in the specification. Connections are opened on demand.
     pub fn new(me: NodeId, spec: &ClusterSpec, tls: PeerTls, dial: DialMap) -> Self {
         let inner = Inner {
             me,
@@ -112,7 +112,7 @@ impl Peers {
         Self(Arc::new(inner))
     }
 
-    /// Follows a new specification.
+    /// Updates the addresses from a new specification.
     pub fn update(&self, spec: &ClusterSpec) {
         self.set_addresses(addresses(spec));
     }
@@ -144,7 +144,7 @@ impl Peers {
         self.0.addresses.load().contains_key(&node)
     }
 
-    /// Has a session command proposed.
+    /// Asks a node to propose a session command.
     pub async fn propose_session(
         &self,
         to: NodeId,
@@ -158,14 +158,14 @@ impl Peers {
         Ok(wire::applied(&proposal.command, answer)?)
     }
 
-    /// Tells a node where rooms are.
+    /// Sends room placements to a node.
     pub async fn spread(&self, to: NodeId, gossip: &Gossip, within: Duration) -> Result<(), PeerError> {
         let request = wire::gossip_to_pb(gossip);
         self.call(to, Lane::Ordinary, within, async |mut client| client.spread_pins(request).await).await?;
         Ok(())
     }
 
-    /// Asks a node where a room is.
+    /// Asks a node for a room's pin.
     pub async fn ask(&self, to: NodeId, room: RoomKey, within: Duration) -> Result<Option<Pin>, PeerError> {
         let request = pb::AskPinRequest { room: room.0.to_vec() };
         let answer =
@@ -200,7 +200,7 @@ impl Peers {
         Ok(wire::permit(&answer)?)
     }
 
-    /// Has the leader begin a drill that this node runs, or asks whether it would. Zero: it would.
+    /// Asks the leader to start a drill that this node runs. A dry run returns zero if the leader would accept it.
     pub async fn begin_drill(
         &self,
         to: NodeId,
@@ -215,7 +215,7 @@ impl Peers {
         Ok(answer.refused.map_or(Ok(answer.drill), |refused| Err(drill_wire::refused(refused))))
     }
 
-    /// Tells the leader how a drill of this node ended.
+    /// Reports the outcome of this node's drill to the leader.
     pub async fn end_drill(
         &self,
         to: NodeId,
@@ -228,7 +228,7 @@ impl Peers {
         Ok(answer.refused.map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
     }
 
-    /// Sends a message with so many bytes there and back.
+    /// Pings a node with this many bytes of padding in each direction.
     pub async fn echo(&self, to: NodeId, bytes: usize, within: Duration) -> Result<Echo, PeerError> {
         let request = pb::PingRequest { padding: vec![0; bytes] };
         let asked = Instant::now();
@@ -261,7 +261,8 @@ impl Peers {
             }
             Err(_) => return Err(PeerError::Unreachable(to)),
         };
-        // An answer, be it that there is nobody: the channel dials anew by itself. Only silence leaves its mark.
+        // Any result clears the mark, even a refused connection, because the channel then reconnects
+        // automatically. Only a timeout leaves it.
         if let Some(connection) = self.connections().get_mut(&(to, lane)) {
             connection.unanswered_since = None;
         }
@@ -287,11 +288,11 @@ impl Peers {
             .connect_timeout(CONNECT_TIMEOUT)
             .http2_keep_alive_interval(KEEP_ALIVE)
             .keep_alive_timeout(KEEP_ALIVE);
-        // Whatever listens at that address: only the node that is meant may answer.
+        // Accept only the expected node's certificate, regardless of which process listens at the address.
         let expected = PeerIdentity { cluster: self.0.cluster.clone(), node: to };
         let endpoint =
             self.0.tls.load().secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
-        // A connection has a task of its own, where it is made.
+        // A connection's task runs on the runtime in which the connection is created.
         let runtime = if lane == Lane::Urgent { urgent_runtime() } else { Handle::current() };
         let _entered = runtime.enter();
         let channel = endpoint.connect_lazy();
@@ -363,7 +364,7 @@ impl TellRolls for Peers {
 }
 
 impl Connection {
-    /// The channel to use, if there is one to go on with. A caller that gives up leaves `unanswered_since` behind.
+    /// Returns the channel, unless it is missing or stale. A caller that gives up leaves `unanswered_since` set.
     fn take_turn(&mut self, now: Instant) -> Option<Channel> {
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
@@ -391,7 +392,7 @@ mod tests {
             let at = began + Duration::from_millis(millis);
             assert!(connection.take_turn(at).is_some(), "calls given up early say nothing: {millis} ms");
         }
-        connection.unanswered_since = None; // one of them was answered
+        connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
         assert!(connection.take_turn(later).is_some(), "nobody asked anything meanwhile");
         assert!(connection.take_turn(later + STALE_AFTER).is_some());

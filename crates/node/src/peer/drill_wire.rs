@@ -1,4 +1,4 @@
-//! Drills on the wire between nodes.
+//! Converts drill messages between nodes to and from protobuf.
 
 use super::pb;
 use super::wire::Malformed;
@@ -74,7 +74,7 @@ fn request(id: String) -> Result<RequestId, Malformed> {
     RequestId::new(id).ok_or(Malformed("a request id has 1 to 64 bytes"))
 }
 
-/// What the leader decided. That it is no leader any more is an error of the call, so that the right one is asked.
+/// Converts the leader's decision. A lost leadership becomes a call error, so that the caller retries with the new leader.
 pub(super) fn drill_begun_to_pb(begun: Result<u64, ApiError>) -> Result<pb::BeginDrillResponse, Status> {
     let drill = begun.as_ref().ok().copied().unwrap_or_default();
     Ok(pb::BeginDrillResponse { drill, refused: refused_to_pb(begun.map(drop))? })
@@ -95,35 +95,35 @@ pub(super) fn refused(wire: pb::DrillRefused) -> ApiError {
     ApiError::new(known.unwrap_or(Reason::Refused), wire.message)
 }
 
-/// A drill that a person wants and a node is to run.
+/// A user's request to run a drill on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DrillWish {
     /// The scenario's name.
     pub name: String,
-    /// The person.
+    /// The user who requested the drill.
     pub person: String,
-    /// The node.
+    /// The node that runs the drill.
     pub runner: NodeId,
-    /// The life of it.
+    /// That node's incarnation.
     pub incarnation: Incarnation,
-    /// How long it may last.
+    /// Maximum duration of the drill.
     pub within: Duration,
-    /// By which a repetition is recognised.
+    /// Id that identifies retries of this request.
     pub request: RequestId,
 }
 
-/// A drill that is over.
+/// A drill that has ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndedDrill {
-    /// Its id.
+    /// The drill's id.
     pub drill: DrillId,
     /// The node that ran it.
     pub runner: NodeId,
-    /// How it ended.
+    /// The drill's outcome.
     pub outcome: DrillOutcome,
-    /// Its report as JSON.
+    /// The drill's report as JSON.
     pub summary: String,
-    /// By which a repetition is recognised.
+    /// Id that identifies retries of this request.
     pub request: RequestId,
 }
 

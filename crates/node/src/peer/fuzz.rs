@@ -1,4 +1,4 @@
-//! Whatever another node says: what is understood of it is said and understood the same again, or it is malformed.
+//! Fuzz tests: any message from a peer is either rejected as malformed or survives a round trip unchanged.
 
 use super::report_wire;
 use super::{pb, wire};

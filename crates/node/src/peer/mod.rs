@@ -1,4 +1,4 @@
-//! What nodes tell each other beside the consensus: observations, renewals, releases, and the places of rooms.
+//! Messages between nodes outside the consensus: observations, renewals, releases and room placements.
 
 mod client;
 mod drill_wire;

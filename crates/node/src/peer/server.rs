@@ -1,4 +1,4 @@
-//! The listening side.
+//! Server for calls from other nodes.
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
@@ -12,47 +12,47 @@ use twinsite_model::{ClusterName, Command, NodeId, encoding};
 use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
-/// The largest message, in bytes. A report with ten thousand upstreams takes about one megabyte.
+/// Maximum message size in bytes. A report with ten thousand upstreams takes about one megabyte.
 const MESSAGE_BYTES_MAX: usize = 8 << 20;
-/// How much of a ping comes back, in bytes.
+/// Maximum number of padding bytes that a ping echoes.
 const PADDING_BYTES_MAX: usize = 64 << 10;
 
-/// What a node offers to its peers.
+/// The parts of a node that serve its peers.
 pub struct Local {
-    /// The cluster, as every peer's certificate must name it.
+    /// The cluster name that every peer's certificate must contain.
     pub cluster: ClusterName,
-    /// What is answered.
+    /// Handles reports, renewals, releases and permit requests.
     pub desk: Desk<TokioRuntime, Peers>,
-    /// The places of rooms.
+    /// Room placements.
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
-    /// The connections of floating IPs.
+    /// Replicated client connections of floating IPs.
     pub connections: Connections,
-    /// Whether drills may begin, and how they ended, while this node leads.
+    /// Starts and ends drills while this node leads.
     pub drills: DrillDesk,
 }
 
-/// The service to add to the peer server.
+/// Creates the service for the peer server.
 pub fn serve(local: Local) -> NodeServiceServer<Service> {
     NodeServiceServer::new(Service { local, known: KnownCertificates::new() })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// What the embedded session store may propose through another node.
+/// Whether the embedded session store may propose this command through another node.
 fn is_session_command(command: &Command) -> bool {
     matches!(command, Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. })
 }
 
-/// The generated service over [`Local`].
+/// Implements the generated gRPC service on top of [`Local`].
 pub struct Service {
     local: Local,
     known: KnownCertificates,
 }
 
 impl Service {
-    /// The node that the caller's certificate names; it must be of this cluster.
+    /// Returns the node named in the caller's certificate, which must belong to this cluster.
     fn certified<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let certificates = request.peer_certs();
         match self.known.identify(certificates.as_deref().map(Vec::as_slice)) {
@@ -61,14 +61,14 @@ impl Service {
         }
     }
 
-    /// The node that calls, by its certificate; it must be one of the cluster as it is now.
+    /// Returns the calling node, which must be a current member of the cluster.
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.certified(request)?;
         check_member(caller, self.raft().is_retired(caller), self.local.desk.peers.knows(caller))?;
         Ok(caller)
     }
 
-    /// Nobody speaks for another node. (Its guardian has the node's own certificate.)
+    /// Rejects a request made in another node's name. A guardian uses its node's certificate.
     fn check<T>(&self, request: &Request<T>, claimed: u64) -> Result<(), Status> {
         check_claim(self.caller(request)?, claimed)
     }
@@ -78,7 +78,7 @@ impl Service {
     }
 }
 
-/// A certificate outlives the membership of its node.
+/// Checks the membership, because a certificate stays valid after its node is removed.
 fn check_member(node: NodeId, is_retired: bool, is_known: bool) -> Result<(), Status> {
     if is_retired {
         let mut status = Status::permission_denied(format!("node {node} was removed for good"));
@@ -122,7 +122,7 @@ impl NodeService for Service {
         &self,
         request: Request<pb::ReleaseRequest>,
     ) -> Result<Response<pb::ReleaseResponse>, Status> {
-        // Also of a node that is no member any more: what it lets go may be the last that others wait for.
+        // Accept releases from former members too, because other nodes may be waiting for them.
         let caller = self.certified(&request)?;
         check_claim(caller, request.get_ref().node)?;
         let release = wire::release(request.into_inner())?;

@@ -1,4 +1,4 @@
-//! Who may say what to whom: over real connections, with certificates of one authority.
+//! Tests peer authorisation over real connections, with certificates from one CA.
 
 use super::client::PeerError;
 use super::{Local, Peers, serve};
@@ -30,11 +30,11 @@ use twinsite_sessions::{
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-/// An authority for tests.
+/// A certificate authority for tests.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
-    /// A new one.
+    /// Creates a CA with a new key.
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -82,7 +82,7 @@ impl Spread for Nobody {
     }
 }
 
-/// The first node of a cluster, alone in it and leading, and what the others need to reach it.
+/// A cluster's first node, running alone as leader, with the data that clients need to reach it.
 struct Served {
     authority: Authority,
     spec: ClusterSpec,
@@ -96,7 +96,7 @@ impl Served {
         let text = include_str!("../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        // Every name leads to the one server there is: whoever is meant, the first node answers.
+        // All nodes share this one address, so the first node receives every call.
         let address: SocketAddr = listener.local_addr().unwrap();
         for node in &mut spec.nodes {
             node.peer = address;
@@ -145,7 +145,7 @@ impl Served {
         self.spec.nodes[place].id
     }
 
-    /// The connections of whoever has this certificate.
+    /// Returns a client that uses this certificate.
     fn peers(&self, certificate: PeerTls) -> Peers {
         Peers::new(self.id(1), &self.spec, certificate, DialMap::default())
     }
@@ -202,7 +202,7 @@ async fn only_members_are_heard_and_only_for_themselves() {
     served.agree(Command::RetireNode { node: third }).await;
     let retired = served.peers_of(third).ping(first, WITHIN).await;
     assert!(is_refused(&retired, "removed for good"), "{retired:?}");
-    // What it lets go is heard all the same: others may wait for it.
+    // Its releases are still accepted, because other nodes may be waiting for them.
     let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
     let release = Release { ip, node: third, incarnation, token, by: ReleasedBy::Holder };
     assert!(served.peers_of(third).release(first, &release, WITHIN).await.unwrap().leads);
@@ -210,7 +210,7 @@ async fn only_members_are_heard_and_only_for_themselves() {
     assert!(is_refused(&borrowed, "another node's"), "{borrowed:?}");
 }
 
-/// The connections of one node, told to another over the real thing.
+/// Replicates one node's client connections to another over real gRPC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_roll_is_told_as_it_is_and_only_of_addresses_that_there_are() {
     let served = Served::start().await;

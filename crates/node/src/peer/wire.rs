@@ -1,4 +1,4 @@
-//! Between our types and the wire's. Everything that comes in is checked and bounded.
+//! Converts between domain types and protobuf. Incoming values are checked and bounded.
 
 use super::pb;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use twinsite_model::{
 };
 use twinsite_sessions::{Gossip, NodeConnections, PIN_BATCH_MAX, Pin, PinUpdate};
 
-/// Entries of one list in a message at most.
+/// Maximum number of entries in one list of a message.
 pub(super) const LIST_MAX: usize = 20_000;
 
 /// A message that does not follow the protocol.
@@ -73,7 +73,6 @@ pub(super) fn permit(m: &pb::GetRedisPermitResponse) -> Result<Option<PermitGran
     Ok(Some(PermitGrant { server, token, duration: Duration::from_nanos(m.duration_nanos) }))
 }
 
-/// Only a leader waits an errand out.
 pub(super) fn renewal_to_pb(renewal: Renewal) -> pb::RenewRequest {
     pb::RenewRequest {
         ip: renewal.ip.to_string(),
@@ -264,13 +263,13 @@ fn connection(m: pb::RollConnection) -> Result<Connection, Malformed> {
     })
 }
 
-/// What came of a session command, for who asked for it.
+/// Converts the result of a session command for the requesting node.
 pub(super) fn applied_to_pb(applied: Applied) -> pb::ProposeSessionResponse {
     use pb::propose_session_response::Result as Pb;
     let revision = applied.revision.0;
     let result = match applied.result {
         Ok(Effect::Placed(place)) => Pb::Placed(pb::Pin {
-            room: Vec::new(), // whoever asked knows it
+            room: Vec::new(), // the caller knows the room
             upstream: place.upstream.to_string(),
             token: Some(token_to_pb(place.token)),
             version: place.placed.map_or(revision, |placed| placed.0),
@@ -283,7 +282,7 @@ pub(super) fn applied_to_pb(applied: Applied) -> pb::ProposeSessionResponse {
     pb::ProposeSessionResponse { result: Some(result), revision, changed: !applied.events.is_empty() }
 }
 
-/// What came of a session command that another node proposed.
+/// Parses the result of a session command that another node proposed for this one.
 pub(super) fn applied(command: &Command, m: pb::ProposeSessionResponse) -> Result<Applied, Malformed> {
     use pb::propose_session_response::Result as Pb;
     let given = match command {

@@ -46,7 +46,7 @@ impl Router {
         self.route.subscribe()
     }
 
-    /// Applies every change of the agreed settings. Client connections stay open.
+    /// Applies every change of the committed settings. Client connections stay open.
     pub(super) async fn follow_settings(&self, endpoint: &Endpoint) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -74,7 +74,7 @@ impl Router {
         }
     }
 
-    /// Follows the Sentinels, if the settings name any. While none answers, the last server stays.
+    /// Follows the Sentinels, if the settings name any. While none responds, the last server stays in use.
     pub(super) async fn follow_sentinels(&self) {
         loop {
             let source = self.settings.borrow().source.clone();
@@ -100,10 +100,10 @@ impl Router {
         }
         match unmanaged(&self.loaded, &url) {
             Ok(route) => {
-                tracing::info!(%host, port, "the Sentinels name this server as primary");
+                tracing::info!(%host, port, "Sentinel primary selected");
                 self.route.send_replace(route);
             }
-            Err(error) => tracing::error!(%host, port, %error, "the Sentinels name this server"),
+            Err(error) => tracing::error!(%host, port, %error, "Sentinel primary is unusable"),
         }
     }
 
@@ -111,7 +111,7 @@ impl Router {
         self.settings.borrow().source == PrimarySource::Cluster
     }
 
-    /// The route of a permit. A renewal keeps the server, and with it the open connection.
+    /// Returns the route for a permit. A renewal keeps the server, and with it the open connection.
     fn route_of(&self, permit: HeldPermit, before: Option<HeldPermit>) -> Option<Route> {
         let server = match &*self.route.borrow() {
             Route::To { server, .. } if before.is_some_and(|before| before.server == permit.server) => {
@@ -160,7 +160,7 @@ fn first_route(loaded: &Loaded, source: &PrimarySource) -> Result<Route, RedisCo
     }
 }
 
-/// The route to a server that this cluster does not manage.
+/// Returns the route to a server that this cluster does not manage.
 fn unmanaged(loaded: &Loaded, url: &str) -> Result<Route, RedisConfigError> {
     let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
     (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());

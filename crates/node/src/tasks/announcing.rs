@@ -1,5 +1,5 @@
-//! Delivers `announcedIp` to this site's meeting instances, and reads it back. What to deliver, and when, is decided in
-//! `twinsite-agents`.
+//! Delivers `announcedIp` to this site's meeting instances, and reads it back. `twinsite-agents` decides the
+//! value and the timing.
 
 use super::observe::outside_view;
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use twinsite_controller::OutsideView;
 use twinsite_health::{AnnouncedPage, OutsideAnswers, ReadBack};
 use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, UpstreamName};
 
-/// Names that sites announce in place of their addresses.
+/// Host names that sites announce instead of their addresses.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Names(Arc<Mutex<BTreeMap<IpAddr, String>>>);
 
@@ -24,12 +24,12 @@ impl Names {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = named.collect();
     }
 
-    /// The name that stands for an address, if there is one.
+    /// Returns the name that stands for an address, if there is one.
     fn of(&self, address: IpAddr) -> Option<String> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).get(&address).cloned()
     }
 
-    /// What an instance announces, as an address.
+    /// Resolves an instance's announced text to an address.
     fn address(&self, announced: &str) -> Option<IpAddr> {
         announced.parse().ok().or_else(|| {
             let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -38,12 +38,12 @@ impl Names {
     }
 }
 
-/// A handle to the delivery.
+/// Handle for delivering announced addresses.
 #[derive(Clone)]
 pub(super) struct Announced {
-    /// Told when something changed that an announcement may follow from.
+    /// Notified of changes that may require a new announcement.
     pub again: Arc<Notify>,
-    /// Where instances ask, and say what they announce.
+    /// The endpoint at which instances fetch their address and report the one in use.
     pub endpoint: Endpoint,
     names: Names,
     read_back: Arc<ReadBack>,
@@ -51,14 +51,14 @@ pub(super) struct Announced {
 }
 
 impl Announced {
-    /// For the instances of this node's configuration.
+    /// Creates the handle for the instances in this node's configuration.
     pub(super) fn new(read_back: Arc<ReadBack>, instances: Vec<UpstreamName>) -> Self {
         let endpoint = Endpoint::new(instances.iter().cloned());
         let (again, names) = (Arc::default(), Names::default());
         Self { again, endpoint, names, read_back, instances: Arc::new(instances) }
     }
 
-    /// Follows a new specification.
+    /// Applies a new specification.
     pub(super) fn configure(&self, spec: &ClusterSpec) {
         self.names.configure(spec);
         let mine = spec.upstreams.iter().filter(|upstream| self.instances.contains(&upstream.name));
@@ -66,12 +66,12 @@ impl Announced {
             .configure(mine.map(|upstream| (upstream.name.clone(), Target::of(upstream))).collect());
     }
 
-    /// Delivers through these files, and where instances ask.
+    /// Returns a sink that delivers through these files and through the endpoint.
     pub(super) fn files(&self, announcer: Announcer) -> Files {
         Files { announcer: Some(announcer), announced: self.clone() }
     }
 
-    /// What the instances announce.
+    /// Returns a view of the addresses that the instances announce.
     pub(super) fn seen(&self) -> SeenAnnounced {
         SeenAnnounced {
             read_back: self.read_back.announced(),
@@ -81,7 +81,7 @@ impl Announced {
     }
 }
 
-/// What the instances of this node announce: by their own answers, or else by what they said when they asked.
+/// The addresses that this node's instances announce, as read back from them or else as reported to the endpoint.
 pub(super) struct SeenAnnounced {
     read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
     told: watch::Receiver<BTreeMap<UpstreamName, Told>>,
@@ -89,7 +89,7 @@ pub(super) struct SeenAnnounced {
 }
 
 impl SeenAnnounced {
-    /// The address of each instance that responds. The error is its invalid text, or `None` if it does not report one.
+    /// Returns the address of each responding instance. The error is its invalid text, or `None` if it reports no address.
     pub(super) fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
         let parse = |text: String| self.names.address(&text).ok_or(Some(text));
         let mut all = BTreeMap::new();
@@ -107,17 +107,17 @@ impl SeenAnnounced {
         all
     }
 
-    /// Ends when one announces something else.
+    /// Completes when an instance's announcement changes.
     pub(super) async fn changed(&mut self) {
         tokio::select! {
             Ok(()) = self.read_back.changed() => {}
             Ok(()) = self.told.changed() => {}
-            else => std::future::pending().await, // the node ends
+            else => std::future::pending().await, // the node is shutting down
         }
     }
 }
 
-/// The files of this node's instances, written where it may take its time.
+/// Writes the instances' address files on a blocking thread.
 pub(super) struct Files {
     announcer: Option<Announcer>,
     announced: Announced,
@@ -132,7 +132,7 @@ impl Instances for Files {
             let done = writer.reconcile(&wanted, name.as_deref());
             (writer, done)
         });
-        let (writer, done) = written.await.ok()?; // an error only at the end of the process
+        let (writer, done) = written.await.ok()?; // fails only during process shutdown
         self.announcer = Some(writer);
         for delivered in done.iter().filter(|delivered| delivered.result.is_ok()) {
             self.announced.endpoint.publish(&delivered.upstream, &text);
@@ -145,7 +145,7 @@ impl Instances for Files {
     }
 }
 
-/// What probes from here found.
+/// Results of this node's external probes.
 pub(super) struct Probed(pub watch::Receiver<OutsideAnswers>);
 
 impl Outside for Probed {
@@ -156,7 +156,7 @@ impl Outside for Probed {
 
     async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            std::future::pending::<()>().await; // the probes have ended, and so will the node
+            std::future::pending::<()>().await; // the probes have stopped, so the node is shutting down
         }
     }
 }

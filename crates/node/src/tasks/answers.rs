@@ -1,4 +1,4 @@
-//! Explanations and plans of the controller, as the public API says them.
+//! Converts the controller's explanations and plans to public API types.
 
 use std::time::Duration;
 use twinsite_api::convert::{kind_to_pb, owner_to_pb, reason_to_pb, step_to_pb};
@@ -8,13 +8,13 @@ use twinsite_controller::{
 };
 use twinsite_model::{NodeId, Refusal, State};
 
-/// A node's name for people; its number if it has none any more.
+/// Returns a node's name, or its number if it is no longer in the specification.
 pub(super) fn node_name(state: &State, node: NodeId) -> String {
     let known = state.spec.as_ref().and_then(|spec| spec.node(node));
     known.map_or_else(|| format!("node {node}"), |node| node.name.to_string())
 }
 
-/// Why things are as they are.
+/// Converts an explanation.
 pub(super) fn explanation(state: &State, explained: &Explanation) -> v1::Explanation {
     v1::Explanation {
         floating_ip: explained.ip.to_string(),
@@ -48,7 +48,7 @@ pub(super) fn explanation(state: &State, explained: &Explanation) -> v1::Explana
     }
 }
 
-/// An explanation without a quorum: no decisions are made, and the nodes' reports are stale.
+/// Adapts an explanation for a lost quorum: no decisions are made, and the nodes' reports are stale.
 pub(super) fn without_quorum(explanation: v1::Explanation, why: String) -> v1::Explanation {
     let quiet = v1::QuietReason { code: "no-quorum".to_owned(), text: why, rules: Vec::new() };
     v1::Explanation {
@@ -162,7 +162,7 @@ fn forecast(state: &State, forecast: &Forecast) -> v1::Forecast {
     }
 }
 
-/// What a move would do.
+/// Converts the plan of a move.
 pub(super) fn plan(state: &State, plan: &Plan) -> v1::Plan {
     let name = |node: Option<NodeId>| node.map(|node| node_name(state, node)).unwrap_or_default();
     v1::Plan {
@@ -188,12 +188,12 @@ pub(super) fn plan(state: &State, plan: &Plan) -> v1::Plan {
     }
 }
 
-/// Whole milliseconds.
+/// Converts a duration to whole milliseconds.
 pub(super) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// The reason that a refusal has on the wire.
+/// Returns the API reason for a refusal.
 pub(super) const fn reason(refusal: &OperatorRefusal) -> Reason {
     match refusal {
         OperatorRefusal::NotLeader => Reason::NotLeader,

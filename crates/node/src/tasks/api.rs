@@ -1,4 +1,4 @@
-//! The public API, answered by this node: from its own state, its controller and its consensus.
+//! This node's implementation of the public API, backed by its state, its controller and its consensus.
 
 use super::answers::reason;
 use super::drill_runner::{Access, DrillRunner};
@@ -21,26 +21,27 @@ use twinsite_model::{
     RoomKey, State, UpstreamName, Verdict,
 };
 
-/// The longest wait for this node's state to catch up with a quorum.
+/// Maximum wait for this node's state to catch up with a quorum.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
 /// Minimum time for which a confirmed quorum counts, even if voters do not answer meanwhile.
 const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
 
-/// This node, as the services see it.
+/// The backend behind the API services.
 pub(super) struct NodeBackend {
     pub(super) shared: Arc<Shared>,
     drills: DrillRunner,
 }
 
 impl NodeBackend {
-    /// Answers for this node; `access` is how it asks the cluster when it runs a drill.
+    /// Creates the backend. `access` lets the node call its own cluster when it runs a drill.
     pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
         let drills = DrillRunner::new(Arc::clone(&shared), access);
         Self { shared, drills }
     }
 
-    /// Another node leads. A last known leader that no longer answers is not named: it may be off.
+    /// Returns the error for a node that does not lead. An unreachable last known leader is not named,
+    /// because it may be down.
     fn not_leader(&self, leader: Option<NodeId>) -> ApiError {
         let voters = self.voters();
         if !self.quorum().0 {
@@ -63,7 +64,7 @@ impl NodeBackend {
         self.shared.raft.status().borrow().leader
     }
 
-    /// Only a leader can carry out what a person asks; any other node says who leads.
+    /// Fails unless this node leads, because only the leader executes operator requests. The error names the leader.
     pub(super) fn leads(&self) -> Result<(), ApiError> {
         let (leads, leader) = {
             let status = self.shared.raft.status();
@@ -88,7 +89,7 @@ impl NodeBackend {
             expected_revision: mutation.expected_revision,
             action,
         };
-        // A leader that was cut off cannot commit anything; the caller is not kept waiting for it.
+        // An isolated leader cannot commit, so limit the caller's wait.
         let patience = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
         match tokio::time::timeout(patience, self.shared.brain.operator(request)).await {
             Err(_) => Err(ApiError::new(Reason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string())),
@@ -276,7 +277,7 @@ impl Backend for NodeBackend {
             OperatorAnswer::Began { operation, revision } => {
                 MoveAnswer { operation: Some(operation), revision, plan: None }
             }
-            // The request began a move then, and a move's id is the revision at which it began.
+            // The original request started a move, and a move's id is the revision at which it began.
             OperatorAnswer::Repeated { revision } => {
                 MoveAnswer { operation: Some(OperationId(revision.0)), revision, plan: None }
             }
@@ -389,7 +390,7 @@ impl Backend for NodeBackend {
         if node == self.shared.me {
             return Ok(());
         }
-        tracing::info!(%node, by = caller, "leadership is to be handed over");
+        tracing::info!(%node, by = caller, "transferring leadership");
         self.shared.raft.transfer_leadership(node).await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
             TransferError::NotVoter(_) => ApiError::new(Reason::UnknownNode, error.to_string()),
@@ -422,7 +423,7 @@ impl Backend for NodeBackend {
             let why = format!("{to} is {}, so no room goes there", state.verdict(&to).as_str());
             return Err(ApiError::new(Reason::RuleForbids, why));
         }
-        tracing::info!(%room, %from, %to, caller, "a room is moved");
+        tracing::info!(%room, %from, %to, caller, "moving room");
         let placed = self.shared.sessions.place(room, to, Some(from)).await;
         placed.map(|placed| placed.upstream).map_err(|why| ApiError::new(Reason::Busy, why.to_string()))
     }

@@ -1,4 +1,4 @@
-//! Starts the tasks of a node, and waits for the first reason to end.
+//! Starts the tasks of a node, and waits for the first reason to shut down.
 
 use super::announcing::{Announced, Probed};
 use super::follow::Here;
@@ -33,16 +33,16 @@ use twinsite_health::{MediaProbes, OutsideProbes, ReadBack, UpstreamProbes};
 use twinsite_host::config::Loaded;
 use twinsite_host::service_manager;
 
-/// How long a node waits for its guardian, at its start and when it has gone.
+/// Time that a node waits for its guardian, at start-up and after losing it.
 pub(super) const GUARDIAN_PATIENCE: Duration = Duration::from_secs(10);
-/// Changes that the public API remembers, so that a watch can resume.
+/// Number of changes that the public API keeps, so that a watch can resume.
 const CHANGES_KEPT: usize = 4_096;
-/// How long a clean end may take before it is made an unclean one.
+/// Timeout for a graceful shutdown.
 const END_WITHIN: Duration = Duration::from_secs(20);
-/// The same for a node that something vital has ended of: the guardian says better what was held.
+/// Shutdown timeout after a vital task has failed. The guardian then reports the held addresses more reliably.
 const BROKEN_END_WITHIN: Duration = Duration::from_secs(2);
 
-/// Runs everything until a signal, the loss of the guardian, or the end of the consensus.
+/// Runs all tasks until a signal arrives, the guardian is lost, or the consensus stops.
 pub(super) async fn attend(
     loaded: Loaded,
     recovery: Option<RecoveryNote>,
@@ -77,7 +77,7 @@ pub(super) async fn attend(
     let supervisor = shared.supervisor.clone();
     let life = Life { node: shared.me, incarnation: shared.incarnation };
     let (incidents, reports) = Incidents::new(&data, life, shared.raft.state());
-    // Not supervised: whatever goes wrong with a report, the node lives on.
+    // Not supervised, because a failed report must not stop the node.
     tasks.spawn(reports.run(outside.answers(), shared.brain.notices(), stop.clone()).boxed());
     let follow_stop = CancellationToken::new();
     let here = Here {
@@ -159,7 +159,7 @@ pub(super) async fn attend(
         },
     };
     tasks.spawn(supervisor.lasting("the reporter", reporter.run(stop.clone())));
-    // Not supervised: without it, only what it finds is missing.
+    // Not supervised, because its failure only loses its findings.
     tasks.spawn(preflight.run(stop.clone()).boxed());
     let listening =
         listen_to_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
@@ -184,8 +184,8 @@ pub(super) async fn attend(
     }
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
     if let Some(guard) = shared.guard.clone() {
-        // Nothing is held, and no lease extended, while there is none. While there is still something left of a lease
-        // it is given up; then there is time to wait.
+        // Without a guardian the node holds no address and extends no lease. It gives up its leases before
+        // they expire, and can then wait longer.
         let patience = Patience { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
         let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
         let missing = move |missing| {
@@ -227,14 +227,14 @@ pub(super) async fn attend(
     let end = end(&shared, follow_stop, following);
     let within = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
     if tokio::time::timeout(within, end).await.is_err() {
-        tracing::warn!("the end took too long; the guardian says what was held");
+        tracing::warn!("the end of the node took too long; the guardian reports the held addresses");
     }
     stop.cancel();
     media.end().await;
     why
 }
 
-/// The server beside this node, and the endpoint of this host.
+/// Starts the tasks for the local Redis server and this host's Redis endpoint.
 fn start_redis(
     loaded: &Loaded,
     shared: &Shared,
@@ -270,9 +270,9 @@ fn start_redis(
     let here = shared.redis.clone();
     tasks.spawn(
         async move {
-            // Without it the endpoint stops by itself, and the node lives on.
+            // Without this link the endpoint stops automatically, and the node keeps running.
             if let Err(error) = guide(&data, guided, here, stop).await {
-                tracing::error!(%error, "the line to the Redis endpoint cannot be offered");
+                tracing::error!(%error, "Redis endpoint socket could not be opened");
             }
         }
         .boxed(),
@@ -280,12 +280,12 @@ fn start_redis(
     (Some(permits), shared.redis.clone())
 }
 
-/// Brings a new cluster to life. A node that has ever been a member does nothing.
+/// Bootstraps a new cluster. Has no effect on a node that has ever been a member.
 async fn bootstrap(loaded: &Loaded, raft: &Raft) -> Result<(), NodeError> {
     let voters = loaded.spec.nodes.iter().filter(|node| node.kind.votes());
     let members = voters.map(|node| (node.id, node.peer.to_string())).collect();
     match raft.initialize(&members).await {
-        Ok(()) => tracing::info!(voters = members.len(), "a new cluster begins"),
+        Ok(()) => tracing::info!(voters = members.len(), "new cluster bootstrapped"),
         Err(MembershipError::AlreadyInitialised) => {}
         Err(error) => return Err(NodeError::Usage(format!("bootstrap: {error}"))),
     }

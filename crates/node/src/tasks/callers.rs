@@ -1,5 +1,5 @@
-//! Refuses valid certificates that have lost their permissions: withdrawn ones, and on the public API those of removed nodes.
-//! Between nodes a removed one may still report that it has released an address; `peer` decides that.
+//! Rejects valid certificates that have lost their permissions: withdrawn ones, and on the public API those
+//! of removed nodes. A removed node may still report a release to its peers; `peer` decides that.
 
 use super::Raft;
 use rustls_pki_types::CertificateDer;
@@ -17,7 +17,7 @@ pub(super) enum Port {
     Api,
 }
 
-/// Rules for callers of one server.
+/// Authorises the callers of one server.
 #[derive(Clone)]
 pub(super) struct Callers {
     cluster: ClusterName,
@@ -30,7 +30,7 @@ impl Callers {
         Self { cluster, raft }
     }
 
-    /// Holder of the caller's certificate, if it may call the public API.
+    /// Returns the principal of the caller's certificate, if it may call the public API.
     pub(super) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
         not_withdrawn(&self.raft.state(), certificates)?;
         let holder = caller(&self.cluster, certificates)?;
@@ -60,7 +60,7 @@ impl Callers {
 
 fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(), ApiError> {
     if state.withdrawn_certificates.is_empty() {
-        return Ok(()); // most clusters, and each message between nodes comes here
+        return Ok(()); // fast path: the usual case, and every peer message passes here
     }
     let Some(serial) = certificates.first().and_then(serial) else { return Ok(()) };
     let Some(withdrawal) = state.withdrawn_certificates.get(&serial) else { return Ok(()) };

@@ -1,11 +1,11 @@
-//! Certificates over the public API: which are in use, which were withdrawn, and a new one for this node.
+//! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on this node.
 
 use super::api::NodeBackend;
 use twinsite_api::{ApiError, Reason, v1};
 use twinsite_host::identity::Credentials;
 
 impl NodeBackend {
-    /// Certificates that nodes report, and those that were withdrawn.
+    /// Lists the certificates that nodes report, and those that were withdrawn.
     pub(super) async fn list_certificates(&self) -> v1::ListCertificatesResponse {
         let state = self.shared.raft.state();
         let reported = self.reports().await.into_iter();
@@ -29,7 +29,7 @@ impl NodeBackend {
         v1::ListCertificatesResponse { nodes: nodes.collect(), withdrawn: withdrawn.collect() }
     }
 
-    /// Uses a new certificate from now on.
+    /// Switches this node to a new certificate.
     pub(super) async fn take_certificate(
         &self,
         caller: &str,

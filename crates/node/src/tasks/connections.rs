@@ -1,5 +1,5 @@
-//! The connections of floating IPs, wired to this node: from its proxy to the nodes that may hold them next, and from
-//! them to whoever holds one here.
+//! Connects the replication of client connections to this node. The proxy's connections go to possible
+//! successors, and received ones go to the local floating IP driver.
 
 use super::Raft;
 use super::shared::Shared;
@@ -10,10 +10,10 @@ use twinsite_model::spec::ProviderKind;
 use twinsite_model::{FloatingIpName, NodeId, Token};
 use twinsite_proxy::{Changed, Proxy};
 
-/// Set to `off` in a node's environment, clients of an earlier owner are not told: for drills that measure the difference.
+/// Environment variable that disables tickle ACKs when set to `off`, for drills that measure their effect.
 const SWITCH: &str = "TWINSITE_TICKLE_ACKS";
 
-/// Tells the other nodes of this one's connections.
+/// Creates the task that replicates this node's connections to its peers.
 pub(super) fn spreading(shared: &Shared, proxy: Proxy) -> Spreading<Served, Heirs, Peers> {
     Spreading {
         connections: shared.connections.clone(),
@@ -23,19 +23,19 @@ pub(super) fn spreading(shared: &Shared, proxy: Proxy) -> Spreading<Served, Heir
     }
 }
 
-/// The connections that were open at an address under earlier tokens than one.
+/// Returns a lookup of the connections that were open at an address under tokens before a given one.
 pub(super) fn earlier(
     ip: FloatingIpName,
     connections: Connections,
 ) -> impl Fn(Token) -> Vec<Connection> + Send + Sync + 'static {
     let is_off = std::env::var(SWITCH).is_ok_and(|value| value == "off");
     if is_off {
-        tracing::warn!(%ip, "{SWITCH}=off: the clients of an earlier owner are not told that it is gone");
+        tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
     }
     move |token| if is_off { Vec::new() } else { connections.before(&ip, token) }
 }
 
-/// What the proxy serves.
+/// Exposes the proxy's open connections.
 pub(super) struct Served(Proxy);
 
 impl OpenConnections for Served {
@@ -52,7 +52,7 @@ impl OpenConnections for Served {
     }
 }
 
-/// The other nodes that may hold an address, where its clients can be told at all.
+/// Lists the other nodes that may hold an address, if its provider supports tickle ACKs.
 pub(super) struct Heirs {
     me: NodeId,
     raft: Raft,

@@ -1,8 +1,9 @@
-//! Contact with the other nodes: whether they accept this one, and if not, why.
+//! Diagnoses whether the other nodes accept this one, and if not, why.
 //!
-//! A node that is cut off sees only that no peer answers. So it probes each peer in three steps, from the outside in:
-//! a TLS handshake (clocks and certificates), a ping (whether the cluster knows this node), and the greeting of the consensus
-//! (whether its disk is the one that the others met).
+//! An isolated node sees only that no peer responds. So it probes each peer in three steps:
+//! * a TLS handshake checks clocks and certificates;
+//! * a ping checks that the cluster knows this node;
+//! * the consensus handshake checks that its disk is the one that the peers know.
 
 use super::handshake::{Handshake, Mismatch};
 use super::shared::Shared;
@@ -20,7 +21,7 @@ use twinsite_model::WallTime;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::NodeSpec;
 
-/// Time that another node has for each answer.
+/// Timeout for each probe step.
 const WITHIN: Duration = Duration::from_secs(2);
 /// Maximum number of nodes probed in one round. This many are representative of all.
 const ASKED_MAX: usize = 8;
@@ -28,17 +29,18 @@ const ASKED_MAX: usize = 8;
 /// Result of probing another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
-    /// It accepts this node.
+    /// The peer accepts this node.
     Accepted,
-    /// It refuses this node, with its reason.
+    /// The peer rejects this node, for this reason.
     Refused(String),
-    /// There is no connection that both take for good.
+    /// No TLS connection could be established.
     NoConnection(Mismatch),
 }
 
-/// Why this node cannot take part, or why no other node accepts it. `None`: at least one does, and none objects.
+/// Returns why this node cannot take part, or why no peer accepts it. `None` means that at least one peer
+/// accepts it and none rejects it.
 ///
-/// Reloads the certificate on each call: it may have been the cause, and may have been replaced since.
+/// Reloads the certificate on each call, because it may have been the cause and may have been replaced since.
 pub(super) async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> {
     let credentials = match CertificateFiles::of(&loaded.node).newest(TokioRuntime::wall_now()) {
         Ok(credentials) => credentials,
@@ -54,7 +56,7 @@ pub(super) async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> 
     let spec = state.spec.as_deref().unwrap_or(&loaded.spec);
     let leader = shared.raft.status().borrow().leader;
     let mut others: Vec<_> = spec.nodes.iter().filter(|node| node.id != shared.me).collect();
-    // The leader has met every member.
+    // Probe the leader first, because it knows every member.
     others.sort_by_key(|node| Some(node.id) != leader);
     let asked = others.into_iter().take(ASKED_MAX).map(async |node| (node, ways.ask(shared, node).await));
     let answers = join_all(asked).await;
@@ -69,7 +71,7 @@ pub(super) async fn problem(shared: &Shared, loaded: &Loaded) -> Option<String> 
     reason(shared.name.as_str(), &answers, own, now)
 }
 
-/// Ways to the other nodes.
+/// The clients used to probe peers.
 struct Ways<'a> {
     handshake: Option<Handshake>,
     transport: GrpcTransport,
@@ -93,17 +95,17 @@ impl Ways<'_> {
         let to = Destination { node: node.id, address: node.peer.to_string() };
         match self.transport.exchange(&to, Lane::Urgent, greeting, WITHIN).await {
             Err(TransportError::Refused(why)) => Answer::Refused(why),
-            // Silence is no answer: the node is asked again.
+            // A timeout is inconclusive, so the node is probed again later.
             Err(error @ (TransportError::Unreachable(_) | TransportError::TimedOut)) => {
                 Answer::NoConnection(Mismatch::Unreachable(error.to_string()))
             }
-            // The consensus itself finds out about a newer generation, and stops.
+            // The consensus detects a newer generation on its own, and stops.
             _ => Answer::Accepted,
         }
     }
 }
 
-/// The reason that all answers have in common, or the gravest one: one line with the remedy. `own`: the problem with this
+/// Returns the common or the most serious reason, as one line with the remedy. `own` is the problem with this
 /// node's certificate.
 fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: WallTime) -> Option<String> {
     let refused = answers.iter().find_map(|(node, answer)| match answer {
@@ -141,7 +143,7 @@ fn reason(me: &str, answers: &[(&NodeSpec, Answer)], own: Option<String>, now: W
     ))
 }
 
-/// The remedy for another node's refusal. The text may come from any version, so this matches the known wordings.
+/// Returns the remedy for a peer's refusal. The text may come from any version, so this matches the known wordings.
 pub fn refused(me: &str, other: &str, why: &str) -> String {
     if why.contains("another disk") {
         another_disk(me, other)
@@ -157,7 +159,7 @@ pub fn refused(me: &str, other: &str, why: &str) -> String {
     }
 }
 
-/// The remedy for a node whose data directory was emptied or replaced.
+/// Returns the remedy for a node whose data directory was emptied or replaced.
 pub fn another_disk(me: &str, other: &str) -> String {
     format!(
         "{other} knows this node with another disk, so what it had agreed to is lost here: stop it, move the data \

@@ -5,7 +5,7 @@ use twinsite_floating_ip::routed::{Destination, Exec, HetznerRobot, Ovh, RoutedA
 use twinsite_host::config::ProvidersConfig;
 use twinsite_model::spec::ProviderKind;
 
-/// The providers that this host has credentials for.
+/// API clients of the providers for which this host has credentials.
 #[derive(Clone, Default)]
 pub struct Customers {
     pub(super) ovh: Option<Ovh>,
@@ -13,7 +13,7 @@ pub struct Customers {
     pub(super) exec: Option<Exec>,
 }
 
-/// Why a provider cannot be called as `node.toml` says.
+/// A provider's settings in `node.toml` are unusable.
 #[derive(Debug, thiserror::Error)]
 #[error("[provider.{provider}]: {problem}")]
 pub struct ProviderSetupError {
@@ -22,7 +22,7 @@ pub struct ProviderSetupError {
 }
 
 impl Customers {
-    /// Calls nobody yet.
+    /// Creates the clients without calling any provider.
     ///
     /// # Errors
     ///
@@ -42,7 +42,7 @@ impl Customers {
         })
     }
 
-    /// The way to the provider of an address; none without credentials, or for one that no provider routes.
+    /// Returns the routing API for an address; `None` without credentials, or if no provider routes the address.
     pub fn way(&self, provider: ProviderKind, to: Destination) -> Option<Arc<dyn RoutedApi>> {
         match provider {
             ProviderKind::Loopback | ProviderKind::Netlink => None,

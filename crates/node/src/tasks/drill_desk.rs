@@ -1,4 +1,4 @@
-//! What the leader answers to nodes that run drills, and the way to it from any node.
+//! The leader's handling of drill requests, and the client that reaches the leader from any node.
 
 use super::Raft;
 use super::answers::reason;
@@ -12,12 +12,12 @@ use twinsite_consensus::TokioRuntime;
 use twinsite_controller::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
 use twinsite_model::{DrillId, NodeId, RequestId};
 
-/// How soon the leader is asked again, or the next one.
+/// Pause before retrying with the current leader.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
-/// How long one node may take to answer.
+/// Timeout for one call to the leader.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// Decides while this node leads.
+/// Starts and ends drills while this node leads.
 #[derive(Clone)]
 pub struct DrillDesk {
     me: NodeId,
@@ -26,12 +26,12 @@ pub struct DrillDesk {
 }
 
 impl DrillDesk {
-    /// Of this node.
+    /// Creates this node's coordinator.
     pub fn new(me: NodeId, brain: Brain, raft: Raft) -> Self {
         Self { me, brain, raft }
     }
 
-    /// Whether a drill might begin now.
+    /// Checks whether a drill could start now.
     pub async fn may_begin(&self, wish: &DrillWish) -> Result<(), ApiError> {
         let (state, within) = (self.raft.state(), wish.within);
         let look = move |controller: &twinsite_controller::Controller| {
@@ -44,11 +44,11 @@ impl DrillDesk {
         }
     }
 
-    /// Lets a drill begin; its id.
+    /// Starts a drill and returns its id.
     pub async fn begin(&self, wish: DrillWish) -> Result<u64, ApiError> {
         let DrillWish { name, person, runner, incarnation, within, request } = wish;
         let action = OperatorAction::BeginDrill { name, person, runner, incarnation, within };
-        // Its id is the revision at which it began, also when it began long ago.
+        // The id is the revision at which the drill began, also for a late retry.
         match self.operate(runner, request, action).await? {
             OperatorAnswer::Done { revision } | OperatorAnswer::Repeated { revision } => Ok(revision.0),
             OperatorAnswer::Unchanged { .. } | OperatorAnswer::Began { .. } => {
@@ -57,7 +57,7 @@ impl DrillDesk {
         }
     }
 
-    /// Notes how a drill ended. Nobody ends another node's.
+    /// Records a drill's outcome. Only the node that runs a drill may end it.
     pub async fn end(&self, ended: EndedDrill) -> Result<(), ApiError> {
         let EndedDrill { drill, runner, outcome, summary, request } = ended;
         let running = self.raft.state().drill.clone();
@@ -88,20 +88,20 @@ fn refused(refusal: &OperatorRefusal) -> ApiError {
     ApiError::new(reason(refusal), refusal.to_string())
 }
 
-/// What a node answered; nothing, if it did not.
+/// A pending call to a node; yields `None` if the node does not respond.
 type Asked<'a, T> = BoxFuture<'a, Option<Result<T, ApiError>>>;
 
-/// The way to whoever leads.
+/// Sends drill requests to the current leader.
 #[derive(Clone)]
 pub(super) struct ToLeader {
-    /// This node's own desk.
+    /// This node's coordinator, used while this node leads.
     pub desk: DrillDesk,
     /// The other nodes.
     pub peers: Peers,
 }
 
 impl ToLeader {
-    /// Has the leader begin a drill, or asks whether it would: then there is no id.
+    /// Asks the leader to start a drill. A dry run only checks, and returns no id.
     pub(super) async fn begin(
         &self,
         wish: &DrillWish,
@@ -124,7 +124,7 @@ impl ToLeader {
         Ok((begun > 0).then_some(DrillId(begun)))
     }
 
-    /// Tells the leader how a drill ended.
+    /// Reports a drill's outcome to the leader.
     pub(super) async fn end(&self, ended: &EndedDrill, within: Duration) -> Result<(), ApiError> {
         let ask = |leader| -> Asked<'_, ()> {
             Box::pin(async move {
@@ -137,7 +137,7 @@ impl ToLeader {
         self.ask(within, ask).await
     }
 
-    /// Asks whoever leads until somebody decides. A repetition is recognised by its request id.
+    /// Retries with the current leader until one decides. The request id makes retries idempotent.
     async fn ask<'a, T>(
         &self,
         within: Duration,
@@ -164,7 +164,7 @@ impl ToLeader {
     }
 }
 
-/// Whether the same question may be answered a moment later.
+/// Whether a retry may succeed shortly.
 const fn goes_on(reason: Reason) -> bool {
     matches!(
         reason,

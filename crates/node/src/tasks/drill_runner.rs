@@ -1,5 +1,5 @@
-//! Running a drill on this node: the scenario is read, the guards are asked, the leader is told, and the rest goes on by
-//! itself, whoever listens.
+//! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with the leader.
+//! The drill then continues even if the caller disconnects.
 
 use super::answers::millis;
 use super::drill_desk::{DrillDesk, ToLeader};
@@ -28,34 +28,34 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterName, ClusterSpec, DrillId, FloatingIpName, RequestId};
 
-/// Messages that wait for whoever listens. Progress beyond it is not told.
+/// Capacity of the message queue to the caller. Further progress messages are dropped.
 const QUEUE: usize = 64;
-/// How long the leader may take to let a drill begin.
+/// Time allowed for the leader to accept a drill.
 const BEGIN_MAX: Duration = Duration::from_secs(10);
-/// How long the end of a drill is told to whoever leads. Without it the drill is abandoned when its time is over.
+/// Time spent retrying to report a drill's end to the leader. An unreported drill is abandoned at its deadline.
 const END_MAX: Duration = Duration::from_mins(2);
-/// How long this node may take to apply what the leader agreed on.
+/// Time allowed for this node to apply the leader's commit.
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
-/// How a node asks its own cluster over the public API.
+/// Settings with which a node calls its own cluster's public API.
 pub(super) struct Access {
     /// The cluster.
     pub cluster: ClusterName,
     /// The node's certificates.
     pub credentials: LiveCredentials,
-    /// Translations of addresses.
+    /// Address translations.
     pub dial: DialMap,
 }
 
-/// Runs drills, one at a time: the agreed state sees to that.
+/// Runs drills. The replicated state allows only one at a time.
 pub(super) struct DrillRunner {
     shared: Arc<Shared>,
     access: Access,
-    /// The newest that was begun here: a repetition of the request that began it must not run it twice.
+    /// The latest drill started here, so that a retried request does not run it twice.
     newest: Mutex<Option<DrillId>>,
 }
 
-/// A drill that has been looked at.
+/// A validated drill that is ready to start.
 struct Prepared {
     scenario: Scenario,
     spec: ClusterSpec,
@@ -65,12 +65,12 @@ struct Prepared {
 }
 
 impl DrillRunner {
-    /// For this node.
+    /// Creates this node's runner.
     pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
         Self { shared, access, newest: Mutex::default() }
     }
 
-    /// Says what a drill would do, and runs it unless that was all that is wanted.
+    /// Sends the drill's preview, and runs the drill unless this is a dry run.
     pub(super) async fn run(&self, caller: &str, call: DrillCall) -> Result<DrillMessages, ApiError> {
         if call.mutation.expected_revision.is_some() {
             let problem =
@@ -111,7 +111,7 @@ impl DrillRunner {
         tell(&messages, Message::Preview(self.preview(&prepared)));
         tell(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
         let dial = self.access.dial.clone();
-        // Its own task: whatever becomes of a drill, the node goes on, and an end that nobody tells is told by time.
+        // A separate task, so that a failing drill cannot stop the node. An unreported drill ends at its deadline.
         drop(tokio::spawn(
             rehearse(Arc::clone(&self.shared), to_leader, prepared, drill, dial, messages).boxed(),
         ));
@@ -131,7 +131,7 @@ impl DrillRunner {
         let no_spec = || ApiError::new(Reason::NoSpec, "the cluster has no specification yet");
         let known = self.shared.raft.state().spec.clone().ok_or_else(no_spec)?;
         let client = self.client(&known)?;
-        // As the cluster has agreed on it now, not as this node last heard.
+        // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
         let first = named.clone().or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
         let first = first.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
@@ -148,7 +148,7 @@ impl DrillRunner {
         Ok(Prepared { scenario, spec, ip, api, preview })
     }
 
-    /// A client of this very cluster, as this node.
+    /// Creates an API client for this node's own cluster, with the node's certificate.
     fn client(&self, spec: &ClusterSpec) -> Result<Client, ApiError> {
         let endpoints = spec.nodes.iter().map(|node| node.api).collect();
         let domain = server_name(&self.access.cluster);
@@ -196,7 +196,7 @@ impl DrillRunner {
     }
 }
 
-/// The drill itself, and its end.
+/// Runs the drill and reports its outcome.
 async fn rehearse(
     shared: Arc<Shared>,
     to_leader: ToLeader,
@@ -214,13 +214,13 @@ async fn rehearse(
     let finished = live::run(&scenario, &mandate, &api, &probes, &mut listen).await;
     drop(probes);
     let Finished { outcome, report } = finished;
-    tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "the drill has ended");
+    tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "drill has ended");
     let ended = match random_request() {
         Ok(request) => EndedDrill { drill, runner: shared.me, outcome, summary: summary(&report), request },
         Err(error) => return drop(messages.send(Err(error)).await),
     };
     if let Err(error) = to_leader.end(&ended, END_MAX).await {
-        tracing::warn!(%drill, %error, "how the drill ended could not be recorded");
+        tracing::warn!(%drill, %error, "drill outcome could not be recorded");
         return drop(messages.send_timeout(Err(error), END_MAX).await);
     }
     let record = recorded(&shared, &ended).await;
@@ -229,7 +229,7 @@ async fn rehearse(
     drop(messages.send_timeout(Ok(message), END_MAX).await);
 }
 
-/// The record, as this node has it a moment later.
+/// Waits briefly for the drill's record to appear in this node's state.
 async fn recorded(shared: &Shared, ended: &EndedDrill) -> Option<v1::Drill> {
     let (_, mut changes) = shared.raft.subscribe();
     let known = || {
@@ -248,7 +248,7 @@ async fn recorded(shared: &Shared, ended: &EndedDrill) -> Option<v1::Drill> {
     tokio::time::timeout(APPLY_MAX, wait).await.ok().flatten()
 }
 
-/// Tells whoever listens, if there is anybody who can keep up.
+/// Sends a message to the caller, or drops it if the caller is gone or too slow.
 fn tell(messages: &mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>, message: Message) {
     drop(messages.try_send(Ok(v1::RunDrillResponse { message: Some(message) })));
 }
@@ -278,7 +278,7 @@ fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
     Guard { name: "cluster-allows".to_owned(), holds, detail }
 }
 
-/// Why guards forbid it, if they do.
+/// Returns why the guards block the drill, if they do.
 fn not_begun(preview: &Preview) -> Option<String> {
     let failing: Vec<_> =
         preview.failing().map(|guard| format!("{}: {}", guard.name, guard.detail)).collect();

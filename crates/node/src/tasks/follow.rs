@@ -1,5 +1,5 @@
-//! What follows the state in this program: the way to the other nodes, probes, routing, rooms, the public API. How it is
-//! followed is in `twinsite-agents`.
+//! Applies the committed state to this process: peer connections, probes, routing, rooms and the public API.
+//! The reconcile loop itself is in `twinsite-agents`.
 
 use super::announcing::Announced;
 use super::hands;
@@ -24,16 +24,16 @@ use twinsite_model::{
 };
 use twinsite_proxy::{Closing, RoutingTable};
 
-/// How often it is looked whether a drained address is empty.
+/// Polling interval while waiting for an address to drain.
 const DRAIN_POLL: Duration = Duration::from_millis(10);
-/// How long clients may take to be told that an address is routed elsewhere.
+/// Time allowed for closing client connections after an address is routed elsewhere.
 const GOODBYE: Duration = Duration::from_millis(500);
 
-/// What follows the state in this program.
+/// The components of this process that depend on the committed state.
 pub(super) struct Here {
-    /// What the node's tasks share.
+    /// State shared by the node's tasks.
     pub shared: Arc<Shared>,
-    /// What this host knows by itself.
+    /// This host's local configuration.
     pub config: NodeConfig,
     /// Probes of upstreams; a witness has none.
     pub upstreams: Option<Arc<UpstreamProbes>>,
@@ -41,22 +41,22 @@ pub(super) struct Here {
     pub outside: Arc<OutsideProbes>,
     /// Delivery of `announcedIp`.
     pub announced: Announced,
-    /// Media that comes to floating IPs.
+    /// Forwarding of media sent to floating IPs.
     pub media: Media,
-    /// Rooms that must be entered anew.
+    /// Reconnects rooms whose announced address has changed.
     pub rejoining: Rejoining,
-    /// Changes for the public API.
+    /// Publishes changes to the public API.
     pub hub: WatchHub,
-    /// Changes for reports of what nobody planned.
+    /// Passes changes to the incident reports.
     pub incidents: Incidents,
-    /// Who calls the providers of routed addresses.
+    /// Tasks that call the providers of routed addresses.
     pub providers: Runners,
-    /// Ends them.
+    /// Stops the provider tasks.
     pub stop: CancellationToken,
 }
 
 impl Here {
-    /// Has it follow.
+    /// Creates the state reconciler for these components.
     pub(super) fn follow(self, quorum: QuorumWatch) -> Follower<TokioRuntime, crate::peer::Peers, Self> {
         let shared = &self.shared;
         let employer = Employer {
@@ -74,10 +74,10 @@ impl Here {
 }
 
 impl Here {
-    /// Every node says so; who leads counts it, so that the sum over all nodes is the number of drills.
+    /// Logs a drill's end on every node. Only the leader counts it, so that the sum over all nodes is the number of drills.
     fn drill_ended(&self, drill: DrillId, name: &str, outcome: DrillOutcome) {
         let outcome = outcome.as_str();
-        tracing::warn!(%drill, name, outcome, "the drill is over");
+        tracing::warn!(%drill, name, outcome, "drill ended");
         if self.shared.raft.status().borrow().is_leader {
             metrics::counter!("twinsite_drills_total", "outcome" => outcome).increment(1);
         }
@@ -85,8 +85,8 @@ impl Here {
 }
 
 impl Here {
-    /// A provider routes an address to its new owner now. Nothing of the clients that are connected here arrives any more;
-    /// what is said may still reach them, and then they come again at once.
+    /// Closes local connections after the provider has routed an address to its new owner. Client packets no
+    /// longer arrive here, but the close may still reach the clients, which then reconnect immediately.
     fn routed_away(&self, state: &State, ip: &FloatingIpName) {
         let is_routed = |ip| state.spec.as_ref()?.floating_ip(ip).map(|ip| ip.provider.is_routed());
         let is_mine = state.owner(ip).is_some_and(|owner| owner.node == self.shared.me);
@@ -103,7 +103,7 @@ impl Surroundings for Here {
     fn begin(&mut self, state: &Arc<State>) {
         self.hub.reset(Arc::clone(state));
         self.rejoining.begin(state);
-        // Any upstream may have been away meanwhile, and others have moved its rooms.
+        // Any upstream may have been down meanwhile, and other nodes may have moved its rooms.
         for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
             self.shared.sessions.upstream_lost(&upstream.name);
         }
@@ -127,14 +127,14 @@ impl Surroundings for Here {
         if let Some(upstreams) = &self.upstreams {
             upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
         }
-        // At a routed address that this host has itself it would see nobody else.
+        // Skip routed addresses that are bound on this host, because the probe would only reach this host.
         let is_here = |ip: &FloatingIpSpec| {
             ip.provider.is_routed() && spec.candidates(ip).any(|node| node.id == self.shared.me)
         };
         let targets = spec.floating_ips.iter().filter(|ip| !is_here(ip)).filter_map(|ip| {
             let port = ip.probe_port()?;
             let address = SocketAddr::new(ip.address, port);
-            // Across a translating network the other ports may not be led on.
+            // A translating network may not forward the other ports.
             let is_direct = self.config.dial.resolve(address) == address;
             let others = ip.ports.iter().copied().filter(|other| is_direct && *other != port).collect();
             Some((ip.name.clone(), address, others))
@@ -167,10 +167,10 @@ impl Surroundings for Here {
                     self.rejoining.announced(state, upstream, *address, self.shared.proxy.as_ref());
                 }
                 Event::DrillBegan { drill, name, by, runner, until } => {
-                    tracing::warn!(%drill, name, by, %runner, %until, "a drill begins");
+                    tracing::warn!(%drill, name, by, %runner, %until, "drill started");
                 }
                 Event::DrillStopped { drill, by, reason } => {
-                    tracing::warn!(%drill, by, reason, "the drill is to end");
+                    tracing::warn!(%drill, by, reason, "drill abort requested");
                 }
                 Event::DrillEnded { drill, name, outcome } => self.drill_ended(*drill, name, *outcome),
                 _ => {}
@@ -194,7 +194,7 @@ impl Surroundings for Here {
         let state = self.shared.raft.state();
         let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
         if named.is_some_and(|ip| ip.provider.is_routed()) {
-            // Who was sent away now would come again to this very node, until the provider has changed its routes.
+            // Drained clients would reconnect to this same node until the provider has changed its routes.
             return Box::pin(std::future::ready(()));
         }
         let ip = ip.clone();

@@ -1,4 +1,4 @@
-//! How this node sees the cluster, as metrics: read when Prometheus asks, so that they are never older than the answer.
+//! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never stale.
 
 use super::shared::Shared;
 use std::fmt::{Display, Write};
@@ -9,7 +9,7 @@ use twinsite_model::spec::NodeKind;
 use twinsite_model::{State, Verdict};
 use twinsite_sessions::StoreStatus;
 
-/// Text in the form of Prometheus.
+/// Renders the gauges in the Prometheus text format.
 pub(super) fn text(shared: &Shared) -> String {
     let state = shared.raft.state();
     let leads = shared.raft.status().borrow().is_leader;
@@ -71,7 +71,7 @@ pub(super) fn text(shared: &Shared) -> String {
     page.0
 }
 
-/// The Redis of meeting servers, where there is one.
+/// Adds the metrics of the meeting servers' Redis, if there is one.
 fn redis(shared: &Shared, state: &State, page: &mut Page) {
     if let Some(primary) = state.redis.usable()
         && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
@@ -105,7 +105,7 @@ fn redis(shared: &Shared, state: &State, page: &mut Page) {
     }
 }
 
-/// Names hold neither quotes nor backslashes nor line ends, so that labels need no escaping.
+/// Label pairs. They need no escaping, because names contain no quotes, backslashes or line breaks.
 type Labels<'a> = [(&'a str, &'a dyn Display)];
 
 #[derive(Default)]
@@ -123,7 +123,7 @@ impl Page {
         writeln!(self.0, "{name}{labels} {value}").ok();
     }
 
-    /// What only grows.
+    /// Adds a counter.
     fn count(&mut self, name: &str, value: u64) {
         self.0 += &format!("# TYPE {name} counter\n");
         self.line(name, &[], value);

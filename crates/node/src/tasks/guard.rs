@@ -1,5 +1,5 @@
-//! This node's line to its guardian. Nothing is held without one; a guardian that restarts is found again, and told
-//! anew what is held.
+//! This node's connection to its guardian. The node holds no address without it. After a guardian restart,
+//! the node reconnects and resends its held addresses.
 
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
@@ -11,30 +11,30 @@ use tokio_util::sync::CancellationToken;
 use twinsite_floating_ip::guardian::{GuardianClient, GuardianError, Held, Holding, Line};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
-/// How soon the guardian is looked for again.
+/// Pause between connection attempts.
 const AGAIN: Duration = Duration::from_millis(20);
 
-/// The line to the guardian. Clones share it.
+/// The connection to the guardian. Clones share it.
 #[derive(Clone)]
 pub(super) struct Guard(Arc<Inner>);
 
 struct Inner {
     client: ArcSwap<GuardianClient>,
-    /// What the guardian was told. Locked while something is said, so that a new line begins with all of it.
+    /// The addresses reported as held. Locked while sending, so that a new connection starts with the complete list.
     held: Mutex<BTreeMap<FloatingIpName, Held>>,
 }
 
-/// How long to do without a guardian.
+/// Time limits for running without a guardian.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Patience {
-    /// After this the node is not fit to hold anything.
+    /// Time after which the node is unfit to hold addresses.
     pub fit: Duration,
-    /// After this it ends.
+    /// Time after which the node exits.
     pub alive: Duration,
 }
 
 impl Guard {
-    /// Finds the guardian, waiting `patience` for one that is just starting.
+    /// Connects to the guardian, waiting up to `patience` for one that is still starting.
     pub(super) async fn connect(
         data: &Path,
         incarnation: Incarnation,
@@ -44,9 +44,9 @@ impl Guard {
         Ok(Self(Arc::new(Inner { client: ArcSwap::from_pointee(client), held: Mutex::default() })))
     }
 
-    /// Finds a guardian that restarted. Ends when none was found for too long: the node must then let go, because
-    /// nobody would end it if it hung. `missing` is told when the node is not fit to hold anything, and when it is
-    /// again.
+    /// Reconnects after guardian restarts. Returns if the guardian stays away too long: the node must then
+    /// release its addresses, because no process would kill it if it hung. `missing` is called when the node
+    /// becomes unfit, and when it is fit again.
     pub(super) async fn keep(
         self,
         data: PathBuf,
@@ -57,21 +57,21 @@ impl Guard {
     ) {
         loop {
             self.0.client.load_full().lost().await;
-            tracing::warn!("the guardian is gone; looking for it again");
+            tracing::warn!("guardian is gone; reconnecting");
             let lost_at = Instant::now();
             let mut found = self.find_again(&data, incarnation, lost_at + patience.fit).await;
             if found.is_err() {
-                tracing::error!("still no guardian: floating IPs are let go");
+                tracing::error!("guardian still missing; releasing floating IPs");
                 missing(true);
                 found = self.find_again(&data, incarnation, lost_at + patience.alive).await;
             }
             match found {
                 Ok(()) => {
-                    tracing::info!("the guardian is back");
+                    tracing::info!("guardian reconnected");
                     missing(false);
                 }
                 Err(error) => {
-                    tracing::error!(%error, "no guardian: this node lets go and ends");
+                    tracing::error!(%error, "guardian did not return; node releases its addresses and exits");
                     gone.cancel();
                     return;
                 }
@@ -94,12 +94,12 @@ impl Guard {
                     return Ok(());
                 }
                 Err(error) if Instant::now() >= deadline => return Err(error),
-                Err(_) => {} // it went away again
+                Err(_) => {} // the guardian disconnected again
             }
         }
     }
 
-    /// Tells it that an address is held until then.
+    /// Reports that an address is held until `until`.
     pub(super) fn holding(
         &self,
         holding: Holding,
@@ -112,7 +112,7 @@ impl Guard {
         Ok(())
     }
 
-    /// Tells it that an address was let go.
+    /// Reports that an address was released.
     pub(super) fn released(&self, ip: &FloatingIpName, token: Token) -> Result<(), GuardianError> {
         let mut held = self.held();
         held.retain(|name, (holding, _, _)| name != ip || holding.token > token);
@@ -187,7 +187,7 @@ mod tests {
         first.await.unwrap();
         becomes("unfit", || unfit.load(Ordering::SeqCst)).await;
         assert!(guard.holding(holding(), until(), slack).is_err());
-        // What is held is not forgotten when the guardian is: the next one is told without being asked.
+        // The held addresses survive the guardian's loss, and are sent to the next guardian automatically.
         assert_eq!(guard.held().len(), 1);
         let (stop, second) = guardian(data.path());
         becomes("fit again", || !unfit.load(Ordering::SeqCst)).await;

@@ -1,4 +1,4 @@
-//! With what this node holds a floating IP: a provider that listens, the proxy that serves, the guardian that watches.
+//! Dependencies for holding a floating IP: the provider that listens, the proxy that serves, and the guardian that watches.
 
 use super::connections;
 use super::guard::Guard;
@@ -17,7 +17,7 @@ use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 use twinsite_proxy::{Authority, Closing, Proxy};
 use twinsite_sessions::Quorum;
 
-/// The tools for one address.
+/// Returns the dependencies for an address that the owner adds itself.
 pub(super) fn tools(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -40,7 +40,7 @@ pub(super) fn tools(
     Tools { provider, data_plane: Arc::new(Served(proxy.clone())), guard: Arc::new(guard.clone()), interface }
 }
 
-/// The tools for an address that a provider routes: whatever arrives is served.
+/// Returns the dependencies for an address that a provider routes. The node serves all traffic that arrives.
 pub(super) fn routed(
     spec: &FloatingIpSpec,
     interface: Option<InterfaceName>,
@@ -71,7 +71,8 @@ pub(super) fn routed(
     }
 }
 
-/// Whom a node serves at a routed address (design section 5, "Quorum is three-valued").
+/// Decides which connections a node serves at a routed address. See the rule "Quorum is three-valued" in
+/// `docs/how-it-works.md`.
 fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     match (quorum, policy) {
         (Quorum::Known, Some(_)) | (Quorum::Unknown, Some(OnQuorumUnknown::ServeFrozen)) => Admission::Open,
@@ -80,8 +81,8 @@ fn admission(quorum: Quorum, policy: Option<OnQuorumUnknown>) -> Admission {
     }
 }
 
-/// Makes this host ready for the addresses that it may hold, before it votes: nothing of an earlier life answers any
-/// more, and what is missing is said now and not in the middle of a failover.
+/// Prepares this host for the addresses that it may hold, before the node votes. Leftovers of an earlier
+/// incarnation stop responding, and missing prerequisites show up now rather than during a failover.
 pub(super) fn make_ready(loaded: &Loaded) -> Result<(), ProviderError> {
     for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
         if let Some(interface) = loaded.node.interface(ip) {
@@ -106,7 +107,7 @@ impl Guarded for Guard {
     }
 }
 
-/// What the proxy serves.
+/// The proxy as the data plane of a leased address.
 struct Served(Proxy);
 
 impl DataPlane for Served {
@@ -119,7 +120,7 @@ impl DataPlane for Served {
     }
 }
 
-/// What is served at a routed address goes on when the right to hold it ends: it ends when nothing arrives any more.
+/// Data plane of a routed address. Connections outlive the lease, and end when their packets stop arriving.
 struct ServedOn;
 
 impl DataPlane for ServedOn {
@@ -140,7 +141,7 @@ impl Accepted for Taker {
     }
 }
 
-/// The right to answer, as the proxy asks for it.
+/// The proxy's lease check for a leased address.
 struct Floating {
     ip: FloatingIpName,
     lease: Lease,
@@ -160,7 +161,7 @@ impl Authority for Floating {
     }
 }
 
-/// The right to answer whoever arrives at a routed address.
+/// The proxy's lease check for a routed address.
 struct Arriving {
     ip: FloatingIpName,
     serving: Serving,

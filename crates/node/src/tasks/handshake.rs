@@ -1,6 +1,6 @@
-//! A TLS handshake with another node, to find out which of the two refuses the other, and why.
+//! A diagnostic TLS handshake that shows which of two nodes rejects the other, and why.
 //!
-//! The connections of the consensus report only that they failed.
+//! The consensus connections report only that they failed.
 
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -27,27 +27,27 @@ pub const LARGE_PACKETS_LOST: &str = "small messages pass, large ones do not: a 
     than this host, and a firewall drops its ICMP errors; set the interface's MTU to a size that passes \
     (`ping -M do -s 1400`), or allow ICMP";
 
-/// Why two nodes don't speak with each other.
+/// Why the TLS handshake between two nodes fails.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mismatch {
-    /// There is no connection.
+    /// The connection failed or timed out.
     Unreachable(String),
-    /// The other node's certificate begins later, by this host's clock.
+    /// The peer's certificate is not yet valid by this host's clock.
     TheirsBeginsLater,
-    /// The other node's certificate has ended, by this host's clock.
+    /// The peer's certificate has expired by this host's clock.
     TheirsHasEnded,
-    /// The other node's certificate is of another authority than this node's.
+    /// The peer's certificate is from a different CA.
     OtherAuthority,
-    /// This node's certificate isn't valid now, by the other host's clock.
+    /// This node's certificate is expired or not yet valid by the peer's clock.
     OursOutOfTime,
     /// The path drops large packets.
     LargePacketsLost,
-    /// Anything else.
+    /// Any other error.
     Other(String),
 }
 
 impl Mismatch {
-    /// For people: one line with the remedy. `other` is the other node, `now` this host's clock.
+    /// Returns one line with the cause and the remedy. `other` is the peer's name, and `now` is this host's clock.
     pub fn in_words(&self, other: &str, now: WallTime) -> String {
         match self {
             Self::TheirsBeginsLater => format!(
@@ -73,7 +73,7 @@ impl Mismatch {
     }
 }
 
-/// Prepares handshakes with this node's certificate.
+/// Runs diagnostic handshakes with this node's certificate.
 pub struct Handshake {
     connector: TlsConnector,
     /// Offers no post-quantum key, so that its first message fits into a small packet.
@@ -82,11 +82,11 @@ pub struct Handshake {
 }
 
 impl Handshake {
-    /// Handshakes within a cluster.
+    /// Creates the connectors for a cluster.
     ///
     /// # Errors
     ///
-    /// The certificate, its key or the authority's certificate cannot be used.
+    /// Fails if the certificate, its key or the CA certificate is unusable.
     pub fn new(credentials: &Credentials, cluster: &ClusterName) -> io::Result<Self> {
         let mut roots = RootCertStore::empty();
         for authority in CertificateDer::pem_slice_iter(credentials.ca()) {
@@ -113,8 +113,8 @@ impl Handshake {
         })
     }
 
-    /// Attempts a handshake with the server at the address. A second one with small messages runs beside it, and tells a silent
-    /// server from lost packets.
+    /// Attempts a handshake with the server at the address. A concurrent handshake with small messages
+    /// distinguishes a silent server from lost large packets.
     pub async fn try_with(&self, address: SocketAddr, within: Duration) -> Result<(), Mismatch> {
         let attempt = |connector| timeout(within, self.shake(connector, address));
         match tokio::join!(attempt(&self.connector), attempt(&self.small_connector)) {
@@ -129,7 +129,8 @@ impl Handshake {
         let stream = TcpStream::connect(address).await.map_err(unreachable)?;
         let mut tls = connector.connect(self.name.clone(), stream).await.map_err(|error| of(&error))?;
         tls.write_all(PREFACE).await.map_err(|error| of(&error))?;
-        // The server looks at the client's certificate after the client believes to be done (RFC 8446 section 2).
+        // The server verifies the client's certificate after the client considers the handshake complete (RFC
+        // 8446 section 2).
         match tls.read_u8().await {
             Ok(_) => Ok(()),
             Err(error) => Err(of(&error)),
@@ -145,7 +146,7 @@ fn of(error: &io::Error) -> Mismatch {
                 Mismatch::TheirsBeginsLater
             }
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => Mismatch::TheirsHasEnded,
-            // The authority of a cluster that was founded again has the same name and another key.
+            // The CA of a recreated cluster has the same name but another key.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => Mismatch::OtherAuthority,
             other => Mismatch::Other(other.to_string()),
         },
@@ -178,7 +179,7 @@ mod tests {
             .unwrap()
     }
 
-    /// A node's credentials, good between the first days of two years.
+    /// Returns node credentials that are valid between 1 January of two years.
     fn credentials(authority: &Authority, [from, until]: [i32; 2]) -> Credentials {
         let mut params = CertificateParams::new(["demo.twinsite.internal".to_owned()]).unwrap();
         (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
@@ -222,7 +223,7 @@ mod tests {
         }
         let stranger = credentials(&other, good);
         assert_eq!(shake(&stranger, &node(good)).await, Err(Mismatch::OtherAuthority));
-        // Of the other authority by its certificate, but with the right one in `ca`: only the server sees it.
+        // The certificate is from the other CA, but `ca` is correct, so only the server detects the mismatch.
         let (cert, key) = (stranger.cert().to_owned(), stranger.key().to_owned());
         let half = Credentials::from_pem(one.pem().into_bytes(), cert, key).unwrap();
         assert_eq!(shake(&half, &node(good)).await, Err(Mismatch::OtherAuthority));

@@ -1,5 +1,5 @@
-//! TLS handshakes of connections to this node, always with the certificate in use: tonic's own server would keep the one
-//! with which it began.
+//! Accepts TLS connections with the current certificate. tonic's own server would keep the certificate that
+//! it started with.
 
 use futures_util::stream::unfold;
 use futures_util::{Stream, StreamExt};
@@ -17,10 +17,10 @@ use tokio_rustls::server::TlsStream;
 use twinsite_consensus::grpc::TlsError;
 use twinsite_host::live_credentials::LiveCredentials;
 
-/// Longest time for a handshake: a client that connects and sends no data holds a descriptor.
+/// Handshake timeout, because a client that connects and sends no data holds a descriptor.
 const HANDSHAKE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Connections whose handshake is under way, and the certificate for the next ones.
+/// Pending handshakes, and the certificate for the next ones.
 struct Handshakes<S, C> {
     incoming: Pin<Box<S>>,
     under_way: JoinSet<Option<TlsStream<C>>>,
@@ -28,8 +28,8 @@ struct Handshakes<S, C> {
     config: Arc<ServerConfig>,
 }
 
-/// Connections that have proved by a certificate of the cluster's authority who they are. One that is slow keeps no other
-/// from being served, and one that fails is no error of the server.
+/// Returns the connections that have authenticated with a certificate of the cluster's CA. A slow handshake
+/// blocks no other, and a failed one is not a server error.
 pub(super) fn secured<S, C>(
     incoming: S,
     credentials: &LiveCredentials,

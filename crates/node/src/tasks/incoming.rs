@@ -1,5 +1,5 @@
-//! Connections for the servers of other nodes and operators: bounded, so that a stranger who opens them without end keeps nobody
-//! else out, and takes no descriptors that clients need.
+//! Limits the connections to the peer and API servers. A client that opens connections endlessly can neither
+//! lock out others nor use up the proxy's descriptors.
 
 use futures_util::Stream;
 use futures_util::stream::unfold;
@@ -14,18 +14,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tonic::transport::server::{Connected, TcpConnectInfo};
 
-/// How long the kernel is left alone when a connection cannot be accepted: most likely there are no descriptors, and those
-/// who wait in its queue are not lost.
+/// Pause after a failed accept. The likely cause is a lack of descriptors, and queued connections are not lost.
 const PAUSE: Duration = Duration::from_millis(20);
-/// How often that is said.
+/// Minimum interval between warnings about failed accepts.
 const WARN_EVERY: Duration = Duration::from_secs(30);
-/// Connections of one address at once. A node has a few to each other one, a person one.
+/// Maximum concurrent connections per source address. A node needs a few to each peer, an operator one.
 const OF_ONE_MAX: usize = 64;
-/// Connections of all addresses at once.
+/// Maximum concurrent connections in total.
 const OF_ALL_MAX: usize = 512;
 
-/// All that are accepted, without an end. tonic's own stream gives each failure to its server, which asks again at once: a
-/// core busy with nothing, on the threads that renew the lease.
+/// Returns an endless stream of admitted connections. tonic's own stream retries a failed accept immediately,
+/// which would busy-loop on the threads that renew the lease.
 pub(super) fn incoming(
     listener: TcpListener,
     at: &'static str,
@@ -36,9 +35,9 @@ pub(super) fn incoming(
                 Ok((stream, from)) => {
                     let Some(place) = places.take(from.ip()) else {
                         metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
-                        continue; // which closes it
+                        continue; // dropping the stream closes it
                     };
-                    stream.set_nodelay(true).ok(); // only a matter of speed
+                    stream.set_nodelay(true).ok(); // only an optimisation
                     return Some((Ok(Guest { stream, _place: place }), (listener, places, warned)));
                 }
                 Err(error) => {
@@ -54,7 +53,7 @@ pub(super) fn incoming(
     })
 }
 
-/// How many connections each address has.
+/// Counts and limits the connections of each source address.
 #[derive(Debug, Clone, Default)]
 struct Places(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
@@ -75,7 +74,7 @@ impl Places {
     }
 }
 
-/// One connection's place, until it ends.
+/// One connection's slot, released on drop.
 #[derive(Debug)]
 struct Place {
     places: Places,
@@ -94,7 +93,7 @@ impl Drop for Place {
     }
 }
 
-/// A connection that has a place.
+/// A connection that holds a slot.
 #[derive(Debug)]
 pub(super) struct Guest {
     stream: TcpStream,

@@ -1,15 +1,16 @@
-//! Which life of this node's disk this process is.
+//! Assigns this process its incarnation.
 
 use std::io;
 use std::path::Path;
 use twinsite_host::sealed_file::{self, SealedError};
 use twinsite_model::Incarnation;
 
-/// Counts the lives of a data directory.
+/// File that counts the incarnations of a data directory.
 const FILE: &str = "lives";
 
-/// Begins a new life: counts it, durably, before anything else is done with it. `used`: the directory has been used
-/// before, so that a count must be there: without it this life might pass for an earlier one.
+/// Starts a new incarnation, and persists the counter before the value is used. If `used` is set, the
+/// directory is not new and the counter must exist; otherwise this incarnation could be mistaken for an
+/// earlier one.
 pub(super) fn begin(data: &Path, used: bool) -> Result<Incarnation, SealedError> {
     let before: u32 = match sealed_file::read(data, FILE)? {
         Some(text) => {

@@ -1,5 +1,5 @@
-//! Media that comes to a floating IP: sent on to the instance whose ports they are, asked about from outside, and entered anew
-//! by who is in a room whose instance announces another address.
+//! Media sent to a floating IP. Forwards it to the instance that owns the port, probes it from outside, and
+//! reconnects rooms whose instance announces a new address.
 
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
@@ -16,17 +16,17 @@ use twinsite_model::spec::{FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
 use twinsite_proxy::Proxy;
 
-/// How often the rules of this host are compared with what they should be.
+/// Interval at which this host's forwarding rules are reconciled.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
-/// Rooms are entered anew one after the other within this time, while media still comes by the former address; and within
-/// that, if it does not.
+/// Period over which rooms are reconnected, one at a time, while the former address still forwards media.
+/// `REJOIN_SOON` applies otherwise.
 const REJOIN_WITHIN: Duration = Duration::from_secs(10);
 const REJOIN_SOON: Duration = Duration::from_secs(2);
 
-/// A handle to the media of this node.
+/// Handle for this node's media forwarding and probes.
 #[derive(Clone)]
 pub(super) struct Media {
-    /// Of a node that may hold addresses.
+    /// This node's site, if the node may hold addresses.
     site: Option<SiteName>,
     wanted: Arc<Mutex<Wanted>>,
     again: Arc<Notify>,
@@ -36,21 +36,21 @@ pub(super) struct Media {
 #[derive(Default)]
 struct Wanted {
     rules: Vec<Forwarded>,
-    /// Whether there may be rules of ours: also after a life that left some.
+    /// Whether our rules may exist, including leftovers of an earlier incarnation.
     may_be_there: bool,
-    /// What was last wrong: said once.
+    /// The last error, kept so that it is logged only once.
     trouble: Option<String>,
 }
 
 impl Media {
-    /// Sends nothing on yet. A node that never holds an address only asks.
+    /// Creates the handle without any rules. A node that never holds an address only probes.
     pub(super) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
         let site = me.kind.may_own().then(|| me.site.clone());
         let wanted = Wanted { may_be_there: site.is_some(), ..Wanted::default() };
         Self { site, wanted: Arc::new(Mutex::new(wanted)), again: Arc::default(), probes: Arc::new(probes) }
     }
 
-    /// Follows a new specification.
+    /// Applies a new specification.
     pub(super) fn configure(&self, spec: &ClusterSpec) {
         let on_network = || spec.floating_ips.iter().filter(|ip| ip.provider != ProviderKind::Loopback);
         let may_hold = |ip: &&FloatingIpSpec| {
@@ -74,17 +74,17 @@ impl Media {
         self.probes.configure(asked.collect());
     }
 
-    /// An address has moved.
+    /// Probes again soon, because an address has moved.
     pub(super) fn moved(&self) {
         self.probes.probe_soon();
     }
 
-    /// What was found from here.
+    /// Returns the results of this node's media probes.
     pub(super) fn answers(&self) -> tokio::sync::watch::Receiver<MediaAnswers> {
         self.probes.answers()
     }
 
-    /// Keeps the rules of this host as they should be until cancelled.
+    /// Reconciles this host's rules until cancelled.
     pub(super) async fn keep(self, stop: CancellationToken) {
         if self.site.is_none() {
             return stop.cancelled().await;
@@ -100,7 +100,7 @@ impl Media {
         }
     }
 
-    /// Sends nothing on any more, and leaves no rule behind.
+    /// Stops forwarding and removes all rules.
     pub(super) async fn end(&self) {
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules.clear();
         self.reconcile().await;
@@ -108,9 +108,9 @@ impl Media {
 
     async fn reconcile(&self) {
         let wanted = Arc::clone(&self.wanted);
-        // One after the other, each by what is wanted when its turn comes.
+        // The lock serialises the calls, and each uses the latest desired rules.
         let work = move || wanted.lock().unwrap_or_else(PoisonError::into_inner).reconcile();
-        drop(tokio::task::spawn_blocking(work).await); // an error only at the end of the process
+        drop(tokio::task::spawn_blocking(work).await); // fails only during process shutdown
     }
 }
 
@@ -123,13 +123,13 @@ impl Wanted {
             Ok(changed) => {
                 self.may_be_there = !self.rules.is_empty();
                 if changed {
-                    tracing::info!(addresses = self.rules.len(), "rules for media were put right");
+                    tracing::info!(addresses = self.rules.len(), "media forwarding rules updated");
                     metrics::counter!("twinsite_media_rules_written_total").increment(1);
                 }
                 let setting = self.rules.iter().find_map(|rules| packets_are_not_forwarded(rules.address));
                 setting.map(|key| format!("packets are not let through to other hosts; set {key} = 1"))
             }
-            // Without the right to make rules there are none to remove.
+            // Without permission to create rules, there are none to remove.
             Err(ForwardingError::NotAllowed) if self.rules.is_empty() => {
                 self.may_be_there = false;
                 None
@@ -148,7 +148,7 @@ impl Wanted {
     }
 }
 
-/// What is reported of one floating IP.
+/// Summarises the media probes of one floating IP for the node's report.
 pub(super) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaView> {
     let mut view = None;
     for ((_, upstream), answer) in answers.iter().filter(|((of, _), _)| of == ip) {
@@ -158,7 +158,7 @@ pub(super) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaV
                 view.reached += 1;
                 continue;
             }
-            // Its configuration is not ours, and says nothing: nobody knows better than that its host is there.
+            // The instance does not use our configuration and ignores probes, so only its host is known to be up.
             MediaAnswer::Unattended => continue,
             MediaAnswer::Misled { by } => format!("`{by}` answers at its ports"),
             MediaAnswer::Silent => "no answer at its ports".to_owned(),
@@ -170,17 +170,18 @@ pub(super) fn view(answers: &MediaAnswers, ip: &FloatingIpName) -> Option<MediaV
     view
 }
 
-/// The metric that is 1 while an instance announces an address.
+/// Returns the gauge that is 1 while an instance announces an address.
 pub(super) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metrics::Gauge {
     metrics::gauge!("twinsite_announced", "upstream" => upstream.to_string(), "address" => address.to_string())
 }
 
-/// Has rooms entered anew whose instance announces another address: who is in keeps the former one as long as he stays.
+/// Reconnects rooms whose instance announces a new address, because participants keep the old address while
+/// they stay connected.
 #[derive(Debug, Default)]
 pub(super) struct Rejoining(BTreeMap<UpstreamName, IpAddr>);
 
 impl Rejoining {
-    /// What is announced when this node begins to follow: whatever has changed before is over.
+    /// Records the current announcements as the baseline. Earlier changes need no action.
     pub(super) fn begin(&mut self, state: &State) {
         self.0.clear();
         for (upstream, record) in &state.announced {
@@ -188,7 +189,7 @@ impl Rejoining {
         }
     }
 
-    /// An instance announces this now. Says what it announced before, if that was something else.
+    /// Records an instance's announced address. Returns the previous address if it differs.
     fn note(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
         let before = self.0.insert(upstream.clone(), address).filter(|before| *before != address);
         if let Some(before) = before {
@@ -198,7 +199,8 @@ impl Rejoining {
         before
     }
 
-    /// Whether who is in a room of the instance must come again. Its site's own address goes on working.
+    /// Whether the instance's participants must reconnect. They need not if they use the site's own address,
+    /// which keeps working.
     fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
         let Some(before) = self.note(upstream, address) else { return false };
         let spec = state.spec.as_ref();
@@ -206,7 +208,7 @@ impl Rejoining {
         site.is_some_and(|site| site.announced_ip != Some(before))
     }
 
-    /// Ends the tunnels of rooms that are concerned, room by room. Clients take it for trouble on the way and come again.
+    /// Closes the tunnels of the affected rooms, one room at a time. Clients treat it as a network error and reconnect.
     pub(super) fn announced(
         &mut self,
         state: &State,
@@ -222,7 +224,7 @@ impl Rejoining {
         }
         let still_works = state.spec.as_ref().is_some_and(|spec| spec.media.forward);
         let within = if still_works { REJOIN_WITHIN } else { REJOIN_SOON };
-        tracing::info!(%upstream, rooms = rooms.len(), "rooms are entered anew: another address is announced");
+        tracing::info!(%upstream, rooms = rooms.len(), "announced address changed; reconnecting rooms");
         let pause = within / u32::try_from(rooms.len()).unwrap_or(u32::MAX);
         fastrand::shuffle(&mut rooms);
         tokio::spawn(

@@ -1,4 +1,4 @@
-//! Removal of a member: only while the rest keeps a quorum, and done when the consensus counts without it.
+//! Removes a member, but only if the rest keeps a quorum. The removal is done when the node has left the Raft membership.
 
 use super::api::NodeBackend;
 use std::collections::BTreeSet;
@@ -8,17 +8,17 @@ use twinsite_api::{ApiError, Mutation, Reason};
 use twinsite_controller::OperatorAction;
 use twinsite_model::{NodeId, Revision};
 
-/// Longest time for one answer. A client waits 1.5 s for a node, then it asks the next one.
+/// Maximum time for one response. A client waits 1.5 s for a node, then it tries the next one.
 const ANSWER_WITHIN: Duration = Duration::from_millis(1_200);
-/// Longest part of that time for deciding whether the node may go. A new leader does not have all reports yet.
+/// Maximum share of that time for deciding whether the removal is safe. A new leader does not have all reports yet.
 const JUDGE_WITHIN: Duration = Duration::from_millis(700);
-/// Time between two looks.
+/// Polling interval.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Reason why a node cannot be removed now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Obstacle {
-    /// An earlier change of the members or of the leader is not done yet.
+    /// An earlier membership or leader change is still in progress.
     Changing,
     /// There would be no voter.
     LastVoter,
@@ -28,15 +28,15 @@ enum Obstacle {
         heard: Vec<NodeId>,
         /// Remaining voters that are unreachable.
         silent: Vec<NodeId>,
-        /// Voters that a quorum of them needs.
+        /// Quorum size of the remaining voters.
         needed: usize,
     },
 }
 
-/// Judges a removal by the current voters of the consensus and by those in contact with the leader, itself included.
+/// Checks a removal against the current voters and those in contact with the leader, including the leader itself.
 fn judge(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> Result<(), Obstacle> {
     if !voters.contains(&node) {
-        return Ok(()); // it has no vote to lose
+        return Ok(()); // the node has no vote
     }
     let rest = voters.iter().copied().filter(|voter| *voter != node);
     let (heard, silent): (Vec<_>, Vec<_>) = rest.partition(|voter| heard.contains(voter));
@@ -49,7 +49,8 @@ fn judge(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> R
 }
 
 impl NodeBackend {
-    /// Removes a member. Returns whether the consensus counts without it already; the same call answers again later.
+    /// Removes a member. Returns whether it has already left the Raft membership; the caller may repeat the
+    /// call to find out later.
     pub(super) async fn remove_member(
         &self,
         caller: &str,
@@ -127,14 +128,14 @@ impl NodeBackend {
         }
     }
 
-    /// Whether the consensus counts without a node, after a wait until this moment.
+    /// Waits up to `until` for a node to leave the Raft membership. Returns whether it has.
     async fn is_gone(&self, node: NodeId, until: Instant) -> bool {
         let mut status = self.shared.raft.status();
         let gone = status.wait_for(|status| !status.is_changing && !status.members.contains_key(&node));
         matches!(timeout_at(until, gone).await, Ok(Ok(_)))
     }
 
-    /// The lowest node id above all that were ever used.
+    /// Returns the lowest node id above all that were ever used.
     pub(super) fn unused_node_id(&self) -> NodeId {
         let state = self.shared.raft.state();
         let status = self.shared.raft.status();
@@ -186,7 +187,7 @@ mod tests {
             while let Some(voters) = open.pop() {
                 if voters.intersection(&heard).count() <= voters.len() / 2 {
                     assert_eq!(voters.len(), 5, "{heard:?}: the quorum was lost at {voters:?}");
-                    continue; // nothing can be agreed on
+                    continue; // no removal can commit without a quorum
                 }
                 for node in voters.iter().filter(|node| judge(&voters, &heard, **node).is_ok()) {
                     open.push(voters.iter().copied().filter(|voter| voter != node).collect());

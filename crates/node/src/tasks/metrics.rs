@@ -1,4 +1,4 @@
-//! Where Prometheus finds a node: `/metrics`, and `/live` and `/ready` for whoever watches the process.
+//! A node's HTTP endpoints: `/metrics` for Prometheus, and `/live` and `/ready` for process monitors.
 
 use super::gauges;
 use super::readiness::Readiness;
@@ -21,17 +21,17 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use twinsite_proxy::{Descriptors, Proxy};
 
-/// Scrapes that are answered at once; more wait in the kernel's queue.
+/// Maximum number of concurrent connections. Further ones are accepted and closed.
 const CONNECTIONS_MAX: usize = 16;
-/// The longest wait for a request, and between requests.
+/// Maximum wait for a request, and between requests.
 const IDLE_MAX: Duration = Duration::from_secs(15);
-/// How often old samples of histograms are folded, in the absence of scrapes.
+/// Interval at which old histogram samples are aggregated when no scrapes arrive.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
-/// Buckets of every duration, in seconds: from a loopback round trip to a slow provider.
+/// Histogram buckets for all durations, in seconds: from a loopback round trip to a slow provider.
 const BUCKETS: [f64; 14] =
     [0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0];
 
-/// Starts to count. Once in a process.
+/// Installs the global metrics recorder. Succeeds only once per process.
 pub(super) fn install() -> Option<PrometheusHandle> {
     let recorder = PrometheusBuilder::new().set_buckets(&BUCKETS).ok()?.build_recorder();
     let handle = recorder.handle();
@@ -39,7 +39,7 @@ pub(super) fn install() -> Option<PrometheusHandle> {
     Some(handle)
 }
 
-/// Answers until cancelled.
+/// Serves requests until cancelled.
 pub(super) async fn serve(
     listener: TcpListener,
     handle: PrometheusHandle,
@@ -60,7 +60,7 @@ pub(super) async fn serve(
             accepted = listener.accept() => accepted,
         };
         let Ok((stream, _)) = accepted else {
-            // Out of descriptors: the connection waits in the kernel; asking again at once would only burn time.
+            // Out of descriptors. The connection stays in the kernel's queue, and an immediate retry would only waste CPU.
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
@@ -86,12 +86,12 @@ async fn converse(stream: TcpStream, handle: PrometheusHandle, shared: Arc<Share
         .header_read_timeout(IDLE_MAX)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = connection.await {
-        tracing::debug!(%error, "a metrics connection ended early");
+        tracing::debug!(%error, "metrics connection ended early");
     }
 }
 
-/// The descriptors of this process, under the names that Prometheus has for them. Before Linux 6.2 the kernel does not count
-/// those that are open, and to count them here would take too long.
+/// Renders this process's descriptor metrics under their standard Prometheus names. Before Linux 6.2 the
+/// kernel does not report the open count, and counting here would be too slow.
 fn descriptors() -> String {
     let max = Descriptors::now().max();
     let open = std::fs::metadata("/proc/self/fd").map_or(0, |folder| folder.len());

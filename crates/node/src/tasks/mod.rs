@@ -1,32 +1,32 @@
-//! One running node: the crates, wired together.
+//! One running node, assembled from the other crates.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `run`, `assembly`, `shutdown` | start, tasks and end of a node |
+//! | `run`, `assembly`, `shutdown` | start-up, tasks and shutdown of a node |
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
-//! | `follow` | brings everything here in line with the replicated state |
-//! | `observe`, `passive` | what this node sees |
-//! | `hands`, `guard` | with what a floating IP is held, and being watched |
-//! | `providers`, `customers` | the ways to the providers of routed addresses, and whether they are good |
-//! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that learn it only at their start |
-//! | `media` | sends media on to its instance, and has rooms entered anew when another address is announced |
+//! | `follow` | applies the replicated state to the local components |
+//! | `observe`, `passive` | this node's observations |
+//! | `hands`, `guard` | dependencies for holding a floating IP; the connection to the guardian |
+//! | `providers`, `customers` | API clients for the providers of routed addresses, and their preflight checks |
+//! | `announcing`, `restarting` | delivers `announcedIp`; restarts instances that read it only at start-up |
+//! | `media` | forwards media to its instance; reconnects rooms when the announced address changes |
 //! | `rooms` | session placement: store, other nodes, proxy |
-//! | `redis` | the server of the managed Redis beside this node, and the line to the endpoint of this host |
-//! | `connections` | the connections of floating IPs, for the next owner |
-//! | `servers`, `incoming`, `api`, `answers`, `metrics`, `gauges` | what listens beside the proxy |
-//! | `callers`, `handshakes`, `renewal`, `certificates` | whose certificate is accepted; new certificates without a restart |
-//! | `members`, `removed` | removing a member, and being one that was removed |
-//! | `ticket_keys` | new keys of TLS session tickets, in time |
-//! | `drill_desk`, `drill_runner` | drills: whether one may begin, and running one |
-//! | `notifying` | tells people, if this node leads |
+//! | `redis` | the local server of the managed Redis, and the connection to this host's endpoint |
+//! | `connections` | replicates the connections of floating IPs to the next owner |
+//! | `servers`, `incoming`, `api`, `answers`, `metrics`, `gauges` | all listeners except the proxy's |
+//! | `callers`, `handshakes`, `renewal`, `certificates` | authorises callers; loads new certificates without a restart |
+//! | `members`, `removed` | removes a member; detects this node's own removal |
+//! | `ticket_keys` | rotates the keys of TLS session tickets |
+//! | `drill_desk`, `drill_runner` | admits and runs drills |
+//! | `notifying` | sends notifications while this node leads |
 //! | `preflight` | whether this node could serve each address: certificates, ports, interfaces |
 //! | `contact`, `handshake` | why no other node accepts this one |
 //! | `readiness` | status for `/ready`, systemd and the journal |
-//! | `voters` | whether a quorum of them can be there |
+//! | `voters` | whether the reachable voters can form a quorum |
 //! | `life` | incarnations |
 //!
-//! What drives the controller, holds leases, reports and keeps the membership is in `twinsite-agents`.
+//! The controller task, lease tasks, reporter and membership reconciler are in `twinsite-agents`.
 
 mod announcing;
 mod answers;
@@ -82,5 +82,5 @@ pub use redis::{credentials as redis_credentials, failure as redis_failure, mana
 pub use renewal::follow as follow_renewals;
 pub use run::run;
 
-/// This node's part in the consensus.
+/// This node's handle to the consensus.
 pub type Raft = twinsite_consensus::Consensus<twinsite_consensus::TokioRuntime>;

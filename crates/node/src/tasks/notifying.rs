@@ -1,4 +1,4 @@
-//! Whoever leads tells people what happens (`[notify]` in `node.toml`), and a watcher elsewhere that all is well.
+//! The leader sends notifications (`[notify]` in `node.toml`), and heartbeats to an external monitor.
 
 pub mod tidings;
 
@@ -17,7 +17,7 @@ use twinsite_controller::Notice;
 use twinsite_model::{ClusterName, Event, NodeName, State};
 use twinsite_notify::{Courier, HeartbeatConfig, Message, NotifyConfig, Target, Urgency, beat};
 
-/// Starts telling; nothing if there is nobody to tell.
+/// Starts the notifier and the heartbeat, each only if it is configured.
 pub(super) fn start(
     config: &NotifyConfig,
     me: NodeName,
@@ -37,7 +37,7 @@ pub(super) fn start(
     }
 }
 
-/// A message that says that messages arrive.
+/// Returns the test notification.
 pub fn trial(cluster: ClusterName, me: NodeName) -> Message {
     Message {
         version: Message::VERSION,
@@ -70,7 +70,7 @@ impl Teller {
                     Err(RecvError::Closed) => return,
                 },
                 change = changes.next() => match change {
-                    // Everybody sees the same changes: whoever leads speaks for all.
+                    // Every node sees the same changes, so only the leader notifies.
                     Ok(change) if self.raft.status().borrow().is_leader => {
                         change.events.iter().for_each(|event| self.event(event, &change.state));
                     }
@@ -108,7 +108,7 @@ impl Teller {
     }
 }
 
-/// Only whoever leads a quorum says that all is well: if nobody does, the watcher hears nothing.
+/// Sends heartbeats while this node leads a quorum. Without such a leader they stop, which alerts the monitor.
 async fn show_life(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, stop: CancellationToken) {
     let mut beats = tokio::time::interval(config.every.0.max(Duration::from_secs(1)));
     let mut was_heard = true;
@@ -119,7 +119,7 @@ async fn show_life(config: HeartbeatConfig, raft: Raft, quorum: QuorumWatch, sto
         }
         let heard = stop.run_until_cancelled(beat(&config)).await.unwrap_or(Ok(()));
         if let Some(error) = heard.as_ref().err().filter(|_| was_heard) {
-            tracing::warn!(%error, "the watcher elsewhere does not hear that all is well");
+            tracing::warn!(%error, "heartbeat failed; the external monitor does not learn that all is well");
         }
         was_heard = heard.is_ok();
     }

@@ -1,4 +1,4 @@
-//! What this node sees: probes, what was read back, what it holds and serves.
+//! Builds this node's report from its probes, the read-back announcements, and the addresses that it holds and serves.
 
 use super::announcing::SeenAnnounced;
 use super::media;
@@ -22,27 +22,27 @@ use twinsite_model::{FloatingIpName, Format, Incarnation, NodeId, Revision, Stat
 use twinsite_proxy::Proxy;
 use twinsite_sessions::{Sessions, StoreStatus};
 
-/// Where observations are found.
+/// The sources of this node's observations.
 pub(super) struct Sources {
     /// This node.
     pub me: NodeId,
-    /// This life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
-    /// Opinions of upstreams.
+    /// Health of the upstreams as probed from this node.
     pub upstreams: watch::Receiver<Arc<BTreeMap<UpstreamName, Opinion>>>,
-    /// What floating IPs answered from outside.
+    /// Results of the external probes of floating IPs.
     pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, OutsideAnswer>>>,
-    /// What instances announce.
+    /// The addresses that instances announce.
     pub announced: SeenAnnounced,
-    /// Which instances media reaches.
+    /// Results of the media probes.
     pub media: watch::Receiver<MediaAnswers>,
     /// The token under which the announcement was last derived.
     pub announced_token: Arc<Mutex<Token>>,
     /// The floating IPs that this node may hold.
     pub hands: AllHands,
-    /// What is known of the providers of routed ones.
+    /// Status of the providers of routed addresses.
     pub errands: Errands,
-    /// The places of rooms.
+    /// Room placements.
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
@@ -52,9 +52,9 @@ pub(super) struct Sources {
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether this node is being shut down.
     pub draining: Arc<AtomicBool>,
-    /// What the endpoint of this host may do, if it has one, and the Redis beside this node.
+    /// The permit issuer for this host's Redis endpoint, if it has one, and the local Redis status.
     pub redis: (Option<Permits>, RedisHere),
-    /// Told when something changed that should be reported at once.
+    /// Notified of changes that need an immediate report.
     pub changed: Arc<Notify>,
     /// Certificates in use.
     pub credentials: LiveCredentials,
@@ -111,7 +111,7 @@ impl Observations for Sources {
     }
 }
 
-/// What of an answer is told to others.
+/// Converts a probe result to the form that is reported.
 pub(super) fn outside_view(answer: OutsideAnswer) -> OutsideView {
     match answer {
         OutsideAnswer::Answered { node, token, .. } => OutsideView::Answered { node, token },
@@ -130,7 +130,7 @@ impl Sources {
         ready.err().or_else(|| nothing_to_serve(state, self.me, &self.obstacles.borrow()))
     }
 
-    /// An older leader knows one reason for all addresses, and none for each.
+    /// Checks readiness for all addresses together, because an older leader has no per-address reasons.
     fn ready_for_all(&self, state: &State, proxy: &Proxy) -> Result<(), String> {
         if let Some(why) = self.unserved(state) {
             return Err(why);
@@ -143,7 +143,7 @@ impl Sources {
         why.map_or(Ok(()), |why| Err(format!("it has no certificate: {why}")))
     }
 
-    /// Why what a provider would route here would be lost.
+    /// Returns why traffic that a provider routes here would be lost.
     fn unserved(&self, state: &State) -> Option<String> {
         let spec = state.spec.as_ref()?;
         let hands = self.hands.now();
@@ -201,7 +201,7 @@ impl Sources {
         }
         let media = self.media.borrow();
         for (ip, view) in views.iter_mut().filter(|(_, view)| view.held.is_none()) {
-            view.media = media::view(&media, ip); // who holds it does not see what comes from outside
+            view.media = media::view(&media, ip); // the holder cannot observe traffic from outside
         }
         views
     }
@@ -213,7 +213,7 @@ impl Sources {
         own.any(|upstream| opinions.get(&upstream.name).is_none_or(|opinion| !opinion.gone))
     }
 
-    /// The instances that announce an address, and those that do not.
+    /// Returns the instances that announce an address, and those that do not.
     fn announcements(&self, state: &State) -> (Vec<AnnouncedView>, BTreeMap<UpstreamName, Option<String>>) {
         let token = *self.announced_token.lock().unwrap_or_else(PoisonError::into_inner);
         let (mut announced, mut unannounced) = (Vec::new(), BTreeMap::new());

@@ -1,5 +1,6 @@
-//! What real traffic says: upstreams that failed a request are probed at once; live tunnels prove where rooms are.
-//! In return, the probes tell the proxy which unhealthy upstreams are gone or hung.
+//! Uses real traffic as evidence. An upstream that fails a request is probed immediately, and live tunnels
+//! show where rooms are. In return, the proxy learns from the probes which unhealthy upstreams are gone or
+//! hung.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +12,12 @@ use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::{Proxy, Reachability};
 use twinsite_sessions::{NodeConnections, PinEvent, Sessions};
 
-/// How often live tunnels are told to the session service.
+/// Interval at which live tunnels are reported to the session service.
 const LIVE_EVERY: Duration = Duration::from_secs(1);
 /// Time between two reviews of the unhealthy upstreams.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Passes both on until cancelled.
+/// Exchanges the evidence in both directions until cancelled.
 pub(super) async fn run(
     proxy: Proxy,
     probes: Arc<UpstreamProbes>,
@@ -33,7 +34,7 @@ pub(super) async fn run(
             () = stop.cancelled() => return,
             failed = failures.recv() => match failed {
                 Ok(upstream) => probes.suspect(&upstream),
-                Err(RecvError::Lagged(_)) => {} // the probes find out by themselves
+                Err(RecvError::Lagged(_)) => {} // the regular probes will detect the failures
                 Err(RecvError::Closed) => return,
             },
             _ = live.tick() => tell(&proxy, &sessions),
@@ -50,21 +51,21 @@ pub(super) async fn run(
 
 fn review(proxy: &Proxy, opinions: &Opinions) {
     proxy.review_upstreams(|upstream| {
-        // A long pause between good probes is no silence.
+        // A long interval between successful probes does not count as silence.
         let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
         Some(Reachability { gone: opinion.gone, silence: opinion.responded_at.elapsed() })
     });
 }
 
-/// Brings every tunnel to where its room is.
+/// Moves every misplaced tunnel to its room's upstream.
 fn gather(proxy: &Proxy, sessions: &Sessions) {
     for (room, place) in strayed(proxy.live_rooms(), |room| sessions.answer(room).map(|pin| pin.upstream)) {
         proxy.room_moved(room, &place);
     }
 }
 
-/// The rooms with a tunnel to somewhere else than where they are, and where they are. Only rooms with a tunnel are
-/// looked at: a node remembers many more.
+/// Returns the rooms that have a tunnel to the wrong upstream, each with its correct upstream. Checks only
+/// rooms with tunnels, because a node remembers many more.
 fn strayed(
     tunnels: Vec<(RoomKey, UpstreamName)>,
     place: impl Fn(RoomKey) -> Option<UpstreamName>,

@@ -1,6 +1,6 @@
-//! Preflight checks: whether this node could serve each floating IP that it may own. They read files and ask the kernel.
-//! They bind no port, send no packet and change no state. So they run continuously, and the leader has the result
-//! before a failover.
+//! Preflight checks: whether this node could serve each floating IP that it may own. They only read files and
+//! query the kernel; they bind no port and send no packet. So they can run continuously, and the leader has
+//! the result before a failover.
 
 use super::shared::Shared;
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
 
-/// Time between two looks.
+/// Interval between checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Reason why this node could not serve an address, for each such address: one line with the remedy.
+/// For each address that this node could not serve, one line with the reason and the remedy.
 pub(super) type Obstacles = BTreeMap<FloatingIpName, String>;
 
 /// Runs the checks of one node.
@@ -37,7 +37,7 @@ impl Preflight {
         (Self { shared, config, found, programs: Programs::default() }, receiver)
     }
 
-    /// Looks until cancelled.
+    /// Repeats the checks until cancelled.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         loop {
             // An interface query may block in the kernel for a long time. It must not delay other tasks.
@@ -66,7 +66,7 @@ impl Preflight {
         let state = self.shared.raft.state();
         let Some(spec) = &state.spec else { return Obstacles::new() };
         let listeners = Listeners::read().unwrap_or_else(|error| {
-            tracing::debug!(%error, "the kernel does not tell who listens");
+            tracing::debug!(%error, "listening sockets could not be read");
             Listeners::default()
         });
         let mut found = Obstacles::new();
@@ -91,19 +91,19 @@ impl Preflight {
             let taken = taken_ports(ip, listeners, |listener| self.programs.of(listener));
             let nothing_taken = taken.is_empty();
             reasons.extend(taken);
-            // A routed address is served all the time, or the provider would route clients to a closed port.
+            // A routed address must be served at all times, or the provider would route clients to a closed port.
             reasons.extend(seen.error.filter(|_| ip.provider.is_routed() && nothing_taken));
         }
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }
 }
 
-/// Addresses that a node may own.
+/// Returns the addresses that a node may own.
 pub(super) fn own(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
     spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
 }
 
-/// Ports of an address at which another program listens, with the remedy: a line for each.
+/// Returns one line with the remedy for each port of an address on which another program listens.
 pub fn taken_ports(
     ip: &FloatingIpSpec,
     listeners: &Listeners,
@@ -114,7 +114,7 @@ pub fn taken_ports(
         listeners.in_the_way(address).find_map(|listener| {
             let is_exact = listener.address == address;
             if is_exact && ip.provider == ProviderKind::Loopback {
-                return None; // its present owner, another node of this machine
+                return None; // the address's current owner, another node on this machine
             }
             let program = program_of(listener);
             let is_node = program.as_ref().is_some_and(is_node);
@@ -124,7 +124,7 @@ pub fn taken_ports(
     ip.ports.iter().filter_map(taken).collect()
 }
 
-/// Whether it is this process, or another one of this program.
+/// Whether the program is this process or another twinsite process.
 fn is_node(program: &Program) -> bool {
     program.id == std::process::id() || program.name.starts_with("twinsite")
 }
@@ -148,7 +148,7 @@ fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
     }
 }
 
-/// Programs behind sockets. Finding one means to look through all processes, so each is looked for once.
+/// Caches the program behind each socket, because a lookup scans all processes.
 #[derive(Default)]
 struct Programs {
     known: BTreeMap<u32, Option<Program>>,

@@ -1,5 +1,5 @@
-//! The ways from this host to the providers of routed addresses: as the specification names the addresses and servers, and
-//! `node.toml` the credentials. Looked after for as long as the node lives.
+//! This host's access to the providers of routed addresses. The specification supplies the addresses and
+//! servers, and `node.toml` the credentials. The tasks run for the node's whole lifetime.
 
 use super::customers::Customers;
 use super::shared::Shared;
@@ -16,12 +16,13 @@ use twinsite_floating_ip::routed::{Destination, RoutedApi, RoutedError, Routing,
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{BootTime, ClusterSpec, Errand, FloatingIpName};
 
-/// How often credentials, permissions and destinations are examined: keys end, and nobody notices until a failover.
+/// Interval for checking credentials, permissions and destinations. An expired key would otherwise go
+/// unnoticed until a failover.
 const EXAMINE_EVERY: Duration = Duration::from_mins(1);
-/// How long an examination may take.
+/// Timeout for one such check.
 const EXAMINE_WITHIN: Duration = Duration::from_secs(30);
 
-/// An address with the servers that it may be routed to.
+/// Returns an address with the servers that it may be routed to.
 pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Destination {
     let servers = spec.nodes.iter().filter_map(|node| {
         Some(Server {
@@ -34,7 +35,7 @@ pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Destination {
     Destination { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
 }
 
-/// Everybody who goes on errands from here: one for each address, for this life of the node.
+/// The provider call runners of this node: one per address, for the whole incarnation.
 #[derive(Default)]
 pub(super) struct Runners {
     customers: Customers,
@@ -42,12 +43,12 @@ pub(super) struct Runners {
 }
 
 impl Runners {
-    /// Nobody yet.
+    /// Creates an empty set.
     pub(super) fn new(customers: Customers) -> Self {
         Self { customers, ways: BTreeMap::new() }
     }
 
-    /// Follows the specification.
+    /// Starts and updates the runners to match the specification.
     pub(super) fn follow(&mut self, spec: &ClusterSpec, shared: &Shared, stop: &CancellationToken) {
         for (name, way) in &self.ways {
             if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
@@ -65,7 +66,7 @@ impl Runners {
             let way = Arc::new(Way::default());
             way.lead(goes, make);
             if way.api().is_none() {
-                continue; // without credentials, which do not change in this life
+                continue; // no credentials, and they do not change until a restart
             }
             begin(ip.name.clone(), &way, shared, stop);
             self.ways.insert(ip.name.clone(), way);
@@ -93,7 +94,7 @@ fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &Cancellatio
                 let late = || vec!["the provider does not answer what it is asked".to_owned()];
                 let findings = timeout(EXAMINE_WITHIN, api.examine()).await.unwrap_or_else(|_| late());
                 for finding in &findings {
-                    tracing::warn!(%ip, "moving a floating IP would fail: {finding}");
+                    tracing::warn!(%ip, "provider preflight failed: {finding}");
                 }
                 if errands.found(&ip, findings) {
                     soon.notify_one();
@@ -109,7 +110,8 @@ fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &Cancellatio
     tokio::spawn(shared.supervisor.lasting("the examination of a provider", examining).boxed());
 }
 
-/// The way to the provider of one address, as it is now. Whoever goes it stays the same: two would go on one errand twice.
+/// The current provider API of one address. The API is swapped under a single runner, because two runners
+/// would send the same call twice.
 #[derive(Default)]
 struct Way {
     leads: Mutex<Leads>,
@@ -123,7 +125,7 @@ struct Leads {
 }
 
 impl Way {
-    /// Leads there from now on; what is known of calls under way is kept as long as nothing changes.
+    /// Sets the provider and destination. If they are unchanged, the client and its pending calls are kept.
     fn lead(
         &self,
         to: Option<(ProviderKind, Destination)>,

@@ -19,15 +19,15 @@ use twinsite_host::config::Loaded;
 use twinsite_host::service_manager;
 use twinsite_model::{NodeId, State};
 
-/// Time between two looks.
+/// Interval between readiness checks.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time for which a node may be alone before it asks why. An election or a restart of the others takes less.
+/// Time out of contact after which a node diagnoses the cause. An election or a restart of the others takes less.
 const ALONE_MAX: Duration = Duration::from_secs(5);
-/// Time between two questions to the others while this node is alone.
+/// Interval between diagnoses while this node is out of contact.
 const ASK_EVERY: Duration = Duration::from_secs(5);
-/// Time between two lines in the journal.
+/// Minimum interval between two warnings in the journal.
 const LOG_EVERY: Duration = Duration::from_mins(1);
-/// Reason for a node that started less often than the cluster has recorded.
+/// Reason for a node whose incarnation is older than the one that the cluster has recorded.
 const RESTORED: &str = "the data directory is an old copy, such as a backup, so the cluster ignores this node: stop it, \
                         empty the directory, and give the host a new id with `twinsite members replace`";
 
@@ -42,16 +42,16 @@ struct Inner {
 }
 
 impl Readiness {
-    /// Notes whether the node is between its start and its end.
+    /// Sets whether the node is running, rather than starting or stopping.
     pub(super) fn set(&self, running: bool) {
         self.0.running.store(running, Ordering::Relaxed);
     }
 
-    /// Whether the node is ready.
+    /// Checks whether the node is ready.
     ///
     /// # Errors
     ///
-    /// The reason why it is not; empty while it starts or ends.
+    /// Returns the reason why it is not, which is empty during start-up and shutdown.
     pub(super) fn get(&self) -> Result<(), String> {
         if !self.0.running.load(Ordering::Relaxed) {
             return Err(String::new());
@@ -64,22 +64,22 @@ impl Readiness {
     }
 }
 
-/// Keeps the readiness of a running node.
+/// Updates the readiness of a running node.
 pub(super) struct Watcher {
     /// State shared by the node's tasks.
     pub shared: Arc<Shared>,
-    /// Where the result is noted.
+    /// Receives the result.
     pub readiness: Readiness,
     /// This host's local configuration.
     pub loaded: Loaded,
     /// Obstacles that keep this node from serving its addresses.
     pub obstacles: watch::Receiver<Arc<Obstacles>>,
-    /// The node in a few words, for systemd.
+    /// Short description of the node, for systemd.
     pub about: String,
 }
 
 impl Watcher {
-    /// Looks until cancelled. It only informs: a node lives on without it.
+    /// Repeats the check until cancelled. The task only informs, so the node keeps running without it.
     pub(super) async fn run(self, stop: CancellationToken) {
         let mut report = Report::default();
         let mut doubt = Doubt::new(Instant::now());
@@ -106,7 +106,7 @@ impl Watcher {
         }
     }
 
-    /// Whether other nodes hear this one, a quorum among them, and it follows what they agree on.
+    /// Whether this node reaches a peer, knows of a quorum and has the committed specification.
     fn is_in_touch(&self) -> bool {
         let shared = &self.shared;
         let heard: BTreeSet<NodeId> =
@@ -117,8 +117,9 @@ impl Watcher {
     }
 }
 
-/// Schedule for checking that the other nodes accept this one: after its start, and whenever it is out of touch. The
-/// check at the start finds an emptied disk: such a node receives all messages, but its own are refused.
+/// Schedule for checking that the other nodes accept this one: after start-up, and whenever it is out of
+/// contact. The start-up check detects an emptied disk: such a node receives all messages, but its own are
+/// refused.
 #[derive(Debug)]
 struct Doubt {
     since: Option<Instant>,
@@ -138,7 +139,7 @@ impl Doubt {
         is_due && self.since.is_some_and(|since| now - since >= ALONE_MAX)
     }
 
-    /// `accepted`: there is no problem between this node and the others.
+    /// Records a check's result. `accepted` means that it found no problem.
     fn answered(&mut self, accepted: bool, now: Instant) {
         if accepted {
             self.since = None;
@@ -147,7 +148,7 @@ impl Doubt {
     }
 }
 
-/// The reason why a node could serve none of the addresses that it may own. `None`: it could, or may own none.
+/// Returns why a node could serve none of the addresses that it may own. `None` if it could serve one, or may own none.
 pub(super) fn nothing_to_serve(state: &State, me: NodeId, obstacles: &Obstacles) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut first = None;

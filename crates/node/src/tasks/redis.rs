@@ -1,4 +1,4 @@
-//! The managed Redis, as far as this host goes: the server beside the node, and the line to the endpoint.
+//! This host's part of the managed Redis: the local server, and the connection to the endpoint.
 
 use super::Raft;
 use crate::redis_guide::{Guide, LINE_BYTES_MAX, Said, TOLD_EVERY, socket};
@@ -27,19 +27,19 @@ const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
 const SETTINGS_RETRY: Duration = Duration::from_secs(10);
 const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
-/// What this host has of the Redis of meeting servers, for whoever watches the node. Clones share it.
+/// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RedisHere {
-    /// The server beside this node.
+    /// Status of the local server.
     pub beside: ServerBeside,
-    /// How the endpoint stands, and when it said so.
+    /// The endpoint's latest counters, with their arrival time.
     endpoint: Arc<Mutex<Option<(Instant, Counts)>>>,
     /// Failure of the last completed inspection of the server.
     error: Arc<Mutex<Option<Why>>>,
 }
 
 impl RedisHere {
-    /// The report for the leader.
+    /// Returns the Redis part of the report to the leader.
     pub(super) fn view(&self, permits: Option<&Permits>) -> RedisView {
         RedisView {
             endpoint: permits.map(Permits::view).unwrap_or_default(),
@@ -54,14 +54,14 @@ impl RedisHere {
         *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner) = now;
     }
 
-    /// How the endpoint stands; none if there is none, or it has said nothing for a while.
+    /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
     pub(super) fn endpoint(&self) -> Option<Counts> {
         let known = *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner);
         known.filter(|(at, _)| at.elapsed() < 5 * TOLD_EVERY).map(|(_, counts)| counts)
     }
 }
 
-/// As whom this host talks to Redis.
+/// Returns this host's Redis credentials.
 pub fn credentials(node: &NodeConfig) -> Credentials {
     let own = &node.sessions;
     Credentials {
@@ -70,7 +70,7 @@ pub fn credentials(node: &NodeConfig) -> Credentials {
     }
 }
 
-/// The way to a managed server, by its address.
+/// Returns the connection settings for the managed server at an address.
 pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     let mut server = RedisServer::new(&format!("redis://{at}"), None).ok()?;
     (server.credentials, server.dial) = (credentials(node), node.dial.clone());
@@ -82,7 +82,7 @@ pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
     Some(server)
 }
 
-/// A failure of a managed server, with its remedy.
+/// Describes a failure of a managed server, with its remedy.
 pub fn failure(why: Why) -> String {
     let remedy = match why {
         Why::Authentication => "put its password into credentials/redis.password, and restart twinsite-node",
@@ -93,13 +93,13 @@ pub fn failure(why: Why) -> String {
     format!("{why}; {remedy}")
 }
 
-/// Keeps the endpoint's settings equal to the agreed specification.
+/// Keeps the endpoint's settings in sync with the committed specification.
 pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWatch) {
     let mut stored = None;
     loop {
         tokio::time::sleep(SETTINGS_INTERVAL).await;
         let state = raft.state();
-        // Before it has heard of a quorum, a starting node may have an older state than the file.
+        // Until it knows of a quorum, a starting node may have an older state than the file.
         if stored == Some(state.spec_changed()) || !quorum.is_known::<TokioRuntime>(&timing(&raft)) {
             continue;
         }
@@ -107,7 +107,7 @@ pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWa
         let (settings, data) = (EndpointSettings::of(spec), data.clone());
         let store = tokio::task::spawn_blocking(move || EndpointSettings::store(settings.as_ref(), &data));
         if let Ok(Err(error)) = store.await {
-            tracing::warn!(%error, "settings of the Redis endpoint not written");
+            tracing::warn!(%error, "Redis endpoint settings could not be written");
             tokio::time::sleep(SETTINGS_RETRY).await;
         } else {
             stored = Some(state.spec_changed());
@@ -115,7 +115,7 @@ pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWa
     }
 }
 
-/// The server beside this node.
+/// Inspects and controls the local Redis server.
 pub(super) struct Beside {
     config: NodeConfig,
     here: RedisHere,
@@ -146,7 +146,7 @@ impl RedisControl for Beside {
         let before =
             std::mem::replace(&mut *self.here.error.lock().unwrap_or_else(PoisonError::into_inner), error);
         if let Some(why) = error.filter(|_| error != before) {
-            tracing::warn!(%at, why = %failure(why), "the Redis beside this node is unusable");
+            tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
         let Inspected {
             life, leads, replicas, follows, linked, silence, offset, keys, paired, partial, ..
@@ -169,12 +169,12 @@ impl RedisControl for Beside {
             }),
         };
         if let Err(why) = done {
-            tracing::warn!(%at, ?order, %why, "the Redis beside this node does not do what it is told");
+            tracing::warn!(%at, ?order, %why, "this node could not change the role of its local Redis");
         }
     }
 }
 
-/// Guides the endpoint of this host until cancelled.
+/// Sends route updates to this host's endpoint until cancelled.
 pub(super) async fn guide(
     data: &Path,
     permits: Permits,
@@ -183,7 +183,7 @@ pub(super) async fn guide(
 ) -> io::Result<()> {
     let path = socket(data);
     if path.exists() {
-        std::fs::remove_file(&path)?; // of an earlier life
+        std::fs::remove_file(&path)?; // left by an earlier incarnation
     }
     let listener = UnixListener::bind(&path)?;
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o600))?;
@@ -200,9 +200,9 @@ pub(super) async fn guide(
         let (permits, here, stop) = (permits.clone(), here.clone(), stop.clone());
         tokio::spawn(
             async move {
-                tracing::info!("the Redis endpoint of this host is here");
+                tracing::info!("Redis endpoint connected");
                 let end = stop.run_until_cancelled(converse(stream, permits, &here)).await;
-                tracing::info!(?end, "the Redis endpoint of this host is gone");
+                tracing::info!(?end, "Redis endpoint is gone");
             }
             .boxed(),
         );

@@ -12,8 +12,8 @@ use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
 
-/// Transport of the consensus. After a renewal it dials with the new certificate; messages under way end on the former
-/// connections.
+/// Transport of the consensus. After a renewal it dials with the new certificate; messages in flight finish
+/// on the old connections.
 #[derive(Clone)]
 pub struct RenewableTransport {
     cluster: ClusterName,
@@ -22,7 +22,7 @@ pub struct RenewableTransport {
 }
 
 impl RenewableTransport {
-    /// Begins with the certificate in use.
+    /// Creates the transport with the current certificate.
     pub fn new(cluster: ClusterName, dial: DialMap, credentials: &LiveCredentials) -> Result<Self, TlsError> {
         let tls = credentials.now().peer_tls()?;
         let first = GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls));
@@ -51,7 +51,7 @@ impl Transport for RenewableTransport {
     }
 }
 
-/// Starts the tasks of a node that look for new certificate files and use them.
+/// Starts the tasks that watch for new certificate files and switch to them.
 pub(super) fn start(
     credentials: &LiveCredentials,
     peers: &Peers,
@@ -65,7 +65,7 @@ pub(super) fn start(
     tokio::spawn(supervisor.lasting("certificate files", looking));
 }
 
-/// Has all connections to other nodes made again whenever the certificate changes.
+/// Replaces all peer connections whenever the certificate changes.
 pub async fn follow(
     credentials: LiveCredentials,
     peers: Peers,
@@ -75,7 +75,7 @@ pub async fn follow(
     let mut changes = credentials.subscribe();
     while let Some(Ok(())) = stop.run_until_cancelled(changes.changed()).await {
         let now = Arc::clone(&changes.borrow_and_update());
-        // Files that cannot be used together are never taken.
+        // Mismatched files are never published, so this is not expected to fail.
         if let Ok(tls) = now.peer_tls() {
             if let Some(RenewableTransport { cluster, dial, now }) = &transport {
                 now.store(Arc::new(GrpcTransport::new(cluster.clone(), dial.clone(), Some(tls.clone()))));

@@ -1,4 +1,4 @@
-//! What nodes report to the leader, as the public API says it.
+//! Converts the nodes' reports to public API types.
 
 use super::answers;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,7 +8,7 @@ use twinsite_controller::{
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
-/// The servers of the managed Redis, as the nodes beside them see them.
+/// Returns the servers of the managed Redis, as their local nodes see them.
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
     let seen = reports.iter().filter_map(|report| Some((report.node, report.redis.server?)));
     let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
@@ -29,7 +29,7 @@ pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::Re
     seen.iter().map(server).collect()
 }
 
-/// One line for each server of the managed Redis that cannot become primary. Empty on a follower, which has no reports.
+/// Returns one line for each managed Redis server that cannot become primary. Empty on a follower, which has no reports.
 pub(super) fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<String> {
     let Some(spec) = state.spec.as_ref().filter(|_| !reports.is_empty()) else { return Vec::new() };
     let problems = spec.redis.servers.iter().filter_map(|server| {
@@ -44,7 +44,7 @@ pub(super) fn redis_problems(state: &State, reports: &[NodeReport]) -> Vec<Strin
     problems.collect()
 }
 
-/// Replaces the evidence and the announcements of the agreed state with the newest observations.
+/// Replaces the evidence and the announcements of the committed state with the newest observations.
 pub(super) fn refresh_upstreams(
     upstreams: &mut [v1::UpstreamState],
     mut evidence: BTreeMap<UpstreamName, ProbeEvidence>,
@@ -82,7 +82,7 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
     }
 }
 
-/// Who holds each address, by each node's own kernel and by whoever asked from outside.
+/// Returns the holder of each address, according to each node's kernel and to the external probes.
 pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingIpTruth> {
     let pb = twinsite_api::convert::token_to_pb;
     let truth = |ip: &FloatingIpName| {

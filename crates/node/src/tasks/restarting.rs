@@ -1,4 +1,4 @@
-//! Restarts instances that learn what they announce only at their start: one of the site after the other, empty ones first.
+//! Restarts instances that read their announced address only at start-up: one per site at a time, empty ones first.
 
 use super::Raft;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,26 +19,27 @@ use twinsite_model::dial::DialMap;
 use twinsite_model::{NodeId, State, UpstreamName, Verdict};
 use twinsite_sessions::Sessions;
 
-/// How often it is looked whether one is due.
+/// Interval for checking whether a restart is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long it must have been an instance's turn: news of the others take a moment, and addresses may move back.
+/// Time that an instance must be next in line before its restart. Updates from other nodes take a moment, and
+/// addresses may move back.
 const SETTLED: Duration = Duration::from_secs(10);
-/// After that time without a change nobody restarts the instance whose turn it is, and the next one is looked at.
+/// Time after which an instance that no node has restarted is skipped in favour of the next one.
 const TURN_MAX: Duration = Duration::from_mins(3);
-/// How long a restart may take, and how long the instance may take to answer after it.
+/// Timeout for the restart command, and for the instance to respond afterwards.
 const RESTART_WITHIN: Duration = Duration::from_mins(1);
-/// How long to wait after one that failed.
+/// Pause after a failed restart.
 const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
-/// An instance of this host with its command.
+/// A local instance with its restart command.
 struct Restarted {
     upstream: UpstreamName,
     command: CommandLine,
-    /// What it was last started with.
+    /// File with the address that the instance was last started with.
     started: PathBuf,
 }
 
-/// The restarts of this node.
+/// Restarts this node's instances.
 pub(super) struct Restarting {
     me: NodeId,
     raft: Raft,
@@ -57,14 +58,14 @@ enum NotRestarted {
     Failed { program: String, status: std::process::ExitStatus, said: String },
     #[error("`{program}` took longer than a minute")]
     Late { program: String },
-    #[error("it did not accept connections within a minute after its restart")]
+    #[error("the instance did not accept connections within a minute after its restart")]
     Silent,
     #[error("{}: {source}", path.display())]
     Note { path: PathBuf, source: io::Error },
 }
 
 impl Restarting {
-    /// For those instances that have a command.
+    /// Creates the restarter for the instances that have a restart command.
     pub(super) fn new(
         me: NodeId,
         raft: Raft,
@@ -82,7 +83,7 @@ impl Restarting {
         Self { me, raft, sessions, endpoint, dial, instances: instances.collect() }
     }
 
-    /// Restarts what is due until cancelled.
+    /// Restarts instances as they become due, until cancelled.
     pub(super) async fn run(self, stop: CancellationToken) {
         if self.instances.is_empty() {
             return stop.cancelled().await;
@@ -109,12 +110,12 @@ impl Restarting {
                 continue;
             };
             let Some(address) = wrong.get(upstream).filter(|_| since.elapsed() >= SETTLED) else { continue };
-            tracing::warn!(%upstream, address, "restarting a meeting instance: it learns its address only at its start");
+            tracing::warn!(%upstream, address, "restarting meeting instance to change its announced address");
             let Some(done) = stop.run_until_cancelled(self.restart(instance, address)).await else { return };
             let outcome = if done.is_ok() { "done" } else { "failed" };
             metrics::counter!("twinsite_instance_restarts_total", "outcome" => outcome).increment(1);
             if let Err(error) = done {
-                tracing::error!(%upstream, %error, "a meeting instance was not restarted");
+                tracing::error!(%upstream, %error, "meeting instance restart failed");
                 if stop.run_until_cancelled(sleep(AFTER_FAILURE)).await.is_none() {
                     return;
                 }
@@ -123,17 +124,17 @@ impl Restarting {
         }
     }
 
-    /// Instances of this host that were started with another address than they should announce, and that address. Says what
-    /// each announces, for it cannot tell.
+    /// Returns the local instances that were started with an outdated address, each with the correct one.
+    /// Also reports each instance's address to the endpoint, because the instance cannot.
     fn wrong(&self) -> BTreeMap<UpstreamName, String> {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
             let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
             let started = fs::read_to_string(&instance.started).ok().map(|text| text.trim().to_owned());
-            // One that was never restarted from here began with what there was.
+            // Assume that an instance never restarted from here started with the current address.
             let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
                 if let Err(error) = note(&instance.started, &wanted) {
-                    tracing::warn!(upstream = %instance.upstream, %error, "what it was started with is not noted");
+                    tracing::warn!(upstream = %instance.upstream, %error, "start address of the instance could not be recorded");
                 }
                 wanted.clone()
             });
@@ -182,7 +183,7 @@ impl Restarting {
         let ended = timeout(RESTART_WITHIN, child.wait()).await;
         let status = ended.map_err(|_| NotRestarted::Late { program: program.clone() })?.map_err(failed)?;
         if !status.success() {
-            // What it has started may hold its standard error open: only what is there is read.
+            // A child process may keep standard error open, so read only the available data.
             let mut said = vec![0; 200];
             let read = async { child.stderr.as_mut()?.read(&mut said).await.ok() };
             let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
@@ -194,7 +195,7 @@ impl Restarting {
             .map_err(|source| NotRestarted::Note { path: instance.started.clone(), source })
     }
 
-    /// Ends when the instance accepts connections.
+    /// Completes when the instance accepts connections.
     async fn answers(&self, upstream: &UpstreamName) {
         loop {
             sleep(LOOK_EVERY / 2).await;

@@ -1,4 +1,4 @@
-//! Session placement, wired to this node: the store, the other nodes, and the proxy that asks.
+//! Connects session placement to this node's store, peers and proxy.
 
 use super::Raft;
 use crate::error::NodeError;
@@ -21,13 +21,13 @@ use twinsite_sessions::{
     Refused, Sessions, Spread, Store,
 };
 
-/// Messages to one other node under way at once: enough for all pins of a full memory. Above it, what is still in use
-/// is told again at the next keeping interval.
+/// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are dropped;
+/// pins still in use are resent at the next refresh.
 const SPREADING_MAX: usize = 512;
-/// How long one message to one node may take.
+/// Timeout for one message to one node.
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The store that the specification names.
+/// Creates the store that the specification names.
 pub(super) fn store(loaded: &Loaded, raft: &Raft, peers: &Peers) -> Result<Arc<dyn Store>, NodeError> {
     let spec = &loaded.spec;
     if spec.sessions.store == SessionStoreKind::Embedded {
@@ -49,7 +49,7 @@ pub(super) fn store(loaded: &Loaded, raft: &Raft, peers: &Peers) -> Result<Arc<d
     Ok(Arc::new(RedisStore::start(config)))
 }
 
-/// Puts session commands into the log, wherever the leader is.
+/// Proposes session commands, through the leader if this node does not lead.
 struct LogProposer {
     me: NodeId,
     name: NodeName,
@@ -81,21 +81,21 @@ impl Proposer for LogProposer {
     }
 }
 
-/// News of rooms to and from the other nodes.
+/// Exchanges room placements with the other nodes.
 pub(super) struct PeerSpread {
     peers: Peers,
-    /// For each node, so that a silent one takes nothing from the others.
+    /// One limit per node, so that a silent node cannot starve the others.
     room_for: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
 }
 
 impl PeerSpread {
-    /// Over these connections.
+    /// Creates the gossip on top of this peer client.
     pub(super) fn new(peers: Peers) -> Self {
         Self { peers, room_for: Mutex::default() }
     }
 }
 
-/// A place among the messages under way to each of these nodes; those that have none left are passed over.
+/// Acquires an in-flight slot for each of these nodes. Skips the nodes that have none left.
 fn places(
     room_for: &mut BTreeMap<NodeId, Arc<Semaphore>>,
     nodes: &[NodeId],
@@ -108,7 +108,7 @@ fn places(
     nodes.iter().filter_map(|node| place(*node)).collect()
 }
 
-/// The best of the answers, and whether there was one from everybody. Each comes or fails within its own time.
+/// Returns the highest-ranking pin, and whether every peer responded. Each call has its own timeout.
 async fn gather_answers<E>(
     mut answers: FuturesUnordered<impl Future<Output = Result<Option<Pin>, E>>>,
 ) -> PeersAnswer {
@@ -131,7 +131,7 @@ impl Spread for PeerSpread {
             let (peers, gossip) = (self.peers.clone(), Arc::clone(&gossip));
             tokio::spawn(
                 async move {
-                    drop(peers.spread(node, &gossip, SPREAD_TIMEOUT).await); // repeated while it is in use
+                    drop(peers.spread(node, &gossip, SPREAD_TIMEOUT).await); // resent while the room is in use
                     drop(place);
                 }
                 .boxed(),
@@ -147,13 +147,13 @@ impl Spread for PeerSpread {
     }
 }
 
-/// What the proxy asks.
+/// Room lookups for the proxy.
 pub(super) struct ProxyRooms {
     pub sessions: Sessions,
     pub peers: Peers,
     /// The nodes that answer pings. A request does not wait for the others.
     pub heard: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// Runtime of the connections to the peers. A proxy core may be busy, or end.
+    /// Runtime of the peer connections. A proxy core may be busy, or may stop.
     pub runtime: tokio::runtime::Handle,
 }
 

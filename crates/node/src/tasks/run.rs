@@ -27,7 +27,7 @@ use twinsite_model::{Generation, Incarnation};
 use twinsite_proxy::{Descriptors, Proxy, ProxyOptions};
 use twinsite_sessions::{Sessions, SessionsOptions};
 
-/// How long the threads may take to end when all else has.
+/// Time allowed for the runtime threads to stop at the end of shutdown.
 const RUNTIME_END_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// `twinsite node`.
@@ -43,7 +43,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     result
 }
 
-/// Takes as many descriptors as there are, and says for how many clients they are enough.
+/// Raises the descriptor limit to its maximum, and logs how many clients it allows.
 fn count_descriptors(loaded: &Loaded) {
     let descriptors = Descriptors::raise();
     if !loaded.me.kind.serves() {
@@ -54,10 +54,10 @@ fn count_descriptors(loaded: &Loaded) {
         tracing::warn!("{shortage}");
     }
     let connections = descriptors.connections_max().min(allowed);
-    tracing::info!(descriptors = descriptors.max(), connections, "clients that are served at once");
+    tracing::info!(descriptors = descriptors.max(), connections, "concurrent client limit");
 }
 
-/// A node's whole life.
+/// Runs a node from start-up to shutdown.
 async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError> {
     let ended = ended_by_signal()?;
     tokio::spawn(service_manager::show_life().boxed());
@@ -69,10 +69,10 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError>
     if !data.join(RedbDisk::FILE).exists() {
         let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
         if let Err(error) = forget_tokens(files) {
-            tracing::warn!(%error, "the token of an earlier cluster stays");
+            tracing::warn!(%error, "the token of an earlier cluster could not be removed");
         }
     }
-    // Counted before the database is made: a directory with the one and without the other has lost something.
+    // Count the incarnation before creating the database, so that a database without a counter indicates data loss.
     let incarnation = begin_life(&data)?;
     let disk = urgent::open_disk(&loaded).await?;
     tracing::info!(
@@ -82,8 +82,8 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError>
     let stop = CancellationToken::new();
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
 
-    // Everything that a leader needs comes before the first vote: one that was elected and answered nobody would keep
-    // the cluster from electing another.
+    // Prepare all that a leader needs before the first vote. An elected but unresponsive leader would prevent
+    // the election of another.
     let guard = tokio::select! {
         guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_PATIENCE) => guard?,
         () = ended.cancelled() => return Ok(()),
@@ -157,7 +157,8 @@ fn left_by_recovery(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
     })
 }
 
-/// A cluster that was founded anew says so, as one says that was recovered. Once it has, this says nothing.
+/// Returns a recovery note for a restored cluster, so that it records its generation as a recovered one does.
+/// The note has no effect once that is recorded.
 fn founded_anew(generation: Generation) -> Option<RecoveryNote> {
     (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
 }

@@ -1,4 +1,4 @@
-//! The listeners of a node, beside the proxy's: other nodes, the public API, Prometheus, meeting instances of this host.
+//! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
 
 use super::api::NodeBackend;
 use super::callers::{Callers, Port};
@@ -25,12 +25,12 @@ use twinsite_api::WatchHub;
 use twinsite_consensus::grpc::{PeerCheck, service};
 use twinsite_host::config::Loaded;
 
-/// How soon a silent connection is probed, and how long the answer may take.
+/// Keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-/// Requests at once on one connection.
+/// Maximum concurrent requests on one connection.
 const CONCURRENCY_MAX: usize = 256;
 
-/// Bound before anything else is done: an address that is in use is found at once.
+/// The node's listening sockets. They are bound first, so that an address in use is detected immediately.
 pub(super) struct Listeners {
     peer: TcpListener,
     api: TcpListener,
@@ -39,14 +39,14 @@ pub(super) struct Listeners {
 }
 
 impl Listeners {
-    /// Takes the addresses.
+    /// Binds the addresses.
     pub(super) async fn bind(loaded: &Loaded) -> Result<Self, NodeError> {
         let peer = bind("node.peer", loaded.me.peer).await?;
         let api = bind("node.api", loaded.me.api).await?;
         let metrics = match &loaded.node.metrics {
             Some(config) => {
                 let listener = bind("metrics.listen", config.listen).await?;
-                // Before anything counts: what is counted earlier would be lost.
+                // Install the recorder first, because earlier measurements would be lost.
                 metrics::install().map(|handle| (listener, handle))
             }
             None => None,
@@ -63,8 +63,8 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
     TcpListener::bind(address).await.map_err(|source| NodeError::Bind { key, address, source })
 }
 
-/// Serves until cancelled.
-#[allow(clippy::too_many_arguments)] // everything of a node comes together here
+/// Starts the servers, which run until cancelled.
+#[allow(clippy::too_many_arguments)] // all parts of a node are connected here
 pub(super) async fn start(
     tasks: &mut JoinSet<()>,
     listeners: Listeners,
@@ -99,7 +99,7 @@ pub(super) async fn start(
     let stopped = stop.clone().cancelled_owned();
     let serving = supervisor.lasting("the peers' server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
-            tracing::error!(%error, "the peers' server ended");
+            tracing::error!(%error, "peer server failed");
         }
     });
     tasks.spawn_on(serving, &urgent_runtime());
@@ -128,7 +128,7 @@ pub(super) async fn start(
     let stopped = stop.clone().cancelled_owned();
     tasks.spawn(supervisor.lasting("the API server", async move {
         if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
-            tracing::error!(%error, "the API server ended");
+            tracing::error!(%error, "API server failed");
         }
     }));
 
@@ -140,14 +140,14 @@ pub(super) async fn start(
         let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
         tasks.spawn(supervisor.lasting("the metrics listener", async move {
             if let Err(error) = metrics::serve(listener, handle, shared, readiness, stop).await {
-                tracing::error!(%error, "the metrics listener ended");
+                tracing::error!(%error, "metrics listener failed");
             }
         }));
     }
     Ok(())
 }
 
-/// A server behind the TLS handshakes of [`secured`].
+/// Returns a server builder for connections accepted by [`secured`].
 fn server() -> Server {
     Server::builder()
         .tcp_nodelay(true)

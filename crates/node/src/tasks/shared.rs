@@ -14,13 +14,13 @@ use twinsite_model::{Incarnation, NodeId, NodeName};
 use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
-/// What the tasks of a node share.
+/// State shared by the tasks of a node.
 pub(super) struct Shared {
     /// This node.
     pub me: NodeId,
-    /// Its name.
+    /// This node's name.
     pub name: NodeName,
-    /// This life.
+    /// This node's incarnation.
     pub incarnation: Incarnation,
     /// The consensus.
     pub raft: Raft,
@@ -28,31 +28,31 @@ pub(super) struct Shared {
     pub brain: Brain,
     /// The other nodes.
     pub peers: crate::peer::Peers,
-    /// The places of rooms.
+    /// Room placements.
     pub sessions: Sessions,
     /// The connections of floating IPs, here and on the other nodes.
     pub connections: Connections,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
-    /// The line to the guardian; a node that may not own needs none.
+    /// Connection to the guardian; a node that may not own addresses needs none.
     pub guard: Option<Guard>,
     /// The floating IPs that this node may hold.
     pub hands: AllHands,
-    /// The providers of routed ones that this host has credentials for.
+    /// API clients of the providers for which this host has credentials.
     pub customers: Customers,
-    /// What is known of them.
+    /// Status of those providers.
     pub errands: Errands,
-    /// Set when nobody new is to be served at routed ones.
+    /// Cancelled when routed addresses must stop accepting new connections.
     pub closing: CancellationToken,
-    /// Told when something should be reported at once.
+    /// Notified of changes that need an immediate report.
     pub report_soon: Arc<Notify>,
-    /// What this host has of the Redis of meeting servers.
+    /// Status of this host's Redis server and endpoint.
     pub redis: RedisHere,
     /// The other nodes that answer this one.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
-    /// What is known of a quorum.
+    /// Whether a quorum is known to exist.
     pub quorum: QuorumWatch,
-    /// What watches over the tasks.
+    /// Supervises the tasks.
     pub supervisor: Supervisor,
     /// Certificates in use.
     pub credentials: LiveCredentials,

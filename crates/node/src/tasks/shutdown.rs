@@ -6,10 +6,10 @@ use tokio_util::sync::CancellationToken;
 use twinsite_agents::{hand_leadership_over, wait_for_redis_handover};
 use twinsite_proxy::Closing;
 
-/// How long requests in flight may take when the node ends.
+/// Grace period for requests in flight at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// Lets go of everything in good order: leadership, floating IPs, requests, the log.
+/// Shuts down in order: leadership, floating IPs, requests, the log.
 pub(super) async fn end(
     shared: &Shared,
     follow_stop: CancellationToken,
@@ -25,7 +25,7 @@ pub(super) async fn end(
         drop(following.await);
     }
     if let Some(proxy) = &shared.proxy {
-        // What a provider routes here still arrives, and was served until now.
+        // Traffic that a provider routes here still arrives, and was served until now.
         shared.closing.cancel();
         for (ip, _) in proxy.served() {
             proxy.close_floating(&ip, Closing::Planned, GRACE).await;

@@ -1,5 +1,5 @@
-//! Whoever leads sees to it that TLS session tickets get a new key in time. The cluster agrees on the secret behind it, so that
-//! every node reads the tickets of all others.
+//! The leader rotates the key of TLS session tickets in time. The secret is replicated, so that every node
+//! can read the tickets of all others.
 
 use super::Raft;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use twinsite_agents::Machine;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{Command, Format, Proposal, State, TicketSecret, WallTime, ticket_keys};
 
-/// How often it is looked whether one is due.
+/// Interval for checking whether a rotation is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Looks until cancelled.
+/// Rotates the key whenever it is due, until cancelled.
 pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
     let mut looks = tokio::time::interval(LOOK_EVERY);
     while stop.run_until_cancelled(looks.tick()).await.is_some() {
@@ -21,14 +21,14 @@ pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
         }
         let mut secret = [0; 32];
         if let Err(error) = getrandom::fill(&mut secret) {
-            tracing::warn!(%error, "no random numbers for a key of session tickets");
+            tracing::warn!(%error, "session ticket key could not be generated");
             continue;
         }
         let command = Command::RotateTicketKey { secret: TicketSecret::new(secret) };
         match raft.propose(&Proposal::by_controller(now, command)).await {
-            Ok(_) => tracing::info!("session tickets have a new key"),
+            Ok(_) => tracing::info!("session ticket key rotated"),
             Err(error) => {
-                tracing::debug!(%error, "a key of session tickets was not agreed on; it is tried again");
+                tracing::debug!(%error, "session ticket key rotation failed; it is tried again");
             }
         }
     }
@@ -36,6 +36,6 @@ pub(super) async fn rotate(raft: Raft, stop: CancellationToken) {
 
 fn is_due(state: &State, now: WallTime) -> bool {
     let speaks_tls = state.spec.as_ref().is_some_and(|spec| spec.speaks_tls());
-    // By the later of both clocks, as the state will see it.
+    // Use the later of both clocks, as the state machine will.
     speaks_tls && state.format >= Format::EDGE && ticket_keys::is_due(&state.ticket_keys, now.max(state.wall))
 }

@@ -19,7 +19,7 @@ use twinsite_machine::raise_thread_priority;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{Incarnation, Timing};
 
-/// Threads of each runtime.
+/// Worker threads of each runtime.
 const THREADS: usize = 2;
 
 /// Starts the runtime for urgent tasks and the one for all others, in this order.
@@ -36,7 +36,7 @@ pub(super) fn start_runtimes() -> Result<(Runtime, Runtime), NodeError> {
     Ok((urgent, start("node", || {})?))
 }
 
-/// Finds the guardian. A node that may own an address holds none without one.
+/// Connects to the guardian, if this node may own addresses. It holds none without a guardian.
 pub(super) async fn find_guardian(
     loaded: &Loaded,
     incarnation: Incarnation,
@@ -51,7 +51,7 @@ pub(super) async fn find_guardian(
     Ok(Some(found.await.map_err(|error| broken(&error))??))
 }
 
-/// Opens the data directory. The thread that writes to the disk has the priority of this one.
+/// Opens the data directory. The disk writer thread inherits the priority of the thread that opens it.
 pub(super) async fn open_disk(loaded: &Loaded) -> Result<Arc<RedbDisk>, NodeError> {
     let new_disk = getrandom::u64().map_err(|error| NodeError::System {
         what: "draw a random number",
@@ -75,20 +75,21 @@ pub(super) async fn prepare_consensus(
     let transport = RenewableTransport::new(cluster, dial, credentials)?;
     let mut options = Options::new(loaded.spec.cluster.clone(), loaded.me.id, agreed_timing(loaded));
     options.bias = bias(loaded);
-    // The preparation computes for up to 200 ms. In real time it would stall every other process of the host, so it runs on an
-    // ordinary thread. The tasks that it spawns go to the urgent runtime.
+    // The preparation computes for up to 200 ms. At real-time priority it would stall every other process of
+    // the host, so it runs on an ordinary thread. The tasks that it spawns go to the urgent runtime.
     let (urgent, prepare) =
         (urgent_runtime(), Consensus::<TokioRuntime>::prepare(options, disk, transport.clone()));
     let prepared = tokio::task::spawn_blocking(move || urgent.block_on(prepare));
     Ok((prepared.await.map_err(|error| broken(&error))??, transport))
 }
 
-/// Heartbeats and elections follow the file: they are needed before anything agreed can be read.
+/// Returns the timing from the local file, because heartbeats and elections are needed before any committed
+/// state can be read.
 fn agreed_timing(loaded: &Loaded) -> Timing {
     loaded.spec.timing()
 }
 
-/// A witness leads when no other node does.
+/// Returns the election bias. A witness leads only if no other node does.
 fn bias(loaded: &Loaded) -> ElectionBias {
     if loaded.me.kind == NodeKind::Witness { ElectionBias::Reluctant } else { ElectionBias::Normal }
 }

@@ -10,14 +10,14 @@ use twinsite_model::NodeId;
 /// Voters, as one node sees them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Voters {
-    /// All of them.
+    /// All voters.
     all: BTreeSet<NodeId>,
     /// Nodes that answer, this one included.
     pub heard: BTreeSet<NodeId>,
 }
 
 impl Voters {
-    /// Voters by the membership that this node knows, and the other nodes that it reaches.
+    /// Combines the membership that this node knows with the peers that it reaches.
     pub(super) fn new(me: NodeId, status: &RaftStatus, heard: &BTreeSet<NodeId>) -> Self {
         let mut heard = heard.clone();
         heard.insert(me);
@@ -33,7 +33,7 @@ impl Voters {
         self.all.len() / 2 + 1
     }
 
-    /// The error for a request that needs a quorum. It names the missing voters.
+    /// Returns the error for a request that needs a quorum. It names the missing voters.
     pub(super) fn no_quorum(&self, shared: &Shared) -> ApiError {
         let state = shared.raft.state();
         ApiError::new(Reason::NoQuorum, self.in_words(shared.name.as_str(), &|node| node_name(&state, node)))

@@ -1,4 +1,4 @@
-//! The endpoint before real servers that are killed, frozen, restarted and exchanged.
+//! Tests the endpoint in front of real servers that are killed, frozen, restarted and replaced.
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
 mod server;
@@ -87,7 +87,7 @@ impl Client {
         self.0.write_all(&encode(words)).unwrap();
     }
 
-    /// One answer: its first line, and what follows of a value.
+    /// Reads one reply: its first line, or the value that follows it.
     fn hear(&mut self) -> String {
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n") {
@@ -152,7 +152,7 @@ fn nobody_waits_longer_than_agreed_and_then_asking_again_helps() {
     let waited = begun.elapsed();
     assert!(answer.starts_with("-TRYAGAIN twinsite: no answer from Redis"), "{answer}");
     assert!((PATIENCE..PATIENCE + Duration::from_millis(100)).contains(&waited), "{waited:?}");
-    // It has been away for as long as anybody would wait.
+    // The outage has now lasted longer than the command timeout.
     std::thread::sleep(PATIENCE / 2);
     let begun = Instant::now();
     assert!(client.ask(&["GET", "a"]).starts_with("-TRYAGAIN"));
@@ -165,7 +165,7 @@ fn nobody_waits_longer_than_agreed_and_then_asking_again_helps() {
     }
 }
 
-/// Here the connection to a server that says nothing lasts longer than anybody waits.
+/// Here the connection to a silent server outlasts the command timeout.
 #[test]
 fn nobody_waits_longer_because_others_have_waited_in_vain() {
     let Some(redis) = Redis::start() else { return };
@@ -236,7 +236,7 @@ fn answers_of_a_former_primary_do_not_count() {
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["SET", "a", "old"]), "+OK");
 
-    // The right to use it ends, and nobody says so: as after a process stood still.
+    // The permit expires without a stop message, as after a process stall.
     endpoint.route.send_replace(route(&to_old, permit(1, Duration::ZERO)));
     client.say(&["SET", "a", "new"]);
     client.say(&["GET", "a"]);
@@ -277,7 +277,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
     assert_eq!(direct.ask(&["REPLICAOF", "NO", "ONE"]), "+OK");
     assert_eq!((one.hear(), other.hear()), ("1".to_owned(), "+OK".to_owned()));
 
-    // One that stays so is shown as it is, rather than everybody waiting for what will not happen.
+    // A server that stays a replica has its errors passed on, so that clients do not wait in vain.
     assert_eq!(direct.ask(&["REPLICAOF", "127.0.0.1", &port]), "+OK");
     assert!(other.ask(&["SET", "b", "3"]).starts_with("-READONLY"));
     let begun = Instant::now();
@@ -285,7 +285,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
     assert!(begun.elapsed() < PATIENCE / 4);
 }
 
-/// Whatever this answers, a server would, too; and clients do not get in each other's way.
+/// The endpoint replies as a server would, and clients do not interfere with each other.
 #[test]
 fn answers_are_those_of_a_server() {
     let Some(redis) = Redis::start() else { return };
@@ -378,7 +378,7 @@ fn answers_keep_the_order_of_the_commands() {
     writing.join().unwrap();
 }
 
-/// What came together may be half answered when the connection is cut.
+/// A batch may be half answered when the connection is lost.
 #[test]
 fn many_commands_at_once_get_one_answer_each_though_the_server_is_killed() {
     const PAIRS: usize = 200_000;
@@ -405,7 +405,7 @@ fn many_commands_at_once_get_one_answer_each_though_the_server_is_killed() {
         assert_eq!(reader.hear(), "+OK", "{n}");
         match reader.hear() {
             value if value == n.to_string() => {}
-            none if none == "$-1" => lost += 1, // written before the server was killed, asked for afterwards
+            none if none == "$-1" => lost += 1, // written before the server was killed, read afterwards
             other => panic!("{other} instead of {n}"),
         }
     }
@@ -425,7 +425,7 @@ fn a_socket_in_the_file_system_does_the_same_as_a_port() {
     let _route = Endpoint::listening(options(), Route::To { server: way(&redis), under: None }, listen);
     let mut client = std::os::unix::net::UnixStream::connect(&path).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
-    let value = "x".repeat(1024 * 1024); // more than a socket takes at once
+    let value = "x".repeat(1024 * 1024); // larger than the socket buffer
     client.write_all(&[encode(&["SET", "a", &value]), encode(&["GET", "a"])].concat()).unwrap();
     let expected = format!("+OK\r\n${}\r\n{value}\r\n", value.len());
     let mut answers = vec![0; expected.len()];
@@ -460,7 +460,7 @@ fn bad_input_harms_nobody_else() {
         assert_eq!(matches!(end, Ok(0)), closes, "{}: {end:?}", bad.escape_ascii());
         assert_eq!(good.ask(&["SET", "a", "1"]), "+OK");
     }
-    // Far too large: read to its end, and the client goes on.
+    // An oversized command is read to its end, and the client can continue.
     let mut client = endpoint.client();
     let mut writer = client.0.try_clone().unwrap();
     let writing = std::thread::spawn(move || {

@@ -1,4 +1,4 @@
-//! A real server in a folder of its own.
+//! A real Redis server in its own folder.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::{TcpListener, TcpStream};
@@ -12,7 +12,7 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// None where there is no `redis-server`, which is said, and an error where everything must be tested.
+    /// Starts a server. Without `redis-server` it prints a notice and returns `None`, or panics where Redis is required.
     #[allow(clippy::print_stdout, reason = "whoever reads the results must see what was not tested")]
     pub(crate) fn start() -> Option<Self> {
         if Command::new("redis-server").arg("--version").output().is_err() {

@@ -12,7 +12,7 @@ use twinsite_notify::Target;
 /// Folders that systemd makes for the service, as set in its unit.
 const MADE_BY_SYSTEMD: [&str; 2] = ["/var/lib/twinsite", "/var/log/twinsite"];
 
-/// Looks at all of it.
+/// Runs all host checks.
 pub(super) fn examine(loaded: &Loaded, config: &Path) -> Findings {
     let runner = Runner::of(config);
     let mut found = addresses(loaded, &runner);
@@ -59,7 +59,7 @@ fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
         }
     }
     for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
-        // At the very address the running node listens, whose name only root may see.
+        // The running node listens on this same address, and only root can see its program name.
         let in_the_way = |listener: &Listener| listener.program();
         let taken = taken_ports(ip, &listeners, in_the_way).into_iter();
         found.problems.extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
@@ -73,7 +73,7 @@ fn other_program(listener: &Listener) -> Option<String> {
     (!program.name.starts_with("twinsite")).then_some(program.name)
 }
 
-/// Files that the node reads directly. systemd hands those in `credentials` over.
+/// Checks the files that the node reads directly. systemd passes those in `credentials` to the service.
 fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;
@@ -86,7 +86,7 @@ fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
     own.filter_map(|file| runner.cannot_read(file)).collect()
 }
 
-/// Folders that the node writes into.
+/// Checks the folders that the node writes to.
 fn folders(loaded: &Loaded, runner: &Runner) -> Vec<String> {
     let is_made = |folder: &Path| {
         *runner != Runner::Caller && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))

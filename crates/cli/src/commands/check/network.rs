@@ -1,4 +1,4 @@
-//! What this host reaches: the other nodes, the meeting instances, the session store.
+//! Connectivity checks from this host to the other nodes, the meeting instances and the session store.
 
 mod way;
 
@@ -18,36 +18,36 @@ use twinsite_model::NodeId;
 use twinsite_node::peer::{PeerError, Peers};
 use twinsite_node::tasks::{Handshake, another_disk, refused};
 
-/// How long each of them may take to answer.
+/// Timeout for each target.
 const WITHIN: Duration = Duration::from_secs(3);
 
-/// What was found.
+/// Results of the connectivity checks.
 #[derive(Debug, Default)]
 pub(super) struct Reached {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
-    /// How many answered.
+    /// Number of targets that responded correctly.
     pub(super) well: usize,
 }
 
-/// What a connection came to.
+/// Outcome of a connection attempt.
 #[derive(Debug, PartialEq, Eq)]
 enum Way {
     Open,
-    /// The host is there, and nobody listens.
+    /// The host is up, but the port has no listener.
     Refused,
     Closed(String),
 }
 
-/// Something to reach.
+/// An address to probe.
 struct Place {
     what: String,
     address: String,
-    /// For ports of other nodes: who must answer behind it.
+    /// The node that must respond, if this is a peer port.
     node: Option<NodeId>,
 }
 
-/// Tries everything that a node of this host will need, all at once.
+/// Concurrently probes every address that this host's node needs.
 pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reached {
     let peers = credentials
         .peer_tls()
@@ -97,7 +97,7 @@ pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reach
     found
 }
 
-/// Why the node behind an open port does not answer this host's node; none if it does.
+/// Returns why the node behind an open port does not respond to this node, or `None` if it responds.
 async fn refusal(
     peers: &Peers,
     handshake: Option<&Handshake>,
@@ -120,7 +120,8 @@ async fn refusal(
     })
 }
 
-/// Checks whether the cluster has met this node although its data directory is empty. Such a node is refused.
+/// Checks whether the cluster already knows this node although its data directory is empty. The cluster
+/// rejects such a node.
 async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> Option<String> {
     if loaded.node.data.join(RedbDisk::FILE).exists() {
         return None;
@@ -191,7 +192,7 @@ fn places(loaded: &Loaded) -> Vec<Place> {
     places
 }
 
-/// The place in `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`.
+/// Extracts host and port from `redis://[USER:PASSWORD@]HOST[:PORT][/DATABASE]`.
 fn host_and_port(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split('/').next()?;

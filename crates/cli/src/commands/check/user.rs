@@ -6,7 +6,7 @@ use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Places where systemd looks for the unit of the node, the first one counts.
+/// Directories in which systemd looks for the node's unit. The first match wins.
 const UNITS: [&str; 4] =
     ["/etc/systemd/system", "/run/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"];
 const UNIT: &str = "twinsite-node.service";
@@ -16,7 +16,7 @@ const UNIT: &str = "twinsite-node.service";
 pub(super) struct User {
     pub(super) name: String,
     pub(super) id: u32,
-    /// The first one is its own.
+    /// Group ids, the primary group first.
     pub(super) groups: Vec<u32>,
 }
 
@@ -30,7 +30,7 @@ pub(super) enum Runner {
 }
 
 impl Runner {
-    /// The user of the service, if this is root and the service reads this configuration.
+    /// Returns the service's user if the caller is root and the service reads this configuration.
     pub(super) fn of(config: &Path) -> Self {
         let unit = UNITS.iter().find_map(|folder| fs::read_to_string(Path::new(folder).join(UNIT)).ok());
         let user = unit.filter(|_| rustix::process::geteuid().is_root()).and_then(|unit| {
@@ -54,13 +54,14 @@ impl Runner {
         })
     }
 
-    /// Why it cannot read a file, with the remedy.
+    /// Returns why this user cannot read a file, with the remedy.
     pub(super) fn cannot_read(&self, path: &Path) -> Option<String> {
         let read = self.act(|| fs::File::open(path).map(drop)).and_then(|opened| opened);
         Some(self.refusal(path, &read.err()?, "r"))
     }
 
-    /// Why it cannot write into a folder, with the remedy. One that isn't there is made, if its parent allows that.
+    /// Returns why this user cannot write to a folder, with the remedy. For a missing folder it checks the
+    /// parent, where the folder will be created.
     pub(super) fn cannot_write_into(&self, folder: &Path) -> Option<String> {
         match fs::metadata(folder) {
             Ok(found) if !found.is_dir() => return Some(format!("{}: it is no folder", folder.display())),
@@ -89,7 +90,7 @@ impl Runner {
         )
     }
 
-    /// The first folder on the way to a file that this user may not enter.
+    /// Returns the first folder in a path that this user may not enter.
     fn closed_folder(&self, path: &Path) -> Option<PathBuf> {
         let folders: Vec<_> = path.ancestors().skip(1).collect();
         let is_closed = |folder: &&&Path| {
@@ -101,7 +102,7 @@ impl Runner {
 }
 
 impl User {
-    /// A user by the contents of `/etc/passwd` and `/etc/group`.
+    /// Looks up a user in the contents of `/etc/passwd` and `/etc/group`.
     fn find(name: &str, users: &str, groups: &str) -> Option<Self> {
         let mut fields = users.lines().map(|line| line.split(':'));
         let mut fields =
@@ -115,7 +116,7 @@ impl User {
         Some(Self { name: name.to_owned(), id, groups: std::iter::once(own).chain(others).collect() })
     }
 
-    /// Makes this thread act as the user, for good.
+    /// Switches this thread to the user permanently.
     fn become_it(&self) -> io::Result<()> {
         let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
         set_thread_groups(&groups)?;
@@ -127,7 +128,7 @@ impl User {
     }
 }
 
-/// The user of a unit that starts a node with this configuration.
+/// Returns the unit's user, if the unit starts a node with this configuration.
 fn user_of<'a>(unit: &'a str, config: &Path) -> Option<&'a str> {
     let value = |key: &str| unit.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     let starts = value("ExecStart")?.split_whitespace().any(|word| Path::new(word) == config);
@@ -173,7 +174,7 @@ mod tests {
         allow(&file, 0o644);
         assert_eq!(service.cannot_read(&file), None);
 
-        // As `scp -r` leaves it.
+        // The mode that `scp -r` leaves.
         allow(&folder, 0o700);
         let said = service.cannot_read(&file).unwrap();
         let remedy = format!("`chgrp nobody {0} && chmod g+rx {0}`", folder.display());
@@ -181,7 +182,7 @@ mod tests {
         assert_eq!(Runner::Caller.cannot_read(&file), None, "root may");
         assert!(service.cannot_write_into(&folder).is_some());
 
-        // By one of its other groups.
+        // Access through a supplementary group.
         chown(&folder, None, Some(4_711)).unwrap();
         allow(&folder, 0o770);
         assert_eq!(service.cannot_read(&file), None);

@@ -1,4 +1,4 @@
-//! The meeting server's `config.js`: the template beside this file, with what the cluster knows of the instance.
+//! Renders the meeting server's `config.js` by filling the adjacent template with the instance's settings.
 
 use super::{CliError, Fragment, Known};
 use serde_json::{Value, json};
@@ -9,9 +9,9 @@ use twinsite_host::redis_settings::EndpointSettings;
 use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec};
 
 const TEMPLATE: &str = include_str!("config.js");
-/// Where the endpoint is, if there is no node.toml to say it.
+/// Default address of the announce endpoint, used without a node.toml.
 const ENDPOINT: &str = "127.0.0.1:7103";
-/// Where the service's documents have its Redis.
+/// The Redis port given in the meeting service's documentation.
 const REDIS_PORT: u16 = 6_379;
 
 pub(super) fn render(known: &Known, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
@@ -61,7 +61,7 @@ fn endpoint(known: &Known) -> Value {
     address.map_or(Value::Null, |address| json!({ "host": address.ip(), "port": address.port() }))
 }
 
-/// The addresses from which nodes come.
+/// Returns the source addresses of the proxy nodes.
 fn proxies(known: &Known) -> String {
     let serving = known.spec.nodes.iter().filter(|node| node.kind.serves());
     let addresses: BTreeSet<_> =
@@ -71,7 +71,7 @@ fn proxies(known: &Known) -> String {
     addresses.iter().map(ToString::to_string).chain(loopback).collect::<Vec<_>>().join(", ")
 }
 
-/// The endpoint of the host. In a cluster without endpoints, the cluster's store, which the service may share.
+/// Returns the host's Redis endpoint. A cluster without endpoints uses its session store, which the service may share.
 fn redis(known: &Known) -> Value {
     if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
         return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });

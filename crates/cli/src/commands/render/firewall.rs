@@ -1,4 +1,4 @@
-//! nftables rules for one host. They only close what belongs to the cluster alone; whatever else a firewall does stays as it is.
+//! nftables rules for one host. They only close the cluster's internal ports and leave other firewall rules unchanged.
 
 use super::{CliError, Fragment, Host, Known};
 use std::collections::BTreeSet;
@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
 
-/// A port of this host, and why only nodes may come to it.
+/// A local port that only nodes may reach, with the reason.
 struct Closed {
     port: u16,
     why: &'static str,
@@ -93,7 +93,7 @@ fn open_at_node(known: &Known, node: &NodeSpec) -> Result<Vec<String>, CliError>
     let mut open = vec![format!("input:   tcp dport {{ {} }} accept", ports.join(", "))];
     if known.spec.media.forward && !floating.is_empty() {
         known.plan()?;
-        // The translation is the node's own work: these are packets on their way through.
+        // The node does the address translation itself, so these packets pass the forward hook.
         open.push("forward: ct status dnat accept".to_owned());
     }
     Ok(open)

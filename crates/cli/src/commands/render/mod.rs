@@ -1,5 +1,4 @@
-//! `twinsite render`: configuration for what stands beside a cluster, made of `cluster.toml` and, where it is there,
-//! `node.toml`.
+//! `twinsite render`: generates configuration for related software from `cluster.toml` and, if given, `node.toml`.
 
 mod arguments;
 mod config_js;
@@ -18,18 +17,18 @@ use twinsite_host::config::{ConfigError, NodeConfig, read_node};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, MediaPlan, NodeSpec, UpstreamSpec};
 
-/// A file, as it is installed.
+/// A generated file.
 struct Fragment {
-    /// Its usual place.
+    /// Default installation path.
     path: PathBuf,
     text: String,
 }
 
-/// What fragments are made of.
+/// Inputs from which the files are generated.
 struct Known {
     cluster_file: PathBuf,
     spec: ClusterSpec,
-    /// Of a node that delivers to instances, if a file was named.
+    /// Configuration of a node that delivers announcements to instances, if a file was given.
     node: Option<NodeConfig>,
     config_file: Option<PathBuf>,
 }
@@ -48,7 +47,7 @@ pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
         None => {
             let alone = fragments.len() == 1;
             for Fragment { path, text } in &fragments {
-                // Each with its place, so that it can be told where one ends.
+                // Prefix each file with its path to separate the files.
                 let head = if alone { String::new() } else { format!("# ---- {} ----\n", path.display()) };
                 output::line(&format!("{head}{}", text.trim_end()))?;
             }
@@ -68,7 +67,7 @@ fn write(folder: &Path, fragments: &[Fragment]) -> Result<(), CliError> {
     Ok(())
 }
 
-/// A host of a node, or of a meeting instance.
+/// The host of a node or of a meeting instance.
 enum Host<'a> {
     Node(&'a NodeSpec),
     Upstream(&'a UpstreamSpec),
@@ -124,7 +123,7 @@ impl Known {
         })
     }
 
-    /// The file in which an instance finds what it should announce.
+    /// Returns the file from which an instance reads the address to announce.
     fn announced_file(&self, upstream: &UpstreamSpec) -> PathBuf {
         let instances = self.node.iter().flat_map(|node| &node.instances);
         let mut files = instances.filter(|instance| instance.upstream == upstream.name);

@@ -1,10 +1,10 @@
-//! Where Prometheus finds the nodes.
+//! Prometheus scrape configuration for the nodes.
 
 use super::{Fragment, Known};
 use serde_json::json;
 use std::net::SocketAddr;
 
-/// The port of metrics, if there is no node.toml to say it.
+/// Default metrics port, used without a node.toml.
 const METRICS_PORT: u16 = 7_102;
 
 pub(super) fn render(known: &Known) -> Fragment {
@@ -22,7 +22,7 @@ pub(super) fn render(known: &Known) -> Fragment {
     );
     for node in &known.spec.nodes {
         let target = SocketAddr::new(node.peer.ip(), port).to_string();
-        // JSON strings are strings of YAML too.
+        // A JSON string is also a valid YAML string.
         let labels = json!({ "cluster": known.spec.cluster, "node": node.name, "site": node.site });
         text.push_str(&format!("      - targets: [{}]\n        labels: {labels}\n", json!(target)));
     }

@@ -1,5 +1,5 @@
-//! systemd units: for a node and its guardian those of the package with this host's paths, for an instance one that starts it
-//! with its address.
+//! systemd units. A node and its guardian get the packaged units with this host's paths. An instance gets a
+//! unit that starts it with its announced address.
 
 use super::{Fragment, Host, Known};
 use std::net::IpAddr;
@@ -8,10 +8,10 @@ use twinsite_model::spec::UpstreamSpec;
 
 const NODE: &str = include_str!("../../../../../deploy/systemd/twinsite-node.service");
 const GUARDIAN: &str = include_str!("../../../../../deploy/systemd/twinsite-guardian.service");
-/// What the units have where a host may differ.
+/// Default paths in the packaged units, which a host may override.
 const CONFIG: &str = "/etc/twinsite/node.toml";
 const DATA: &str = "/var/lib/twinsite";
-/// After this a unit may be allowed to write elsewhere as well.
+/// The line after which further writable paths are inserted.
 const STATE: &str = "StateDirectoryMode=0700";
 const UNITS: &str = "/etc/systemd/system";
 
@@ -42,7 +42,7 @@ fn of_node(known: &Known) -> Vec<Fragment> {
     files
 }
 
-/// Kernel settings, where media is sent on.
+/// Returns the kernel settings for media forwarding, if it is enabled.
 fn settings(known: &Known) -> Option<Fragment> {
     if !known.spec.media.forward {
         return None;
@@ -97,7 +97,7 @@ fn of_instance(known: &Known, upstream: &UpstreamSpec) -> Vec<Fragment> {
     files
 }
 
-/// The node runs as a user of its own, who may restart nothing.
+/// Returns a polkit rule for restarting the service, because the node's own user may not restart any unit.
 fn permission(service: &str) -> Fragment {
     let text = format!(
         "// Lets the node restart {service}, and do nothing else with it.\n\

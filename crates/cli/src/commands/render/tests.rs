@@ -1,4 +1,4 @@
-//! Fragments of the example configuration. That `nft` and Node take them is tested from outside.
+//! Renders the example configuration. End-to-end tests check that `nft` and Node accept the output.
 
 use super::*;
 

@@ -75,7 +75,7 @@ impl Watched {
         assert!(self.lookout.see(at(after_ms), seen).is_none());
     }
 
-    /// The move begins and ends, as everybody sees it.
+    /// Feeds in the events that start and end the move.
     fn moved(&mut self, kind: OperationKind, outcome: Outcome) {
         let began = Event::OperationBegan {
             ip: ip(),
@@ -145,7 +145,7 @@ fn what_was_planned_and_went_well_is_not_reported_and_what_did_not_is() {
     assert_eq!(planned(Outcome::Unverified).unwrap().verdict, Verdict::Fail);
 }
 
-/// A node that comes new gets the whole log, with every move that there ever was.
+/// A new node receives the whole log, including all past moves.
 #[test]
 fn moves_from_before_this_life_are_not_reported() {
     let mut watched = Watched::new();
@@ -159,7 +159,7 @@ fn moves_from_before_this_life_are_not_reported() {
     assert!(watched.lookout.take_due(at(60_000)).is_some());
 }
 
-/// A node that was cut off learns of old moves when the connection is back. Its clock may be wrong by any time.
+/// A node that was cut off learns of old moves when it reconnects. Its clock may have any offset.
 #[test]
 fn moves_that_ended_long_ago_are_not_reported() {
     const HOUR: u64 = 3_600_000;

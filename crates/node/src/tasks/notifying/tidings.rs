@@ -1,4 +1,4 @@
-//! What is worth telling, in words, and not twice.
+//! Selects and words notifications, and suppresses repeats.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,19 +6,19 @@ use twinsite_controller::{Alarm, Drift, Notice, Obstacle};
 use twinsite_model::{BootTime, FloatingIpName, NodeId, Operation, OperationKind, Outcome};
 use twinsite_notify::Urgency;
 
-/// An alarm that comes and goes is told once in this time.
+/// Minimum interval between two notifications of a flapping alarm.
 const AGAIN_AFTER: Duration = Duration::from_mins(15);
 
-/// Something to tell.
+/// The content of a notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Told {
-    /// How much it matters.
+    /// The severity.
     pub urgency: Urgency,
-    /// What it is about, in a word for programs.
+    /// Machine-readable topic.
     pub about: &'static str,
-    /// One line.
+    /// One-line summary.
     pub title: String,
-    /// More of it.
+    /// Details.
     pub text: String,
 }
 
@@ -28,18 +28,18 @@ impl Told {
     }
 }
 
-/// What was told lately.
+/// Recently sent notifications, kept to suppress repeats.
 #[derive(Debug, Default)]
 pub struct Tidings {
-    /// Alarms that were told, with when, and whether their end still has to be.
+    /// Notified alarms, each with the time and whether it is still active.
     alarms: BTreeMap<Alarm, (BootTime, bool)>,
 }
 
-/// How a node is called.
+/// Returns the name of a node.
 pub type Name<'a> = &'a dyn Fn(NodeId) -> String;
 
 impl Tidings {
-    /// What is to be told of a notice.
+    /// Returns the notification for a notice, if it needs one.
     pub fn notice(&mut self, now: BootTime, notice: &Notice, name: Name<'_>) -> Option<Told> {
         match notice {
             Notice::Decided(decision) if is_automatic(decision.kind) => Some(Told::new(
@@ -98,7 +98,7 @@ const fn is_automatic(kind: OperationKind) -> bool {
     matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
 }
 
-/// What is to be told of the end of a move: of a planned one only that it did not end well.
+/// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
 pub fn ended(ip: &FloatingIpName, operation: &Operation, outcome: Outcome, name: Name<'_>) -> Option<Told> {
     let to = name(operation.target);
     let began = operation.steps.first().map(|step| step.started);
@@ -124,7 +124,7 @@ pub fn ended(ip: &FloatingIpName, operation: &Operation, outcome: Outcome, name:
     }
 }
 
-/// An alarm in a line, and what to do.
+/// Returns an alarm's one-line summary and its remedy.
 fn words(alarm: &Alarm, name: Name<'_>) -> (String, &'static str) {
     match alarm {
         Alarm::RedundancyLost { missing, tolerated } => {

@@ -1,4 +1,4 @@
-//! What the way to a node is like that answers: how long, for large messages too, and by which clock.
+//! Checks the link to a reachable node: round-trip time, delivery of large messages, and clock offset.
 
 use std::time::Duration;
 use twinsite_agents::Machine;
@@ -7,23 +7,23 @@ use twinsite_model::{NodeId, WallTime};
 use twinsite_node::peer::{Echo, Peers};
 use twinsite_node::tasks::LARGE_PACKETS_LOST;
 
-/// How many small messages are sent, one after the other. The quickest counts: what is asked is the distance.
+/// Number of small messages, sent in sequence. The fastest counts, because the aim is to measure distance.
 const ECHOES: usize = 5;
-/// How long each may take.
+/// Timeout for each message.
 const WITHIN: Duration = Duration::from_secs(3);
-/// More than a packet holds, jumbo frames (9,000 bytes) included.
+/// Size of the large message. It exceeds one packet, even a jumbo frame (9,000 bytes).
 const LARGE: usize = 16 << 10;
-/// Nothing here depends on the time of day to the second, but people who read two logs side by side do.
+/// Clock offset that causes a warning. twinsite needs no precise wall clock, but operators who compare logs do.
 const CLOCKS_DIFFER_MAX: Duration = Duration::from_secs(1);
 
-/// What is wrong with the way.
+/// Problems and warnings about the link.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Findings {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
 
-/// Sends messages to a node that has answered before.
+/// Measures the link to a node that has already responded.
 pub(super) async fn examine(peers: &Peers, node: NodeId, round_trip_max: Duration) -> Findings {
     let mut quickest: Option<(Echo, WallTime)> = None;
     for _ in 0..ECHOES {
@@ -37,7 +37,7 @@ pub(super) async fn examine(peers: &Peers, node: NodeId, round_trip_max: Duratio
     quickest.map(|(echo, now)| judge(echo, now, large_pass, round_trip_max)).unwrap_or_default()
 }
 
-/// `now` is this host's clock when the answer came.
+/// Evaluates the measurements. `now` is this host's clock when the response arrived.
 fn judge(echo: Echo, now: WallTime, large_pass: bool, round_trip_max: Duration) -> Findings {
     let mut found = Findings::default();
     if echo.took >= round_trip_max {
@@ -50,14 +50,14 @@ fn judge(echo: Echo, now: WallTime, large_pass: bool, round_trip_max: Duration) 
     if !large_pass {
         found.problems.push(LARGE_PACKETS_LOST.to_owned());
     }
-    // The answer was written half-way through.
+    // Assume that the peer read its clock halfway through the round trip.
     let here = WallTime(now.0.saturating_sub(u64::try_from(echo.took.as_millis()).unwrap_or(u64::MAX) / 2));
     if let Some(there) = echo.clock {
         let (differ, word) = match there.since(here) {
             Duration::ZERO => (here.since(there), "behind"),
             ahead => (ahead, "ahead of"),
         };
-        // Half of the way there and back is not known better than that.
+        // The offset is uncertain by half the round-trip time.
         if differ > CLOCKS_DIFFER_MAX + echo.took / 2 {
             found.warnings.push(format!(
                 "its clock is {:.1} s {word} this host's: let both follow NTP (`timedatectl set-ntp true`)",
