@@ -133,7 +133,7 @@ impl Endpoint {
     async fn accept(&self, listener: Listener) {
         loop {
             let Ok(mut client) = listener.accept().await else {
-                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors; clients wait in the kernel's queue
+                tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors; clients stay queued
                 continue;
             };
             let lanes = Rc::clone(&self.0);

@@ -134,7 +134,7 @@ impl Restarting {
             // Assume that an instance never restarted from here started with the current address.
             let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
                 if let Err(error) = note(&instance.started, &wanted) {
-                    tracing::warn!(upstream = %instance.upstream, %error, "start address of the instance could not be recorded");
+                    tracing::warn!(upstream = %instance.upstream, %error, "instance start address not recorded");
                 }
                 wanted.clone()
             });
