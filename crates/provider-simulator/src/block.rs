@@ -1,4 +1,4 @@
-//! What is routed: an address, or a block of them that only moves whole.
+//! The unit of routing: one address, or a block of addresses that moves as a whole.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use twinsite_model::spec::Cidr;
 
-/// A block of addresses; written without a length it is one address.
+/// A block of addresses. Text without a prefix length denotes a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Block {
@@ -14,18 +14,18 @@ pub struct Block {
     length: u8,
 }
 
-/// Why a text is no block.
+/// The text is not a valid address or block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("`{0}` is no address and no block: write 198.51.100.7, or 198.51.100.0/29 without host bits")]
+#[error("`{0}` is not an address or a block: write 198.51.100.7, or 198.51.100.0/29 without host bits")]
 pub struct BlockError(String);
 
 impl Block {
-    /// Its first address.
+    /// Returns the first address of the block.
     pub const fn base(&self) -> IpAddr {
         self.base
     }
 
-    /// Its netmask, as Robot writes it.
+    /// Returns the netmask in Robot's notation.
     pub(crate) fn netmask(&self) -> IpAddr {
         let length = u32::from(self.length);
         match self.base {
@@ -49,7 +49,7 @@ impl FromStr for Block {
             let base: IpAddr = text.parse().map_err(|_| bad())?;
             return Ok(Self { base, length: if base.is_ipv4() { 32 } else { 128 } });
         };
-        // It knows what a prefix is.
+        // `Cidr` validates the prefix.
         text.parse::<Cidr>().map_err(|_| bad())?;
         Ok(Self { base: base.parse().map_err(|_| bad())?, length: length.parse().map_err(|_| bad())? })
     }

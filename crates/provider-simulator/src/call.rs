@@ -1,4 +1,4 @@
-//! One call and its answer, as every imitated API sees them.
+//! Request and response types that all simulated APIs share.
 
 use crate::clock::{Clock, Moment};
 use crate::config::Config;
@@ -10,13 +10,13 @@ use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::percent_decode_str;
 use std::net::IpAddr;
 
-/// A call, whole.
+/// A fully received request.
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) method: Method,
-    /// The whole URL as the client has called it, which signatures are about.
+    /// The full URL as the client sent it. Signatures cover this URL.
     pub(crate) url: String,
-    /// Its path, as it was sent.
+    /// The path, not decoded.
     pub(crate) path: String,
     pub(crate) query: Vec<(String, String)>,
     pub(crate) headers: HeaderMap,
@@ -35,26 +35,26 @@ impl Call {
         value.split(';').next().unwrap_or_default().trim()
     }
 
-    /// Whether it may change something.
+    /// Whether the request may change state.
     pub(crate) fn is_write(&self) -> bool {
         self.method != Method::GET
     }
 }
 
-/// The pieces of a path, decoded one by one: `%2F` in a piece is no border.
+/// Splits a path and decodes each segment separately, so that `%2F` does not act as a separator.
 pub(crate) fn pieces(path: &str) -> Vec<String> {
     path.split('/').map(|piece| percent_decode_str(piece).decode_utf8_lossy().into_owned()).collect()
 }
 
-/// What a call is answered.
+/// The response to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     pub(crate) media_type: &'static str,
     pub(crate) body: String,
-    /// What the API calls the error, for the log.
+    /// The API's name for the error, for the log.
     pub(crate) error: Option<String>,
-    /// After how many seconds it may be tried again.
+    /// Value of `Retry-After`, in seconds.
     pub(crate) retry_after: Option<u64>,
 }
 
@@ -73,13 +73,13 @@ impl Answer {
 /// When a call is answered.
 #[derive(Debug)]
 pub(crate) enum Reply {
-    /// At once.
+    /// Immediately.
     Now(Answer),
     /// When this task has ended.
     After(TaskId),
 }
 
-/// Everything that a call is about.
+/// The configuration and state that a request handler works with.
 pub(crate) struct Scene<'a> {
     pub(crate) config: &'a Config,
     pub(crate) clock: &'a Clock,

@@ -1,4 +1,4 @@
-//! The certificate by which clients know the simulator.
+//! The simulator's TLS server certificate.
 
 use crate::config::CertificateFiles;
 use rcgen::{
@@ -12,24 +12,24 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
 
-/// The longest PEM file that is read, in bytes.
+/// Maximum size of a PEM file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why there is no certificate.
+/// Failure to generate or load the certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// None could be made.
-    #[error("cannot make a certificate for the names of `names`: {0}")]
+    /// Generating the certificate failed.
+    #[error("cannot generate a certificate for the names in `names`: {0}")]
     Make(#[from] rcgen::Error),
     /// A file cannot be read.
     #[error("certificate: {}: {source}", path.display())]
     Read {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// They are no certificate and its key.
+    /// The files are not a certificate and its matching key.
     #[error("certificate: {0}; `chain` and `key` are PEM files that belong together")]
     Unusable(String),
 }
@@ -42,7 +42,7 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
-    /// Makes one with an authority of its own, whose key is forgotten at once.
+    /// Generates a certificate signed by a new CA. The CA's key is discarded immediately.
     pub(crate) fn make(names: Vec<String>) -> Result<Self, CertificateError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
@@ -63,7 +63,7 @@ impl Identity {
         Ok(Self { authority: read(&files.authority)?, chain: read(&files.chain)?, key: read(&files.key)? })
     }
 
-    /// What TLS is spoken with.
+    /// Builds the TLS server configuration.
     pub(crate) fn server(&self) -> Result<Arc<ServerConfig>, CertificateError> {
         let unusable = |error: &dyn std::fmt::Display| CertificateError::Unusable(error.to_string());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.chain.as_bytes()).collect();

@@ -1,38 +1,38 @@
-//! The provider's clock, which may run faster than true time.
+//! The provider's clock, which may run faster than real time.
 //!
-//! What takes time at the provider does so on this clock: tasks, limits by the hour, the life of keys. The time of day that
-//! the provider tells, and by which it judges signatures, is the true one, because the clocks of its clients are.
+//! Tasks, hourly rate limits and key lifetimes use this clock. The time of day that the provider reports and
+//! checks signatures against is real time, because its clients' clocks are real.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
-/// Nothing takes longer: a century.
+/// Upper bound of every duration: a century.
 const LONGEST: Duration = Duration::from_hours(24 * 36_525);
 
-/// How long the simulator has run, by its own clock.
+/// Time since the simulator started, on the scaled clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Moment(Duration);
 
 impl Moment {
-    /// So much later.
+    /// Returns the instant `duration` later.
     pub(crate) fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration))
     }
 
-    /// How long before `later` it was; nothing if it was not.
+    /// Returns the time until `later`, or zero if `later` has passed.
     pub(crate) fn until(self, later: Self) -> Duration {
         later.0.saturating_sub(self.0)
     }
 }
 
-/// How much faster than true time the provider's clock runs: from 0.1 to 1,000 times.
+/// Speed of the provider's clock relative to real time: 0.1 to 1,000.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 #[serde(try_from = "f64", into = "f64")]
 pub struct TimeScale(f64);
 
-/// Why a number is no scale.
+/// The time scale is out of range.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 #[error("a time scale of {0} cannot be simulated: write a number from 0.1 to 1000, as in 10")]
 pub struct TimeScaleError(f64);
@@ -70,7 +70,7 @@ impl std::str::FromStr for TimeScale {
     }
 }
 
-/// The clock.
+/// The provider's scaled clock.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Clock {
     started: Instant,
@@ -79,7 +79,6 @@ pub(crate) struct Clock {
 }
 
 impl Clock {
-    /// Starts it.
     pub(crate) fn start(scale: TimeScale) -> Self {
         Self { started: Instant::now(), began: SystemTime::now(), scale }
     }
@@ -88,17 +87,17 @@ impl Clock {
         Moment(self.started.elapsed().mul_f64(self.scale.0))
     }
 
-    /// When a moment comes, in true time.
+    /// Converts a scaled instant to real time.
     pub(crate) fn instant(&self, moment: Moment) -> Instant {
         self.started + self.truly(moment.0)
     }
 
-    /// How long something takes for clients.
+    /// Converts a scaled duration to the real duration that clients observe.
     pub(crate) fn truly(&self, duration: Duration) -> Duration {
         duration.min(LONGEST).div_f64(self.scale.0)
     }
 
-    /// The true time of day of a moment.
+    /// Converts a scaled instant to the real time of day.
     pub(crate) fn date(&self, moment: Moment) -> SystemTime {
         self.began + self.truly(moment.0)
     }

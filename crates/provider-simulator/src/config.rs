@@ -1,4 +1,4 @@
-//! What a simulated provider is like: its servers, its addresses, its habits, who may call it, and what goes wrong when.
+//! Configuration of a simulated provider: servers, addresses, task behaviour, credentials and scheduled faults.
 
 use crate::Provider;
 use crate::block::Block;
@@ -15,45 +15,45 @@ use std::{fmt, fs, io};
 use twinsite_model::spec::ServerName;
 use twinsite_model::spec::{Cidr, HumanDuration};
 
-/// The port on which a simulator listens if nothing else is said.
+/// The default listening port.
 pub const PORT: u16 = 8_443;
-/// The largest file that is read, in bytes.
+/// Maximum size of the configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024;
-/// Servers, addresses, keys and scheduled troubles: so many of each at most.
+/// Maximum number of servers, addresses, keys and scheduled faults, each.
 const EACH_MAX: usize = 1_000;
 
 /// A complete configuration, which works as it is.
 pub const EXAMPLE: &str = include_str!("example.toml");
 
-/// The whole configuration. The same file serves every provider; each reads what concerns it.
+/// The configuration. One file serves all providers; each reads the keys that apply to it.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Config {
-    /// Where the imitated API listens; port 0 takes a free one.
+    /// Listening address of the simulated API. Port 0 picks a free port.
     pub listen: SocketAddr,
-    /// Names for which its certificate is made, beside `localhost` and the address of `listen`.
+    /// Names for the generated certificate, in addition to `localhost` and the address of `listen`.
     pub names: Vec<String>,
     /// A certificate of your own. Paths are relative to the configuration.
     pub certificate: Option<CertificateFiles>,
-    /// How much faster than true time the provider's clock runs.
+    /// Speed of the provider's clock relative to real time.
     pub time_scale: TimeScale,
-    /// What all chance follows from: the same number, the same calls, the same fates.
+    /// Random seed. The same seed and the same calls give the same outcomes.
     pub seed: u64,
-    /// The network namespace in which routes are changed, as `ip netns` knows it; the simulator's own, if not given.
+    /// Network namespace in which routes are changed, as named by `ip netns`. Defaults to the simulator's own.
     pub namespace: Option<String>,
-    /// The servers to which addresses can go.
+    /// The servers that addresses can be routed to.
     #[serde(rename = "server")]
     pub servers: Vec<Server>,
     /// The addresses.
     #[serde(rename = "address")]
     pub addresses: Vec<Address>,
-    /// How moves go when nothing is wrong.
+    /// Behaviour of moves when no fault is active.
     pub tasks: TaskHabits,
-    /// Who may call the API of OVH.
+    /// Credentials for the OVH API.
     pub ovh: OvhConfig,
-    /// Who may call Hetzner's Robot.
+    /// Credentials for Hetzner's Robot.
     pub robot: RobotConfig,
-    /// What goes wrong, and when.
+    /// Scheduled faults.
     #[serde(rename = "trouble")]
     pub troubles: Vec<Scheduled>,
 }
@@ -81,11 +81,11 @@ impl Default for Config {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct CertificateFiles {
-    /// The certificate, and those between it and its authority.
+    /// The certificate, followed by any intermediate certificates.
     pub chain: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// The authority that clients shall trust.
+    /// The CA certificate that clients must trust.
     pub authority: PathBuf,
 }
 
@@ -93,7 +93,7 @@ pub struct CertificateFiles {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Server {
-    /// What the provider calls it.
+    /// The provider's name for the server.
     pub name: ServerName,
     /// OVH: its region. Addresses move within one, and between `eu-west-gra`, `eu-west-rbx` and `eu-west-sbg`.
     #[serde(default = "gravelines")]
@@ -101,20 +101,20 @@ pub struct Server {
     /// Robot: its number.
     #[serde(default)]
     pub number: Option<u32>,
-    /// Robot: its main address, by which it is named.
+    /// Robot: its main address, which identifies it in calls.
     #[serde(default)]
     pub ip: Option<Ipv4Addr>,
-    /// Robot: its main IPv6 subnet, by which it is named when IPv6 subnets are moved.
+    /// Robot: its main IPv6 subnet, which identifies it in moves of IPv6 subnets.
     #[serde(default)]
     pub ipv6_net: Option<Ipv6Addr>,
-    /// A routed address goes there, by a route of the kernel.
+    /// Next hop of the kernel route for addresses routed to this server.
     #[serde(default)]
     pub via: Option<IpAddr>,
-    /// The interface behind which that is, if the kernel cannot know.
+    /// Interface of the next hop, if the kernel cannot determine it.
     #[serde(default)]
     pub device: Option<String>,
-    /// Or: a program that routes an address to this server, with its arguments. It finds `ADDRESS` and `SERVER` in its
-    /// environment, and has ten seconds.
+    /// Alternative to `via`: a program, with arguments, that routes an address to this server. It gets
+    /// `ADDRESS` and `SERVER` in its environment and times out after ten seconds.
     #[serde(default)]
     pub command: Vec<String>,
 }
@@ -127,21 +127,21 @@ fn gravelines() -> String {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Address {
-    /// Which.
+    /// The address or block.
     pub block: Block,
-    /// Where it is routed at the start.
+    /// The server that it is routed to initially.
     pub routed_to: ServerName,
 }
 
-/// How moves go when nothing is wrong.
+/// Behaviour of moves when no fault is active.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TaskHabits {
-    /// How long one takes, from when it is its turn until the address is routed.
+    /// Duration of a move, from reaching the head of the queue until the address is routed.
     pub takes: Delay,
-    /// OVH: how long a new task is missing in the list of tasks.
+    /// OVH: delay until a new task appears in the task list.
     pub listed_after: Delay,
-    /// OVH: what becomes of a move while an older one of the same address is not finished.
+    /// OVH: handling of a move while an older move of the same address is unfinished.
     pub when_busy: WhenBusy,
 }
 
@@ -156,17 +156,17 @@ impl Default for TaskHabits {
     }
 }
 
-/// What becomes of a move while an older one is not finished.
+/// Handling of a move while an older move is unfinished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WhenBusy {
-    /// It waits for its turn: the last call wins.
+    /// The move is queued, so the last call wins.
     Queue,
-    /// It is refused with 409.
+    /// The move is rejected with 409.
     Refuse,
 }
 
-/// Who may call the API of OVH. With neither keys nor accounts, one of each is made at the start.
+/// Credentials for the OVH API. If there are neither keys nor accounts, one of each is generated at start.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct OvhConfig {
@@ -176,9 +176,9 @@ pub struct OvhConfig {
     /// Service accounts, which get tokens (`OAuth2`).
     #[serde(rename = "account")]
     pub accounts: Vec<ServiceAccount>,
-    /// How far the time of a signature may be from the provider's.
+    /// Maximum difference between a signature's timestamp and the provider's clock.
     pub clock_tolerance: HumanDuration,
-    /// How long a token lasts.
+    /// Lifetime of a token.
     pub token_lasts: HumanDuration,
 }
 
@@ -197,24 +197,24 @@ impl Default for OvhConfig {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ConsumerKey {
-    /// The application key, which is no secret.
+    /// The application key. It is not secret.
     pub application_key: String,
     /// The application secret.
     pub application_secret: Secret,
     /// The consumer key.
     pub consumer_key: Secret,
-    /// What it may: a method and a path in which `*` stands for anything, as in `GET /ip/*`.
+    /// Allowed calls: a method and a path in which `*` is a wildcard, as in `GET /ip/*`.
     #[serde(default = "least_rules")]
     pub rules: Vec<String>,
-    /// From where it may be used; from everywhere, if nothing is named.
+    /// Source addresses that may use the key. Empty allows all.
     #[serde(default)]
     pub allowed_ips: Vec<Cidr>,
-    /// How long it lasts; for ever, if not given. At OVH 24 h, unless somebody chooses otherwise.
+    /// Lifetime of the key; unlimited if not given. OVH's own default is 24 h.
     #[serde(default)]
     pub expires_after: Option<HumanDuration>,
 }
 
-/// What moving an address needs, and no more.
+/// The minimal rules for moving an address.
 pub(crate) fn least_rules() -> Vec<String> {
     ["GET /ip/*", "POST /ip/*/move", "GET /dedicated/server/*"].map(str::to_owned).to_vec()
 }
@@ -223,11 +223,11 @@ pub(crate) fn least_rules() -> Vec<String> {
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceAccount {
-    /// Its name, which is no secret.
+    /// The client ID. It is not secret.
     pub client_id: String,
     /// Its secret.
     pub client_secret: Secret,
-    /// The IAM actions that it may; `*` stands for anything.
+    /// Allowed IAM actions; `*` is a wildcard.
     #[serde(default = "least_actions")]
     pub actions: Vec<String>,
 }
@@ -236,7 +236,7 @@ pub(crate) fn least_actions() -> Vec<String> {
     permission::LEAST.map(str::to_owned).to_vec()
 }
 
-/// Who may call Hetzner's Robot. Without a password one is made at the start.
+/// Credentials for Hetzner's Robot. If no password is given, one is generated at start.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RobotConfig {
@@ -258,18 +258,18 @@ impl Default for RobotConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RobotAnswers {
-    /// When the address is routed, as its users describe it.
+    /// When the address is routed. Robot's users report this behaviour.
     WhenRouted,
-    /// As soon as the move is taken.
+    /// As soon as the move is accepted.
     AtOnce,
 }
 
-/// Why a configuration is unusable: one line that says what, where, and what to do.
+/// An invalid configuration. Displays as one line with the problem, its location and the remedy.
 #[derive(Debug, thiserror::Error)]
 pub struct ConfigError {
-    /// The file, if it is one.
+    /// The file, if the configuration came from one.
     file: Option<PathBuf>,
-    /// The line, from 1, if one can be named.
+    /// The 1-based line number, if known.
     line: Option<usize>,
     problem: String,
 }
@@ -294,7 +294,7 @@ impl ConfigError {
 }
 
 impl Config {
-    /// Reads a file. Its own paths are relative to its folder.
+    /// Reads a file. Paths in the file are relative to its folder.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
         let in_file = |error: ConfigError| ConfigError { file: Some(path.to_owned()), ..error };
         let text = || -> io::Result<String> {
@@ -314,7 +314,7 @@ impl Config {
         Ok(config)
     }
 
-    /// What makes no sense together, or at this provider.
+    /// Checks for settings that conflict with each other or do not apply to this provider.
     pub fn check(&self, provider: Provider) -> Result<(), ConfigError> {
         let counts = [
             ("server", self.servers.len()),
@@ -353,7 +353,7 @@ impl Config {
         Ok(())
     }
 
-    /// Whether what a trouble is about exists.
+    /// Checks that the address and server named by a fault exist.
     pub(crate) fn knows(&self, trouble: &Trouble) -> Result<(), String> {
         let Trouble::MoveByHand { address, to } = trouble else { return Ok(()) };
         if !self.addresses.iter().any(|known| known.block == *address) {

@@ -1,5 +1,5 @@
-//! What may be asked of a running simulator beside the imitated API: one line of JSON over a Unix socket that only its own
-//! user reaches, and one line back.
+//! The control interface of a running simulator. A request and its response are one line of JSON each. They
+//! use a Unix socket that only the simulator's user can access.
 
 use crate::shared::Shared;
 use crate::trouble::Scheduled;
@@ -18,47 +18,47 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// What the socket is called in the simulator's folder.
+/// File name of the socket in the simulator's folder.
 pub const SOCKET: &str = "control.sock";
-/// The longest question, and the longest answer, in bytes: 2,000 troubles and 1,000 addresses have less.
+/// Maximum size of a request or response, in bytes. 2,000 faults and 1,000 addresses fit.
 const LINE_MAX: u64 = 1 << 20;
-/// How long somebody may take to ask, and to take the answer.
+/// Timeout for sending a request and reading the response.
 const ASKING_MAX: Duration = Duration::from_secs(5);
-/// How many may ask at once; more wait.
+/// Maximum number of concurrent clients. Further clients wait.
 const ASKERS_MAX: usize = 16;
 
-/// What is asked for.
+/// A control request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Wish {
-    /// How it is.
+    /// Returns the current state.
     View,
-    /// Trouble.
+    /// Injects a fault.
     Trouble(Scheduled),
-    /// The end of one trouble, by its number, or of all.
+    /// Clears one fault by number, or all faults.
     Heal(Option<u64>),
-    /// The end of a task that is not finished; `done` routes the address.
+    /// Ends an unfinished task. `done` routes the address.
     EndTask {
-        /// Which.
+        /// The task to end.
         task: TaskId,
-        /// How; one of the final states.
+        /// The final state to give it.
         status: Status,
     },
 }
 
-/// What comes back.
+/// The response to a control request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// How it is.
+    /// The current state.
     View(Box<View>),
-    /// It was done; a line that says what is so now.
+    /// Success, with a line that describes the result.
     Done(String),
-    /// It was not done; a line that says why.
+    /// Rejection, with a line that gives the reason.
     Refused(String),
 }
 
-/// Why there is no answer.
+/// Failure to reach the simulator.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}; no simulator answers there: start one, or name its folder with --directory", path.display())]
 pub struct AskError {
@@ -66,7 +66,7 @@ pub struct AskError {
     source: io::Error,
 }
 
-/// Asks the simulator that has this folder.
+/// Sends a request to the simulator that owns this folder.
 pub fn ask(directory: &Path, wish: &Wish) -> Result<Outcome, AskError> {
     let path = directory.join(SOCKET);
     let asked = || -> io::Result<Outcome> {
@@ -87,7 +87,7 @@ fn line(said: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-/// Does what is asked for.
+/// Executes a control request.
 pub(crate) fn carry_out(wish: Wish, shared: &Shared) -> Outcome {
     let outcome = match wish {
         Wish::View => return Outcome::View(Box::new(view(shared))),
@@ -120,14 +120,14 @@ fn trouble(said: Scheduled, shared: &Shared) -> Outcome {
     let text = said.to_string();
     match shared.state().schedule.add(said, shared.clock.now()) {
         Some(number) => {
-            tracing::info!(number, trouble = text, "trouble asked for");
+            tracing::info!(number, trouble = text, "fault injected");
             Outcome::Done(format!("trouble {number}: {text}"))
         }
         None => Outcome::Refused("there are too many troubles already; end some".to_owned()),
     }
 }
 
-/// Takes the place of the socket. One that a killed simulator has left is replaced, one that somebody answers is not.
+/// Binds the control socket. Replaces a stale socket left by a killed simulator, but not one that accepts connections.
 pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
     let path = directory.join(SOCKET);
     if Stream::connect(&path).is_ok() {
@@ -142,7 +142,7 @@ pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
     Ok(listener)
 }
 
-/// Listens for ever.
+/// Serves control requests until the task is dropped.
 pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(ASKERS_MAX));
     loop {
@@ -151,7 +151,7 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
             Ok((stream, _)) => {
                 let shared = Arc::clone(&shared);
                 tokio::spawn(async move {
-                    // Who goes away, or takes too long, has only themselves to tell.
+                    // A disconnect or timeout affects only that client, so it is ignored.
                     timeout(ASKING_MAX, attend(stream, &shared)).await.ok();
                     drop(place);
                 });

@@ -1,4 +1,4 @@
-//! How long something takes: always the same, anything between two limits, or mostly short and sometimes very long.
+//! Duration distributions: constant, uniform between two limits, or long-tailed.
 
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
@@ -6,50 +6,50 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
-/// The longest that a configuration may say.
+/// Maximum duration in a configuration.
 const LONGEST: Duration = Duration::from_hours(24 * 365);
-/// What the 99th percentile of a normal distribution is, in standard deviations.
+/// The 99th percentile of a normal distribution, in standard deviations.
 const P99_DEVIATIONS: f64 = 2.326_347_874;
-/// No draw is longer than so many times the 99th percentile.
+/// Cap on a sample, as a multiple of the 99th percentile.
 const TAIL_MAX: f64 = 3.0;
 
-/// A distribution of durations. In a file `"30s"`, `"20s..90s"` (all alike) or `"35s, p99 4m"` (log-normal: half of them
-/// shorter than the first, one of a hundred longer than the second).
+/// A distribution of durations. Written as `"30s"` (constant), `"20s..90s"` (uniform) or `"35s, p99 4m"`
+/// (log-normal, with median and 99th percentile).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub enum Delay {
-    /// Always the same.
+    /// A constant duration.
     Exactly(Duration),
-    /// Anything from the first to the second, all alike.
+    /// Uniform between the two limits.
     Between(Duration, Duration),
-    /// Mostly about the median, with a long tail.
+    /// Log-normal: mostly near the median, with a long tail.
     Skewed {
-        /// Half of them are shorter.
+        /// The median.
         median: Duration,
-        /// One of a hundred is longer.
+        /// The 99th percentile.
         p99: Duration,
     },
 }
 
-/// Why a text is no distribution of durations.
+/// The text is not a valid distribution of durations.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "`{0}` is not how long something takes: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most"
+    "`{0}` is not a valid delay: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most"
 )]
 pub struct DelayError(String);
 
 impl Delay {
-    /// No time at all.
+    /// No delay.
     pub const NONE: Self = Self::Exactly(Duration::ZERO);
 
-    /// Draws one.
+    /// Draws a sample.
     pub(crate) fn draw(self, lots: &mut Rng) -> Duration {
         match self {
             Self::Exactly(duration) => duration,
             Self::Between(from, to) => from + to.saturating_sub(from).mul_f64(lots.f64()),
             Self::Skewed { median, p99 } => {
                 let spread = (p99.as_secs_f64() / median.as_secs_f64()).ln() / P99_DEVIATIONS;
-                // Box and Muller's way from two even draws to a normal one; the first must not be 0.
+                // Box-Muller transform from two uniform samples to a normal one. The first must not be 0.
                 let distance = (-2.0 * (1.0 - lots.f64()).ln()).sqrt();
                 let deviation = distance * (std::f64::consts::TAU * lots.f64()).cos();
                 let drawn = median.as_secs_f64() * (spread * deviation).exp();

@@ -1,4 +1,4 @@
-//! What happens by itself: tasks go on, addresses are routed, troubles begin and end.
+//! The background loop: advances tasks, routes addresses, and starts and ends faults.
 
 use crate::clock::Moment;
 use crate::road;
@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::time::timeout_at;
 use twinsite_model::spec::ServerName;
 
-/// Lives for ever. One address is routed after the other, so the last order is also the last route.
+/// Runs until dropped. Routes one address at a time, so that the last order determines the final route.
 pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let next = next(&mut shared.state(), shared.clock.now());
@@ -39,7 +39,7 @@ async fn route(order: Order, shared: &Shared) {
     let (address, to) = (order.block, order.to.as_ref().map_or("nowhere", ServerName::as_str));
     match &outcome {
         Ok(()) => tracing::info!(%address, to, "address routed"),
-        Err(why) => tracing::error!(%address, to, %why, "address cannot be routed"),
+        Err(why) => tracing::error!(%address, to, %why, "routing an address failed"),
     }
     shared.state().world.routed(order, outcome, shared.clock.now());
 }

@@ -1,4 +1,4 @@
-//! The simulator's folder: what clients need, one file for each thing, and the control socket.
+//! The simulator's folder: the control socket, and one file for each certificate or credential that clients need.
 
 use crate::Provider;
 use crate::certificate::Identity;
@@ -13,7 +13,7 @@ use tokio::net::UnixListener;
 /// The certificate of the authority that clients have to trust.
 pub(crate) const AUTHORITY: &str = "ca.pem";
 
-/// Why the folder cannot be used.
+/// Failure to set up the folder.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}; name another folder with --directory", path.display())]
 pub struct FolderError {
@@ -21,7 +21,7 @@ pub struct FolderError {
     source: io::Error,
 }
 
-/// Writes everything, and takes the control socket. Secrets are for their user alone.
+/// Writes all files and binds the control socket. Only the owner can read the secrets.
 pub(crate) fn prepare(
     directory: &Path,
     provider: Provider,
@@ -61,7 +61,7 @@ pub(crate) fn prepare(
     Ok(socket)
 }
 
-/// Writes a new file: one that is there may have other permissions.
+/// Recreates the file, because an existing one may have other permissions.
 fn write(path: &Path, content: &str, mode: u32) -> io::Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -1,4 +1,4 @@
-//! What is said at the start: how a node uses the simulator, and what to try.
+//! The start-up text: how to configure a node for the simulator, and commands to try.
 
 use crate::folder::AUTHORITY;
 use crate::ovh::TOKEN_PATH;
@@ -20,7 +20,7 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     for server in &config.servers {
         let by_address = server.ip.filter(|_| simulator.provider() == Provider::HetznerRobot);
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
-        writeln!(text, "  server = \"{called}\"").ok(); // a string takes everything
+        writeln!(text, "  server = \"{called}\"").ok(); // writing to a string cannot fail
     }
     let command = format!("twinsite simulate-provider --directory {}", directory.display());
     let address = config.addresses.first().map(|address| address.block.to_string()).unwrap_or_default();
@@ -37,8 +37,7 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
     text
 }
 
-/// The section of `node.toml` that makes a node call this simulator. Keys that are no secret are text there, secrets are
-/// names of files.
+/// Returns the `node.toml` section that points a node at this simulator. Public keys appear inline, secrets as file names.
 pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
     let config = simulator.config();
     let file = |name: &str| directory.join(name).display().to_string();

@@ -1,4 +1,4 @@
-//! A provider that routes addresses, without the provider: OVH's API, or Hetzner's Robot. See `OVERVIEW.md`.
+//! Simulator of the address-routing APIs of OVH and Hetzner's Robot. See `OVERVIEW.md`.
 
 mod block;
 mod call;
@@ -43,18 +43,18 @@ pub use world::{Status, TaskId};
 use serde::{Deserialize, Serialize};
 pub use twinsite_model::spec::ServerName;
 
-/// Whose API is imitated.
+/// The provider whose API is simulated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Provider {
-    /// OVH's, version 1.
+    /// The OVH API, version 1.
     Ovh,
     /// Hetzner's Robot.
     HetznerRobot,
 }
 
 impl Provider {
-    /// As it is typed.
+    /// Returns the name used on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Ovh => "ovh",
@@ -62,7 +62,7 @@ impl Provider {
         }
     }
 
-    /// For people.
+    /// Returns the display name.
     pub const fn title(self) -> &'static str {
         match self {
             Self::Ovh => "OVH",

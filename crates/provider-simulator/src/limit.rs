@@ -1,18 +1,18 @@
-//! So many calls in a time, and no more.
+//! Sliding-window rate limits.
 
 use crate::clock::Moment;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Callers that are remembered; of more, the first by name are forgotten.
+/// Maximum number of tracked callers. Beyond it, the first caller in name order is evicted.
 const CALLERS_MAX: usize = 1_000;
 
-/// When each caller's last calls were.
+/// Times of each caller's recent calls.
 #[derive(Debug, Default)]
 pub(crate) struct Limits(BTreeMap<String, VecDeque<Moment>>);
 
 impl Limits {
-    /// Counts a call. If it is one too many it is not counted, and the time is returned after which one will be taken.
+    /// Counts a call. A call over the limit is not counted, and the error is the time until the next call is allowed.
     pub(crate) fn count(
         &mut self,
         caller: &str,

@@ -1,28 +1,28 @@
-//! What OVH's access management calls the permissions that the simulated calls need, and how grants are written.
+//! OVH's IAM action names for the simulated calls, and matching of grant patterns.
 
 /// `GET /ip/{ip}`.
 pub(crate) const READ: &str = "ip:apiovh:get";
 /// `POST /ip/{ip}/move`.
 pub(crate) const MOVE: &str = "ip:apiovh:move";
-/// The same, on the server that the address goes to.
+/// The permission that a move needs on the destination server.
 pub(crate) const MOVE_TO_SERVER: &str = "dedicatedServer:apiovh:ip/additionalIp/move";
 /// `GET /ip/{ip}/move`.
 pub(crate) const READ_DESTINATIONS: &str = "ip:apiovh:move/get";
-/// `GET /ip/{ip}/task` and one of them.
+/// `GET /ip/{ip}/task`, and reading a single task.
 pub(crate) const READ_TASKS: &str = "ip:apiovh:task/get";
 /// `POST /ip/{ip}/park`.
 pub(crate) const PARK: &str = "ip:apiovh:park";
 /// `GET /dedicated/server/{name}/ipCanBeMovedTo`.
 pub(crate) const ASK_SERVER: &str = "dedicatedServer:apiovh:ipCanBeMovedTo/get";
 
-/// All of them.
+/// All actions.
 pub(crate) const ALL: [&str; 7] =
     [READ, MOVE, MOVE_TO_SERVER, READ_DESTINATIONS, READ_TASKS, PARK, ASK_SERVER];
 
-/// What a service account needs to move an address, and no more.
+/// The minimal actions that a service account needs to move an address.
 pub(crate) const LEAST: [&str; 6] = [READ, MOVE, MOVE_TO_SERVER, READ_DESTINATIONS, READ_TASKS, ASK_SERVER];
 
-/// Whether a pattern, in which `*` stands for anything, says this.
+/// Whether `text` matches a pattern in which `*` is a wildcard.
 pub(crate) fn grants(pattern: &str, text: &str) -> bool {
     let mut pieces = pattern.split('*');
     let first = pieces.next().unwrap_or_default();

@@ -1,4 +1,4 @@
-//! How packets really get to the server to which an address is routed: a route of the kernel, or a program of the operator's.
+//! Applies routing changes to the real network, with a kernel route or an operator-supplied program.
 
 use crate::block::Block;
 use crate::config::{Config, Server};
@@ -10,14 +10,14 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long a change may take.
+/// Timeout of one routing change.
 const CHANGE_MAX: Duration = Duration::from_secs(10);
-/// By which our routes are known: `ip route show proto 188`.
+/// Protocol number that marks our routes: `ip route show proto 188`.
 const PROTOCOL: &str = "188";
-/// The longest complaint that is read, in bytes.
+/// Maximum number of bytes read from a program's stderr.
 const COMPLAINT_MAX: u64 = 300;
 
-/// Sends an address where an order says. Nothing happens where a server has neither a next hop nor a command.
+/// Applies a routing order. This is a no-op for a server that has neither a next hop nor a command.
 pub(crate) async fn follow(order: &Order, config: &Config) -> Result<(), String> {
     let server = |name| config.servers.iter().find(|server| Some(&server.name) == name);
     match (server(order.to.as_ref()), server(order.from.as_ref())) {
@@ -47,7 +47,7 @@ async fn lead_nowhere(block: Block, before: &Server, config: &Config) -> Result<
     own(block, before, "").await
 }
 
-/// Takes our route away, so that the network is as it was.
+/// Removes our route, which restores the network's original state.
 pub(crate) async fn remove(block: Block, config: &Config) -> Result<(), String> {
     run(ip(config).args(["route", "delete", &block.to_string(), "proto", PROTOCOL])).await
 }
@@ -60,7 +60,7 @@ fn ip(config: &Config) -> Command {
     command
 }
 
-/// The operator's program. It belongs to the server that has the address, or had it.
+/// Runs the operator's program of the server that gets the address, or that had it last.
 async fn own(block: Block, server: &Server, routed_to: &str) -> Result<(), String> {
     let Some((program, arguments)) = server.command.split_first() else { return Ok(()) };
     let mut command = Command::new(program);

@@ -1,5 +1,5 @@
-//! Hetzner's Robot, as far as moving a failover IP needs it. Paths, fields, errors and limits are those of its public
-//! documentation.
+//! The subset of Hetzner's Robot API needed to move a failover IP. Paths, fields, errors and limits follow
+//! its public documentation.
 
 use crate::block::Block;
 use crate::call::{Answer, Call, Reply, Scene, pieces};
@@ -16,17 +16,17 @@ use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::spec::ServerName;
 
-/// Calls in an hour: those that ask, and those that change something.
+/// Hourly limits for reads and writes.
 const READS_MAX: u32 = 100;
 const WRITES_MAX: u32 = 50;
 const HOUR: Duration = Duration::from_hours(1);
-/// After so many wrong passwords an address is blocked for so long.
+/// Number of wrong passwords that blocks a client address, and the duration of the block.
 const WRONG_MAX: u32 = 3;
 const BLOCKED_FOR: Duration = Duration::from_mins(10);
-/// Addresses whose wrong passwords are counted.
+/// Maximum number of client addresses whose failed logins are tracked.
 const WATCHED_MAX: usize = 1_000;
 
-/// Who may call, and who has tried in vain.
+/// The credentials, and the failed logins per client address.
 pub(crate) struct Access {
     user: String,
     password: Secret,
@@ -121,7 +121,7 @@ fn answered(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Result<R
     }
 }
 
-/// What a call is answered that had to wait for its task.
+/// Builds the response to a call that waited for its task.
 pub(crate) fn answer_after(task: &Task, world: &World, config: &Config) -> Answer {
     let message = "Due to an internal error switching of the failover IP address failed";
     match task.status {
@@ -131,7 +131,7 @@ pub(crate) fn answer_after(task: &Task, world: &World, config: &Config) -> Answe
     }
 }
 
-/// An error of a status that somebody asked for.
+/// Builds the error response for a status injected by a fault.
 pub(crate) fn simulated(status: u16) -> Answer {
     match status {
         403 | 429 => limited(READS_MAX, HOUR),
@@ -153,7 +153,7 @@ fn begin(block: Block, to: Option<ServerName>, scene: &mut Scene<'_>) -> Result<
     Ok(Reply::Now(Answer::json(StatusCode::OK, &described)))
 }
 
-/// Counts a call: one list of all addresses and one for one of them, each by the hour.
+/// Counts a call against the hourly limit. The list endpoint and the single-address endpoint are counted separately.
 fn rate(call: &Call, is_one: bool, most: u32, scene: &mut Scene<'_>) -> Result<(), Answer> {
     let other = scene.schedule.now(scene.now).find_map(|trouble| match trouble {
         Trouble::RateLimit { most, per } => Some((*most, per.0)),
@@ -195,7 +195,7 @@ fn destination(block: Block, call: &Call, config: &Config) -> Result<ServerName,
     Ok(server.name.clone())
 }
 
-/// How a server is named for a block: by its address, or by its subnet for a block of IPv6.
+/// Returns the address that identifies a server: its IPv4 address, or its subnet for an IPv6 block.
 fn main_address(server: &Server, block: Block) -> Option<IpAddr> {
     if block.base().is_ipv4() { server.ip.map(IpAddr::V4) } else { server.ipv6_net.map(IpAddr::V6) }
 }
@@ -221,7 +221,7 @@ fn error(status: u16, code: &str, message: &str) -> Answer {
     Answer { error: Some(code.to_owned()), ..Answer::json(status, &body) }
 }
 
-/// Too many calls. Robot says the limit, and not how long to wait.
+/// Builds the rate-limit error. Robot reports the limit, but not the time to wait.
 fn limited(most: u32, per: Duration) -> Answer {
     let code = "RATE_LIMIT_EXCEEDED";
     let error = json!({

@@ -1,4 +1,4 @@
-//! Which trouble there is now, and what comes.
+//! The schedule of active and future faults.
 
 use crate::clock::Moment;
 use crate::trouble::{Scheduled, Trouble};
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 
-/// Troubles that may be noted at once.
+/// Maximum number of scheduled faults.
 const TROUBLES_MAX: usize = 2_000;
 
 #[derive(Debug)]
@@ -27,21 +27,21 @@ impl Noted {
     }
 }
 
-/// One trouble, as it is shown.
+/// A scheduled fault, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TroubleView {
-    /// By which it is ended.
+    /// The number used to clear the fault.
     pub number: u64,
-    /// What, as it is typed.
+    /// The fault in command-line syntax.
     pub what: String,
-    /// How long until it begins, by the simulator's clock; none: it is there.
+    /// Time until it begins, on the simulator's clock; `None` if it is active.
     pub begins_in: Option<HumanDuration>,
-    /// How long until it ends; none: until somebody ends it.
+    /// Time until it ends; `None` if it lasts until cleared.
     pub ends_in: Option<HumanDuration>,
 }
 
-/// All troubles that are there or come.
+/// All active and future faults.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     noted: Vec<Noted>,
@@ -49,7 +49,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// Notes one; none if there are too many. Says its number.
+    /// Adds a fault and returns its number, or `None` if the schedule is full.
     pub(crate) fn add(&mut self, said: Scheduled, now: Moment) -> Option<u64> {
         if self.noted.len() >= TROUBLES_MAX {
             return None;
@@ -61,19 +61,19 @@ impl Schedule {
         Some(self.numbers)
     }
 
-    /// Ends one, or all. Says how many there were.
+    /// Clears one fault, or all. Returns the number of faults cleared.
     pub(crate) fn end(&mut self, number: Option<u64>) -> usize {
         let before = self.noted.len();
         self.noted.retain(|noted| number.is_some_and(|number| number != noted.number));
         before - self.noted.len()
     }
 
-    /// What is wrong now, the newest first.
+    /// Returns the active faults, newest first.
     pub(crate) fn now(&self, now: Moment) -> impl Iterator<Item = &Trouble> {
         self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.said.trouble)
     }
 
-    /// Forgets what is over, and takes out what happens once and is due.
+    /// Drops expired faults, then removes and returns the one-shot faults that are due.
     pub(crate) fn due(&mut self, now: Moment) -> Vec<Trouble> {
         self.noted.retain(|noted| !noted.is_over(now));
         let is_due =
@@ -81,15 +81,15 @@ impl Schedule {
         self.noted.extract_if(.., is_due).map(|noted| noted.said.trouble).collect()
     }
 
-    /// When something begins or ends next.
+    /// Returns the next time at which a fault begins or ends.
     pub(crate) fn changes(&self, now: Moment) -> Option<Moment> {
         let times = self.noted.iter().flat_map(|noted| [Some(noted.from), noted.until]);
         times.flatten().filter(|time| *time > now).min()
     }
 
-    /// For people.
+    /// Returns the faults for display.
     pub(crate) fn view(&self, now: Moment) -> Vec<TroubleView> {
-        // Whole seconds are what somebody wants to know.
+        // Round up to whole seconds for display.
         let left = |until: Moment| {
             let left = now.until(until);
             HumanDuration(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))

@@ -1,25 +1,25 @@
-//! What must not be seen in logs.
+//! Secrets that must not appear in logs.
 
 use serde::Deserialize;
 use std::fmt;
 
-/// A secret. It is shown nowhere.
+/// A secret. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
 pub struct Secret(String);
 
 impl Secret {
-    /// The secret `text`.
+    /// Wraps `text` as a secret.
     pub fn new(text: impl Into<String>) -> Self {
         Self(text.into())
     }
 
-    /// A new one of 32 letters and digits, from the system's randomness.
+    /// Generates a secret of 32 letters and digits from the system's random source.
     pub(crate) fn make() -> Result<Self, getrandom::Error> {
         random_name().map(Self)
     }
 
-    /// Itself, for who must compare or write it.
+    /// Returns the plain text, for comparing or writing it.
     pub fn reveal(&self) -> &str {
         &self.0
     }
@@ -31,7 +31,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// 32 hexadecimal digits that nobody can guess.
+/// Returns 32 unpredictable hexadecimal digits.
 pub(crate) fn random_name() -> Result<String, getrandom::Error> {
     let mut bytes = [0; 16];
     getrandom::fill(&mut bytes)?;

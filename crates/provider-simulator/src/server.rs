@@ -1,4 +1,4 @@
-//! The listener of the imitated API: HTTPS with HTTP/1.1, and what goes wrong on the way.
+//! The listener of the simulated API: HTTPS with HTTP/1.1, including transport-level faults.
 
 use crate::call::{Answer, Call, Reply};
 use crate::shared::{Shared, State};
@@ -22,28 +22,28 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-/// Connections at once; more wait in the kernel's queue.
+/// Maximum number of concurrent connections. Further ones wait in the kernel's queue.
 const CONNECTIONS_MAX: usize = 512;
-/// How long a handshake, a head, or a body may take.
+/// Timeout for the handshake, the request head and the body, each.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// The longest body, in bytes.
+/// Maximum body size, in bytes.
 const BODY_MAX: usize = 64 * 1024;
-/// How long somebody who gets no answer is held.
+/// Maximum time that an unanswered connection is kept open.
 const HELD_MAX: Duration = Duration::from_mins(10);
 
-/// There is no answer: the connection is closed instead.
+/// Closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
-#[error("no answer, as somebody has asked for it")]
+#[error("no answer because of an injected fault")]
 struct Unanswered;
 
-/// Serves for ever.
+/// Serves connections until the task is dropped.
 pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    // They end with the simulator.
+    // Connection tasks end with the simulator.
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
-        // The semaphore is never closed, so the only outcome is a place.
+        // The semaphore is never closed, so acquiring cannot fail.
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, from)) => {
@@ -65,13 +65,13 @@ pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<S
 async fn attend(mut stream: TcpStream, from: IpAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) {
     match shared.cuts_off(from) {
         Some(Unreached::Refused) => {
-            tracing::info!(client = %from, "refused, as asked for");
-            // A reset, as from a port on which nobody listens.
+            tracing::info!(client = %from, "connection refused by an injected fault");
+            // Send a reset, as a closed port does.
             stream.set_zero_linger().ok();
             return;
         }
         Some(Unreached::Silent) => {
-            tracing::info!(client = %from, "not answered, as asked for");
+            tracing::info!(client = %from, "connection ignored by an injected fault");
             let left = async { drop(copy(&mut stream, &mut sink()).await) };
             tokio::select! {
                 () = left => {}
@@ -85,7 +85,7 @@ async fn attend(mut stream: TcpStream, from: IpAddr, tls: &TlsAcceptor, shared: 
     let stream = match timeout(PATIENCE, tls.accept(stream)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => {
-            tracing::warn!(client = %from, %error, "no TLS with a client; does it trust the simulator's authority?");
+            tracing::warn!(client = %from, %error, "TLS handshake failed; does the client trust the simulator's CA?");
             return;
         }
         Err(_) => return,
@@ -105,7 +105,7 @@ fn is_cut_off(state: &State, now: crate::clock::Moment, from: IpAddr) -> bool {
     state.schedule.now(now).any(|trouble| trouble.cuts_off(from).is_some())
 }
 
-/// Holds somebody as long as the trouble lasts that makes nobody answer.
+/// Keeps the client waiting while the fault that suppresses responses is active.
 async fn held(shared: &Shared, is_so: impl Fn(&State, crate::clock::Moment) -> bool) {
     timeout(HELD_MAX, shared.while_it_is(is_so)).await.ok();
 }
@@ -124,7 +124,7 @@ async fn answered(
     let misfortune = shared.misfortune(call.is_write());
     tokio::time::sleep(misfortune.slowed).await;
     if misfortune.is_ignored {
-        tracing::info!(client = %from, method = %call.method, path = call.path, "call not answered, as asked for");
+        tracing::info!(client = %from, method = %call.method, path = call.path, "call ignored by an injected fault");
         let is_silence = |trouble: &Trouble| matches!(trouble, Trouble::Silence { .. });
         held(shared, |state, now| state.schedule.now(now).any(is_silence)).await;
         return Err(Unanswered);
@@ -144,7 +144,7 @@ async fn answered(
     if misfortune.is_lost { Err(Unanswered) } else { Ok(response(answer, &query)) }
 }
 
-/// The whole call; none if it does not come whole, or is too long.
+/// Reads the whole request. Returns `None` if it is incomplete or too large.
 async fn received(request: Request<Incoming>, from: IpAddr) -> Option<Call> {
     let (head, body) = request.into_parts();
     let body = timeout(PATIENCE, Limited::new(body, BODY_MAX).collect()).await.ok()?.ok()?.to_bytes();
@@ -162,7 +162,7 @@ async fn received(request: Request<Incoming>, from: IpAddr) -> Option<Call> {
     })
 }
 
-/// One line for each call. What follows a `?` may be the word by which a key is accepted, so it is left out.
+/// Logs one line per call. Omits the query string, because it may contain a key's validation token.
 fn log(call: &Call, answer: &Answer, query: &str, is_lost: bool, took: Duration) {
     let (client, method, path) = (call.from, &call.method, call.path.as_str());
     let (status, milliseconds) = (answer.status.as_u16(), took.as_millis());
@@ -189,7 +189,7 @@ fn response(answer: Answer, query: &str) -> Response<Full<Bytes>> {
     response
 }
 
-/// By which the provider's support finds a call.
+/// Returns a request ID like those that the provider's support uses to find a call.
 fn query_id() -> String {
     static CALLS: AtomicU64 = AtomicU64::new(1);
     let number = CALLS.fetch_add(1, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! What the parts of a running simulator have in common: the state, and the word that something has changed.
+//! State that the simulator's tasks share, and change notification.
 
 use crate::Provider;
 use crate::call::{Answer, Call, Reply, Scene};
@@ -14,17 +14,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// Sets the chances of calls apart from those of tasks.
+/// Offset that separates the random streams of calls from those of tasks.
 const OF_CALLS: u64 = 1 << 40;
 
-/// Which API is imitated, with those who may call it.
+/// The simulated API, with its credentials.
 pub(crate) enum Imitation {
     Ovh(ovh::Access),
     Robot(robot::Access),
 }
 
 impl Imitation {
-    /// An error that somebody asked for, in the words of this API.
+    /// Builds an injected error in this API's format.
     fn simulated(&self, status: u16) -> Answer {
         match self {
             Self::Ovh(_) => ovh::Refusal::Simulated(status).answer(),
@@ -33,27 +33,27 @@ impl Imitation {
     }
 }
 
-/// All that changes.
+/// All mutable state.
 pub(crate) struct State {
     pub(crate) world: World,
     pub(crate) schedule: Schedule,
     pub(crate) limits: Limits,
     pub(crate) imitation: Imitation,
-    /// Calls that came, and those of them that were refused.
+    /// Number of calls received, and of calls rejected.
     pub(crate) calls: u64,
     pub(crate) refused: u64,
 }
 
-/// What happens to a call by trouble.
+/// The combined effect of the active faults on one call.
 #[derive(Debug, Default)]
 pub(crate) struct Misfortune {
-    /// How long its answer takes, in true time.
+    /// Delay of the response, in real time.
     pub(crate) slowed: Duration,
-    /// It gets no answer, and nothing is done.
+    /// The call is neither executed nor answered.
     pub(crate) is_ignored: bool,
-    /// It gets this answer, and nothing is done.
+    /// The call gets this response and is not executed.
     pub(crate) answer: Option<Answer>,
-    /// It is carried out, and the answer is lost.
+    /// The call is executed, but the response is dropped.
     pub(crate) is_lost: bool,
 }
 
@@ -62,9 +62,9 @@ pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) clock: Clock,
     state: Mutex<State>,
-    /// Whoever has changed something wakes the engine by this.
+    /// Wakes the engine after a state change.
     wakes: Notify,
-    /// By this the engine says that it has looked at everything again.
+    /// Signals that the engine has processed the current state.
     changes: watch::Sender<()>,
 }
 
@@ -81,32 +81,32 @@ impl Shared {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, State> {
-        // Nothing in it is left half done by a panic that a next call could not live with.
+        // Ignore poisoning: a panic cannot leave the state unusable for the next call.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Has the engine look at everything: something was changed.
+    /// Wakes the engine after a state change.
     pub(crate) fn changed(&self) {
         self.wakes.notify_one();
     }
 
-    /// Done when somebody has changed something; for the engine.
+    /// Waits for a state change. Called by the engine.
     pub(crate) async fn asked(&self) {
         self.wakes.notified().await;
     }
 
-    /// Says that all is up to date; for the engine.
+    /// Signals that the state is up to date. Called by the engine.
     pub(crate) fn tell(&self) {
         self.changes.send_replace(());
     }
 
-    /// What somebody notices who does not reach the provider now.
+    /// Returns how the provider is unreachable for this client, or `None` if it is reachable.
     pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<Unreached> {
         let (state, now) = (self.state(), self.clock.now());
         state.schedule.now(now).find_map(|trouble| trouble.cuts_off(client))
     }
 
-    /// Waits until something is no longer so.
+    /// Waits until the condition is false.
     pub(crate) async fn while_it_is(&self, is_so: impl Fn(&State, Moment) -> bool) {
         let mut changes = self.changes.subscribe();
         while is_so(&self.state(), self.clock.now()) {
@@ -117,7 +117,7 @@ impl Shared {
         }
     }
 
-    /// Counts a call, and draws what happens to it.
+    /// Counts a call and draws the faults that hit it.
     pub(crate) fn misfortune(&self, is_write: bool) -> Misfortune {
         let (mut state, now) = (self.state(), self.clock.now());
         state.calls += 1;
@@ -159,7 +159,7 @@ impl Shared {
         reply
     }
 
-    /// The answer to a call that waits for a task.
+    /// Waits for a task to end and returns the response to the call that started it.
     pub(crate) async fn answer_after(&self, id: TaskId) -> Answer {
         self.while_it_is(|state, _| state.world.task(id).is_some_and(|task| !task.status.is_final())).await;
         let state = self.state();

@@ -1,4 +1,4 @@
-//! A simulator that runs.
+//! The handle of a running simulator.
 
 use crate::certificate::{CertificateError, Identity};
 use crate::clock::Clock;
@@ -26,39 +26,39 @@ use tokio_rustls::TlsAcceptor;
 /// Why a simulator cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// The configuration makes no sense.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The address cannot be listened on.
+    /// Binding the listening address failed.
     #[error("listen: {address}: {source}; choose a free address of this machine, or port 0")]
     Listen {
         /// The address.
         address: SocketAddr,
-        /// Why.
+        /// The I/O error.
         source: io::Error,
     },
-    /// There is no certificate.
+    /// The certificate cannot be generated or loaded.
     #[error(transparent)]
     Certificate(#[from] CertificateError),
     /// The folder cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
-    /// An address cannot be routed to where it is at the start.
-    #[error("address {block}: it cannot be routed to {server}: {why}")]
+    /// An address cannot be routed to its initial server.
+    #[error("address {block}: cannot be routed to {server}: {why}")]
     Route {
         /// The address.
         block: crate::Block,
         /// The server.
         server: crate::ServerName,
-        /// Why.
+        /// The reason.
         why: String,
     },
-    /// The system has no randomness.
-    #[error("no credentials can be made: {0}")]
+    /// The system's random source failed.
+    #[error("cannot generate credentials: {0}")]
     Randomness(#[from] getrandom::Error),
 }
 
-/// A simulated provider. It ends when this is dropped; [`Simulator::stop`] also takes its routes away.
+/// A simulated provider. Dropping it stops it; [`Simulator::stop`] also removes its routes.
 pub struct Simulator {
     shared: Arc<Shared>,
     address: SocketAddr,
@@ -67,8 +67,8 @@ pub struct Simulator {
 }
 
 impl Simulator {
-    /// Starts one, on the network where the calling thread is. With a folder, it writes there what clients need
-    /// (`ca.pem`, credentials), and listens for [`control::ask`].
+    /// Starts a simulator in the calling thread's network namespace. If a folder is given, writes `ca.pem`
+    /// and the credentials there and listens for [`control::ask`].
     pub async fn start(
         provider: Provider,
         mut config: Config,
@@ -104,12 +104,12 @@ impl Simulator {
         Ok(Self { shared, address, authority: identity.authority, tasks })
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What clients are to call: `https://127.0.0.1:8443`, and for OVH `/1.0` behind it.
+    /// Returns the base URL for clients, such as `https://127.0.0.1:8443`, with `/1.0` appended for OVH.
     pub fn url(&self) -> String {
         let base = match self.shared.provider {
             Provider::Ovh => "/1.0",
@@ -118,40 +118,40 @@ impl Simulator {
         format!("https://{}{base}", self.address)
     }
 
-    /// The certificate of its authority, which clients have to trust, in PEM.
+    /// Returns the CA certificate that clients must trust, in PEM.
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// Its configuration, with the credentials that were made for it.
+    /// Returns the configuration, including generated credentials.
     pub fn config(&self) -> &Config {
         &self.shared.config
     }
 
-    /// How it is now.
+    /// Returns the current state.
     pub fn view(&self) -> View {
         view(&self.shared)
     }
 
-    /// When it was at work on a move, in true time, the oldest first: from the call on, until nothing more comes of it. None: it
-    /// still is.
+    /// Returns the real-time interval of each move, oldest first, from the call until its last effect. The
+    /// end is `None` for a move in progress.
     pub fn work(&self) -> Vec<(Instant, Option<Instant>)> {
         let (state, clock) = (self.shared.state(), &self.shared.clock);
         let truly = |moment| clock.instant(moment).into_std();
         state.world.tasks().map(|task| (truly(task.made), task.over().map(truly))).collect()
     }
 
-    /// Makes trouble. Says what is so now, or why it cannot be.
+    /// Injects a fault. Returns a description of the result, or the reason for rejection.
     pub fn trouble(&self, trouble: Scheduled) -> Result<String, String> {
         self.ask(Wish::Trouble(trouble))
     }
 
-    /// Ends one trouble, by its number, or all.
+    /// Clears one fault by number, or all faults.
     pub fn heal(&self, number: Option<u64>) -> Result<String, String> {
         self.ask(Wish::Heal(number))
     }
 
-    /// Does whatever may be asked over the control socket, and changes something.
+    /// Executes a state-changing control request directly, without the socket.
     pub fn ask(&self, wish: Wish) -> Result<String, String> {
         match control::carry_out(wish, &self.shared) {
             Outcome::Done(said) => Ok(said),
@@ -160,17 +160,17 @@ impl Simulator {
         }
     }
 
-    /// What a person has to write into a node's configuration, and may try.
+    /// Returns the start-up text: the node configuration to use, and commands to try.
     pub fn introduction(&self, directory: &Path) -> String {
         introduction(self, directory)
     }
 
-    /// Whose API it imitates.
+    /// Returns the simulated provider.
     pub fn provider(&self) -> Provider {
         self.shared.provider
     }
 
-    /// Ends it, and takes away the routes that it has made.
+    /// Stops the simulator and removes the routes that it added.
     pub async fn stop(mut self) {
         self.tasks.shutdown().await;
         let config = &self.shared.config;
@@ -180,13 +180,13 @@ impl Simulator {
             if server.is_some_and(|server| server.via.is_some())
                 && let Err(why) = road::remove(address.block, config).await
             {
-                tracing::warn!(address = %address.block, %why, "a route is left");
+                tracing::warn!(address = %address.block, %why, "removing a route failed");
             }
         }
     }
 }
 
-/// Makes credentials where none are given.
+/// Generates credentials if none are configured.
 fn give_credentials(provider: Provider, config: &mut Config) -> Result<(), getrandom::Error> {
     match provider {
         Provider::Ovh if config.ovh.keys.is_empty() && config.ovh.accounts.is_empty() => {
@@ -212,7 +212,7 @@ fn give_credentials(provider: Provider, config: &mut Config) -> Result<(), getra
     Ok(())
 }
 
-/// Sends every address where it is at the start.
+/// Routes every address to its initial server.
 async fn route_all(config: &Config) -> Result<(), StartError> {
     for address in &config.addresses {
         let (block, server) = (address.block, address.routed_to.clone());
@@ -225,7 +225,7 @@ async fn route_all(config: &Config) -> Result<(), StartError> {
 fn begin(provider: Provider, config: &Config, clock: &Clock) -> State {
     let mut schedule = Schedule::default();
     for trouble in &config.troubles {
-        // There are fewer than fit; the configuration was checked.
+        // The schedule cannot be full, because the configuration was checked.
         schedule.add(trouble.clone(), clock.now());
     }
     let imitation = match (provider, &config.robot.password) {

@@ -1,5 +1,5 @@
-//! What can go wrong at a provider, by name. The same words are used in the configuration, on the command line
-//! (`twinsite simulate-provider trouble KIND KEY=VALUE ...`) and over the control socket.
+//! The faults that can be injected into a provider. The configuration, the command line (`twinsite
+//! simulate-provider trouble KIND KEY=VALUE ...`) and the control socket use the same names.
 
 use crate::block::Block;
 use crate::delay::Delay;
@@ -13,107 +13,107 @@ use std::time::Duration;
 use twinsite_model::spec::ServerName;
 use twinsite_model::spec::{Cidr, HumanDuration};
 
-/// What can go wrong.
+/// An injectable fault.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Trouble {
-    /// Nobody answers clients of some source addresses: connections are taken and then hear nothing, or are refused.
+    /// The provider is unreachable from some source addresses: connections are accepted and then ignored, or refused.
     Unreachable {
-        /// Whose; everybody's, if nobody is named.
+        /// The affected source addresses. Empty means all.
         #[serde(default, deserialize_with = "one_or_more")]
         from: Vec<Cidr>,
-        /// What they notice.
+        /// How the connections fail.
         #[serde(default)]
         how: Unreached,
     },
     /// The service is down behind its gateway, which answers everything with 503 and a page of HTML.
     Down {},
-    /// Calls are read and never answered, and nothing is done.
+    /// Calls are read, but neither executed nor answered.
     Silence {
-        /// So many of a hundred.
+        /// Percentage of calls affected.
         #[serde(default)]
         percent: Percent,
-        /// Which.
+        /// The kind of calls affected.
         #[serde(default)]
         calls: Calls,
     },
-    /// Calls are carried out, and the answer is lost.
+    /// Calls are executed, but the response is dropped.
     LostAnswers {
-        /// So many of a hundred.
+        /// Percentage of calls affected.
         #[serde(default)]
         percent: Percent,
-        /// Which.
+        /// The kind of calls affected.
         #[serde(default)]
         calls: Calls,
     },
-    /// Calls are answered with an error, and nothing is done.
+    /// Calls get an error response and are not executed.
     Errors {
         /// The HTTP status; see [`STATUSES`].
         status: u16,
-        /// So many of a hundred.
+        /// Percentage of calls affected.
         #[serde(default)]
         percent: Percent,
-        /// Which.
+        /// The kind of calls affected.
         #[serde(default)]
         calls: Calls,
     },
-    /// Answers take long.
+    /// Responses are delayed.
     Slow {
-        /// How long.
+        /// The delay.
         by: Delay,
-        /// Which.
+        /// The kind of calls affected.
         #[serde(default)]
         calls: Calls,
     },
-    /// Only so many calls are taken in a time.
+    /// Calls are rate-limited.
     RateLimit {
-        /// How many.
+        /// Maximum number of calls per window.
         most: u32,
-        /// In which time.
+        /// Length of the window.
         per: HumanDuration,
     },
-    /// Credentials have come to their end.
+    /// Credentials have expired.
     ExpiredKey {
-        /// The application key, or the account; every one, if none is named.
+        /// The application key or account. `None` means all.
         #[serde(default)]
         key: Option<String>,
     },
-    /// Somebody has taken a permission away.
+    /// A permission has been revoked.
     RevokedPermission {
         /// The IAM action, as in `ip:apiovh:move`.
         action: String,
     },
-    /// The provider's time of day is wrong. Say one of the two.
+    /// The provider's time of day is wrong. Exactly one of the two fields must be set.
     Clock {
-        /// So far in the future.
+        /// Offset into the future.
         #[serde(default)]
         ahead: Option<HumanDuration>,
-        /// So far in the past.
+        /// Offset into the past.
         #[serde(default)]
         behind: Option<HumanDuration>,
     },
-    /// Moves take another time than usual.
+    /// Overrides the duration of moves.
     TaskTimes {
-        /// How long.
+        /// The duration.
         takes: Delay,
     },
-    /// Moves that begin now end otherwise than well.
+    /// Moves that begin during the fault end abnormally.
     TaskEnds {
-        /// How.
+        /// How the moves end.
         how: Ending,
-        /// So many of a hundred.
+        /// Percentage of moves affected.
         #[serde(default)]
         percent: Percent,
-        /// `stuck`: when the provider's people end it; never, if not given. `late`: how much longer it takes.
-        /// `routed-later`: how long after "done" the address is routed.
+        /// For `stuck`: time until the provider's staff end the task (default: never). For `late`: the extra
+        /// duration. For `routed-later`: time from "done" until the address is routed.
         #[serde(default)]
         delay: Option<Delay>,
     },
-    /// Somebody moves an address at the provider's console, once.
+    /// An operator moves an address in the provider's console. This fault fires once.
     MoveByHand {
-        /// Which.
+        /// The address to move.
         address: Block,
-        /// To which server; to none, if none is named.
+        /// The destination server. `None` leaves the address unrouted.
         #[serde(default)]
         to: Option<ServerName>,
     },
@@ -122,14 +122,14 @@ pub enum Trouble {
 /// The HTTP statuses of [`Trouble::Errors`].
 pub const STATUSES: [u16; 8] = [403, 409, 429, 460, 500, 502, 503, 504];
 
-/// What clients notice who do not reach the provider.
+/// How connections to an unreachable provider fail.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Unreached {
-    /// Nothing, until their patience ends.
+    /// The client gets no response and times out.
     #[default]
     Silent,
-    /// That the connection is closed at once.
+    /// The connection is closed immediately.
     Refused,
 }
 
@@ -137,32 +137,32 @@ pub enum Unreached {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ending {
-    /// `customerError`; nothing is routed.
+    /// `customerError`; the address does not move.
     CustomerError,
-    /// `ovhError`; nothing is routed.
+    /// `ovhError`; the address does not move.
     OvhError,
-    /// `cancelled`; nothing is routed.
+    /// `cancelled`; the address does not move.
     Cancelled,
-    /// Not by itself: it stays in `doing`.
+    /// The task stays in `doing`.
     Stuck,
-    /// Well, and much later than others.
+    /// The task succeeds, but much later than usual.
     Late,
-    /// `done`, and the address is where it was.
+    /// `done`, but the address does not move.
     NotRouted,
     /// `done`, and the address is routed some time after that.
     RoutedLater,
 }
 
-/// To which calls something applies.
+/// The calls that a fault applies to.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Calls {
-    /// To every one.
+    /// All calls.
     #[default]
     All,
-    /// To those that ask.
+    /// Read-only calls.
     Reads,
-    /// To those that change something.
+    /// Calls that change state.
     Writes,
 }
 
@@ -176,7 +176,7 @@ impl Calls {
     }
 }
 
-/// So many of a hundred: 1 to 100.
+/// A percentage from 1 to 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub struct Percent(u8);
@@ -201,14 +201,13 @@ impl Default for Percent {
 }
 
 impl Percent {
-    /// As a number.
     pub(crate) const fn get(self) -> u8 {
         self.0
     }
 }
 
 impl Trouble {
-    /// Whether a client is somebody who does not reach the provider.
+    /// Returns how this fault makes the provider unreachable for a client, if it does.
     pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<Unreached> {
         match self {
             Self::Unreachable { from, how }
@@ -220,7 +219,7 @@ impl Trouble {
         }
     }
 
-    /// Whether something of chance happens to a call, with the chance.
+    /// Returns the probability that this fault hits a call, if the fault is probabilistic and applies.
     pub(crate) fn chance(&self, is_write: bool) -> Option<Percent> {
         match self {
             Self::Silence { percent, calls }
@@ -230,7 +229,7 @@ impl Trouble {
         }
     }
 
-    /// How long the answer to a call takes.
+    /// Returns the delay that this fault adds to a call.
     pub(crate) fn slows(&self, is_write: bool) -> Option<Delay> {
         match self {
             Self::Slow { by, calls } => calls.include(is_write).then_some(*by),
@@ -238,7 +237,7 @@ impl Trouble {
         }
     }
 
-    /// What makes no sense together, or at this provider.
+    /// Checks for parameters that conflict with each other or do not apply to this provider.
     pub(crate) fn check(&self, provider: Provider) -> Result<(), String> {
         match self {
             Self::Errors { status, .. } if !STATUSES.contains(status) => {
@@ -270,32 +269,32 @@ impl Trouble {
     }
 }
 
-/// Trouble, with its time.
+/// A fault with its start time and duration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Scheduled {
-    /// How long after the start it begins, or after it was asked for; at once, if not given.
+    /// Delay from start-up or injection until the fault begins. `None` means immediately.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub after: Option<HumanDuration>,
-    /// How long it lasts; until somebody ends it, if not given.
+    /// Duration of the fault. `None` means until cleared.
     #[serde(rename = "for", skip_serializing_if = "Option::is_none")]
     pub lasts: Option<HumanDuration>,
-    /// What.
+    /// The fault.
     #[serde(flatten)]
     pub trouble: Trouble,
 }
 
-/// What is said in numbers; all else is text.
+/// Keys with numeric values. All other values are strings.
 const NUMBERS: [&str; 3] = ["percent", "status", "most"];
-/// The longest time that trouble is scheduled for.
+/// Maximum delay and duration of a scheduled fault.
 const SCHEDULE_MAX: Duration = Duration::from_hours(24 * 365);
 
 impl Scheduled {
-    /// At once, until somebody ends it.
+    /// Schedules a fault that begins immediately and lasts until cleared.
     pub const fn now(trouble: Trouble) -> Self {
         Self { after: None, lasts: None, trouble }
     }
 
-    /// Reads what was typed: a kind, and `KEY=VALUE` for what more is to be said.
+    /// Parses the command-line syntax: a kind, followed by `KEY=VALUE` parameters.
     pub fn from_words(kind: &str, words: &[String]) -> Result<Self, String> {
         let mut said = Map::from_iter([("kind".to_owned(), Value::from(kind))]);
         for word in words {
@@ -320,7 +319,7 @@ impl Scheduled {
         Ok(Self { after, lasts, trouble })
     }
 
-    /// What makes no sense.
+    /// Validates the times and the fault's parameters.
     pub(crate) fn check(&self, provider: Provider) -> Result<(), String> {
         for (key, value) in [("after", self.after), ("for", self.lasts)] {
             if value.is_some_and(|value| value.0 > SCHEDULE_MAX) {
@@ -337,14 +336,14 @@ fn taken<T: DeserializeOwned>(said: &mut Map<String, Value>, key: &str) -> Resul
 }
 
 impl<'de> Deserialize<'de> for Scheduled {
-    // `flatten` would take unknown keys without a word.
+    // Not derived, because `flatten` would silently accept unknown keys.
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Self::from_map(Map::deserialize(deserializer)?).map_err(de::Error::custom)
     }
 }
 
 impl fmt::Display for Scheduled {
-    /// As it is typed.
+    /// Formats the fault in command-line syntax.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Ok(Value::Object(mut said)) = serde_json::to_value(self) else { return Err(fmt::Error) };
         let kind = said.remove("kind");
@@ -365,7 +364,7 @@ impl fmt::Display for Scheduled {
     }
 }
 
-/// Several in a list, or as they are typed: with commas between them.
+/// Deserialises a list, or a comma-separated string from the command line.
 fn one_or_more<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Cidr>, D::Error> {
     #[derive(Deserialize)]
     #[serde(untagged)]

@@ -1,4 +1,4 @@
-//! How a simulator is, for people and programs.
+//! Snapshot of a simulator's state, for operators and programs.
 
 use crate::block::Block;
 use crate::schedule::TroubleView;
@@ -10,26 +10,26 @@ use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
 use twinsite_model::spec::ServerName;
 
-/// The newest tasks that are shown.
+/// Number of recent tasks in a snapshot.
 const TASKS_MAX: usize = 100;
 
-/// How it is now.
+/// A snapshot of the simulator's state.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct View {
-    /// Whose API is imitated.
+    /// The simulated provider.
     pub provider: Provider,
-    /// How much faster than true time its clock runs.
+    /// Speed of its clock relative to real time.
     pub time_scale: TimeScale,
     /// The addresses.
     pub addresses: Vec<AddressView>,
-    /// The newest 100 tasks, the oldest of them first.
+    /// The latest 100 tasks, oldest first.
     pub tasks: Vec<TaskView>,
-    /// What is wrong, and what will be.
+    /// Active and future faults.
     pub troubles: Vec<TroubleView>,
     /// Calls since the start.
     pub calls: u64,
-    /// Those of them that were refused.
+    /// Number of rejected calls.
     pub refused: u64,
 }
 
@@ -37,11 +37,11 @@ pub struct View {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AddressView {
-    /// Which.
+    /// The address or block.
     pub block: Block,
     /// The server to which it is routed.
     pub routed_to: Option<ServerName>,
-    /// Whether a task for it is not finished.
+    /// Whether the address has an unfinished task.
     pub is_busy: bool,
 }
 
@@ -53,13 +53,13 @@ pub struct TaskView {
     pub id: TaskId,
     /// The address that it moves.
     pub block: Block,
-    /// The server to which; none: away from every one.
+    /// The destination server; `None` if the task unroutes the address.
     pub to: Option<ServerName>,
-    /// How far it is.
+    /// The task's status.
     pub status: Status,
-    /// How long ago it was called for, by the simulator's clock.
+    /// Time since the task was created, on the simulator's clock.
     pub age: HumanDuration,
-    /// What the provider's people say.
+    /// The provider's comment.
     pub comment: Option<String>,
 }
 

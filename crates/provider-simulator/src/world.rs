@@ -1,7 +1,7 @@
-//! Where every address is routed, and the tasks that change it. Pure: no clock, no input and output.
+//! The routing of every address, and the tasks that change it. This module has no clock and no I/O.
 //!
-//! An address has one task at work at a time; the others wait in the order of their calls, so the last call wins. What a
-//! task will come to is drawn when it is made, from the seed and its number alone: how often somebody looks changes nothing.
+//! An address has one running task at a time. The others queue in call order, so the last call wins. A task's
+//! outcome is drawn at creation from the seed and the task number, so polling does not affect it.
 
 use crate::block::Block;
 use crate::clock::Moment;
@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use twinsite_model::spec::ServerName;
 
-/// Tasks of one address that may wait.
+/// Maximum number of queued tasks per address.
 const WAITING_MAX: usize = 100;
-/// Finished tasks that are remembered.
+/// Number of finished tasks that are kept.
 const FINISHED_MAX: usize = 1_000;
-/// The part of its time for which a task that has its turn is still `todo`.
+/// Fraction of its duration that a task at the head of the queue spends in `todo`.
 const TODO_PART: f64 = 0.1;
-/// How much longer a late task takes, and how long after "done" an address is routed, if the trouble does not say it.
+/// Default for the extra duration of a late task, and for the routing delay after "done".
 const LATE: Delay = Delay::Between(Duration::from_mins(3), Duration::from_mins(10));
 
 /// The number of a task.
@@ -31,31 +31,31 @@ pub struct TaskId(pub u64);
 /// The first number; OVH's have nine digits and more.
 const FIRST_TASK: u64 = 100_000_001;
 
-/// How far a task is, in OVH's words.
+/// The status of a task, with OVH's names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Status {
-    /// It waits.
+    /// Queued.
     Todo,
-    /// It is at work.
+    /// Running.
     Doing,
-    /// It says that all went well.
+    /// The provider reports success.
     Done,
-    /// It failed, and the customer shall do something.
+    /// Failed; the customer must act.
     CustomerError,
-    /// It failed, and the provider's people shall do something.
+    /// Failed; the provider must act.
     OvhError,
-    /// Somebody ended it.
+    /// Cancelled.
     Cancelled,
 }
 
 impl Status {
-    /// Whether nothing more will become of it.
+    /// Whether this status is final.
     pub const fn is_final(self) -> bool {
         !matches!(self, Self::Todo | Self::Doing)
     }
 
-    /// As OVH writes it.
+    /// Returns OVH's spelling.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Todo => "todo",
@@ -68,12 +68,12 @@ impl Status {
     }
 }
 
-/// What a task comes to.
+/// The predetermined outcome of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Routed,
     Nothing(Status),
-    /// The address follows so much later.
+    /// The address is routed this long after "done".
     RoutedAfter(Duration),
 }
 
@@ -89,15 +89,15 @@ pub(crate) struct Task {
     pub(crate) updated: Option<Moment>,
     pub(crate) ended: Option<Moment>,
     pub(crate) comment: Option<String>,
-    /// From when it has its turn until it ends; none: it does not end by itself.
+    /// Duration from reaching the head of the queue until the end; `None` if the task is stuck.
     takes: Option<Duration>,
     fate: Fate,
-    /// When it goes on; none: it waits for its turn, or for somebody.
+    /// Time of the next transition; `None` while the task is queued or stuck.
     due: Option<Moment>,
 }
 
 impl Task {
-    /// When nothing more comes of it: the address may follow some time after "done".
+    /// Returns the time of the task's last effect. Routing may happen some time after "done".
     pub(crate) fn over(&self) -> Option<Moment> {
         match self.fate {
             Fate::RoutedAfter(later) => self.ended.map(|ended| ended.after(later)),
@@ -106,7 +106,7 @@ impl Task {
     }
 }
 
-/// An address, with those of its tasks that are not finished.
+/// An address with its unfinished tasks.
 #[derive(Debug)]
 struct Place {
     block: Block,
@@ -114,36 +114,36 @@ struct Place {
     tasks: VecDeque<TaskId>,
 }
 
-/// An address that is to be routed somewhere, in the network itself.
+/// A routing change to apply to the real network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Order {
     pub(crate) block: Block,
     pub(crate) from: Option<ServerName>,
     pub(crate) to: Option<ServerName>,
-    /// The task that ends when it is done.
+    /// The task that ends once the change is applied.
     task: Option<TaskId>,
 }
 
 impl Order {
-    /// The one with which an address begins.
+    /// Returns the order for an address's initial route.
     pub(crate) const fn at_start(block: Block, to: ServerName) -> Self {
         Self { block, from: None, to: Some(to), task: None }
     }
 }
 
-/// What is next.
+/// The engine's next action.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Route this, and say it by [`World::routed`].
+    /// Apply this order, then report the result with [`World::routed`].
     Route(Order),
-    /// Nothing before this moment; never, if there is none.
+    /// Wait until this instant, or indefinitely if `None`.
     Wait(Option<Moment>),
 }
 
-/// Why a move is not taken.
+/// Why a move is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NotTaken {
-    /// Too many wait.
+    /// The address's queue is full.
     Full,
     /// The provider has no such address.
     NoAddress,
@@ -157,7 +157,7 @@ pub(crate) struct World {
     places: Vec<Place>,
     tasks: BTreeMap<TaskId, Task>,
     next_task: u64,
-    /// Addresses that are routed by no task that could be seen: by hand, or long after "done".
+    /// Pending routing changes without a visible task: manual moves, and routing that lags behind "done".
     unannounced: Vec<(Moment, Block, Option<ServerName>)>,
 }
 
@@ -200,7 +200,7 @@ impl World {
         self.tasks.values()
     }
 
-    /// Takes a call to move an address, with the troubles of this moment.
+    /// Creates a task that moves an address, subject to the currently active faults.
     pub(crate) fn take<'a>(
         &mut self,
         block: Block,
@@ -237,23 +237,23 @@ impl World {
             task.due = Some(turn(&task, now));
         }
         let to = task.to.as_ref().map_or("nowhere", ServerName::as_str);
-        tracing::info!(task = number, address = %block, to, "task taken");
+        tracing::info!(task = number, address = %block, to, "task accepted");
         Ok(self.tasks.entry(id).or_insert(task))
     }
 
-    /// Somebody moves an address, and no task shows it.
+    /// Moves an address without a task, like a manual move in the console.
     pub(crate) fn move_unannounced(&mut self, block: Block, to: Option<ServerName>, now: Moment) {
         self.unannounced.push((now, block, to));
     }
 
-    /// Ends a task that is not finished: "done" routes the address first. Says whether there was one.
+    /// Ends an unfinished task; "done" routes the address first. Returns whether such a task existed.
     pub(crate) fn end(&mut self, id: TaskId, status: Status, now: Moment) -> bool {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.status.is_final()) else { return false };
         if status == Status::Done {
             task.fate = Fate::Routed;
             task.status = Status::Doing;
             task.due = Some(now);
-            // It comes before those that were called for earlier.
+            // The task jumps ahead of older ones.
             if let Some(place) = self.places.iter_mut().find(|place| place.block == task.block) {
                 place.tasks.retain(|other| *other != id);
                 place.tasks.push_front(id);
@@ -264,7 +264,7 @@ impl World {
         true
     }
 
-    /// Lets time pass until something is to be done in the network.
+    /// Advances the tasks to `now` and returns the next routing change, or the time to wait.
     pub(crate) fn next(&mut self, now: Moment) -> Next {
         if let Some(at) = self.unannounced.iter().position(|(due, ..)| *due <= now) {
             let (_, block, to) = self.unannounced.remove(at);
@@ -282,7 +282,7 @@ impl World {
             }
             match task.fate {
                 Fate::Routed => {
-                    task.due = None; // until it is said to be done
+                    task.due = None; // until `routed` reports the result
                     let (block, to) = (task.block, task.to.clone());
                     let from = self.routed_to(block).cloned();
                     return Next::Route(Order { block, from, to, task: Some(id) });
@@ -302,7 +302,7 @@ impl World {
         Next::Wait(dues.chain(self.tasks.values().filter_map(|task| task.due)).min())
     }
 
-    /// An order was carried out, or could not be.
+    /// Records the result of applying an order.
     pub(crate) fn routed(&mut self, order: Order, outcome: Result<(), String>, now: Moment) {
         let place = self.places.iter_mut().find(|place| place.block == order.block);
         if let (Ok(()), Some(place)) = (&outcome, place) {
@@ -348,19 +348,19 @@ impl World {
     }
 }
 
-/// When a task that has its turn now begins to work.
+/// Returns when a task that reaches the head of the queue now changes to `doing`.
 fn turn(task: &Task, now: Moment) -> Moment {
     now.after(task.takes.unwrap_or_default().mul_f64(TODO_PART))
 }
 
-/// Chance for one thing of a run: the same whatever else happens.
+/// Returns an independent random generator for one task or call, so that other events do not affect its draws.
 pub(crate) fn lots(seed: u64, number: u64) -> Rng {
-    // Seeds side by side would give similar first draws; the golden ratio spreads them.
+    // Adjacent seeds would give similar first draws; the golden ratio spreads them.
     Rng::with_seed(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
-/// How long a task takes, and what it comes to. The trouble that came last counts; of several endings, each has its part of
-/// a hundred.
+/// Draws a task's duration and outcome. A later fault in `troubles` overrides the duration. With several
+/// ending faults, each gets its own percentage.
 fn drawn<'a>(
     usual: Delay,
     troubles: impl Iterator<Item = &'a Trouble>,

@@ -1,12 +1,15 @@
-//! The store in the replicated state: for demos and tiny set-ups without a Redis.
+//! The store in the replicated state, for demos and small setups without Redis.
 //!
-//! Writes are commands proposed to the leader; reads come from this node's own copy of the state. What the state has
-//! acknowledged it never forgets, so there is nothing to refill. The version of a pin is the revision that placed the room
-//! there. So what a node decided in the meantime, while the leader was slow to answer, outranks the place that it gave up,
-//! and is written when the leader answers again; and what was agreed since outranks both. (Pins from before
-//! [`twinsite_model::Format::PLACES`] do not know when they were placed; they count as of the revision in which they are seen.)
-//! Connection counts and drains are not written: the nodes tell each other the first, and the
-//! state holds the second.
+//! Writes are commands proposed to the leader; reads use this node's copy of the state. Acknowledged writes
+//! are never lost, so this store needs no refill.
+//!
+//! A pin's version is the revision that placed the room. A placement decided locally while the leader was
+//! slow therefore outranks the one that it replaced. It is written when the leader responds again. A
+//! placement committed since then outranks both. Pins from before [`twinsite_model::Format::PLACES`] have no
+//! placement revision and use the revision in which they are read.
+//!
+//! Connection counts are not written, because nodes gossip them. Drains are not written, because the state
+//! already holds them.
 
 use crate::pin::{NodeConnections, Pin, PinUpdate};
 use crate::store::{
@@ -20,10 +23,10 @@ use twinsite_model::{
     Applied, Command, Effect, Refusal, Revision, RoomKey, State, Token, UpstreamName, WallTime,
 };
 
-/// Rooms that one [`Store::keep`] writes anew at most; each is a command. The rest follows at the next interval.
+/// Maximum number of pins that one [`Store::keep`] writes, each as its own command. The rest follows at the next interval.
 const PINS_WRITTEN_MAX: usize = 64;
 
-/// Why a proposal came to nothing.
+/// Why a proposal failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeFailed {
     /// No leader is known, or it did not answer in time.
@@ -31,9 +34,9 @@ pub enum ProposeFailed {
     NoLeader,
 }
 
-/// The way into the replicated state. The program implements it over the consensus and the node-to-node channel.
+/// Access to the replicated state. The node implements it on top of consensus and the peer channel.
 pub trait Proposer: Send + Sync + 'static {
-    /// Has the leader propose a command, and returns what came of it.
+    /// Proposes a command through the leader and returns the result.
     fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeFailed>>;
 
     /// This node's copy of the state.
@@ -47,7 +50,7 @@ pub struct EmbeddedStore<P> {
 }
 
 impl<P: Proposer> EmbeddedStore<P> {
-    /// A store that proposes through `proposer`.
+    /// Creates a store that proposes through `proposer`.
     pub fn new(proposer: P) -> Self {
         let status = StoreStatus::Up { role: Role::Embedded };
         Self { proposer, status: watch::Sender::new(status) }
@@ -56,7 +59,7 @@ impl<P: Proposer> EmbeddedStore<P> {
     async fn propose(&self, command: Command) -> Result<Applied, StoreError> {
         match self.proposer.propose(command).await {
             Ok(applied) => Ok(applied),
-            // One lost proposal does not make the store useless: it is asked again each time.
+            // One lost proposal does not mark the store as down; every call tries again.
             Err(ProposeFailed::NoLeader) => Err(StoreError::Away(Why::NoLeader)),
         }
     }
@@ -88,8 +91,8 @@ impl<P: Proposer> EmbeddedStore<P> {
         }
     }
 
-    /// Confirms the rooms whose last confirmation is older than a quarter of their time to live: the log should not
-    /// grow with every heartbeat of every room. Those that nobody uses are forgotten by the leader.
+    /// Refreshes only rooms last refreshed more than a quarter of their TTL ago, so that the log does not
+    /// grow with every heartbeat. The leader expires unused rooms.
     async fn touch(
         &self,
         state: &State,
@@ -148,7 +151,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
                         stored.push(known.clone());
                         continue;
                     }
-                    // Decided here in the meantime: the place that the state has was given up.
+                    // A newer local decision replaces the placement in the state.
                     Some(given_up) => Some(given_up.upstream.clone()),
                     None => None,
                 };
@@ -168,7 +171,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
         })
     }
 
-    /// The state is here and bounded: one step is all.
+    /// Loads everything in one step, because the state is local and bounded.
     fn load(&self, _from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
         Box::pin(async move {
             let state = self.proposer.state();
@@ -179,7 +182,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
         })
     }
 
-    /// Nothing to do: the state itself knows the newest token and refuses older ones.
+    /// A no-op: the state itself holds the newest token and rejects older ones.
     fn assert_token(&self, _token: Token) {}
 
     fn put_connections(

@@ -1,4 +1,4 @@
-//! The background work: spreading news, confirming rooms in use, and filling a store that has forgotten.
+//! Background tasks: gossiping new pins, refreshing rooms in use, and refilling a store that lost data.
 
 use crate::pin::{Gossip, PIN_BATCH_MAX, PinUpdate};
 use crate::runtime::Turns;
@@ -11,12 +11,12 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use twinsite_model::{Fault, Faults};
 
-/// How long news is gathered before it is written, so that a burst of new rooms is a few large writes.
+/// Batching delay before a write, so that a burst of new rooms becomes a few large writes.
 const GATHER: Duration = Duration::from_millis(20);
-/// The pause after a refused or failed write.
+/// Delay before retrying a rejected or failed write.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The tasks; they end when this is dropped.
+/// Handle of the background tasks. Dropping it cancels them.
 pub(crate) struct Keeper {
     _tasks: DropGuard,
 }
@@ -43,7 +43,7 @@ impl Keeper {
     }
 }
 
-/// New pins go to the other nodes at once, as many in one message as have gathered.
+/// Broadcasts new pins immediately, batching those that are already queued.
 async fn spread_news(inner: Arc<Inner>, mut news: mpsc::Receiver<PinUpdate>) {
     let mut pins = Vec::new();
     while news.recv_many(&mut pins, PIN_BATCH_MAX).await > 0 {
@@ -52,7 +52,7 @@ async fn spread_news(inner: Arc<Inner>, mut news: mpsc::Receiver<PinUpdate>) {
     }
 }
 
-/// The store hears of a newer token as soon as this node does.
+/// Asserts each newer token in the store as soon as this node learns it.
 async fn assert_tokens(inner: Arc<Inner>) {
     let mut view = inner.view.clone();
     let mut last = None;
@@ -67,7 +67,7 @@ async fn assert_tokens(inner: Arc<Inner>) {
     }
 }
 
-/// Forgets what nobody uses and tells the other nodes what is used, however slow the store is.
+/// Periodically expires unused rooms and gossips the used ones, independently of the store's speed.
 async fn tell_use(inner: Arc<Inner>) {
     let mut turns = Turns::new(&*inner.runtime, inner.options.keep_interval);
     loop {
@@ -108,11 +108,11 @@ async fn keep(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>>) {
             }
             (Ok(()), _) => {}
             (Err(error), _) => {
-                tracing::debug!(%error, "session pins are kept in memory until the store takes them");
+                tracing::debug!(%error, "session store write failed; pins stay in memory");
                 if !due {
                     inner.runtime.sleep(RETRY).await;
                 }
-                // A refused writer must first learn the newer token; all else is retried soon.
+                // A stale writer must first learn the newer token. Other errors are retried soon.
                 if error.retryable() && status.borrow().is_up() {
                     inner.keep_soon.notify_one();
                 }
@@ -121,7 +121,7 @@ async fn keep(inner: Arc<Inner>, mut lives: Option<watch::Receiver<u64>>) {
     }
 }
 
-/// Waits for a new life of the store; for ever if it has none.
+/// Waits for a new incarnation of the store. Never completes for a store without incarnations.
 async fn changed(lives: &mut Option<watch::Receiver<u64>>) {
     if let Some(lives) = lives
         && lives.changed().await.is_ok()
@@ -131,9 +131,9 @@ async fn changed(lives: &mut Option<watch::Receiver<u64>>) {
     std::future::pending::<()>().await;
 }
 
-/// A node that has just started learns the rooms from the store, step by step: the store may hold far more than rooms.
-/// A step that fails is repeated, and what was learned stays. A room that the walk misses, because the store lost its
-/// data or another took its role meanwhile, is asked for when somebody comes to it.
+/// Loads the rooms from the store at start-up, page by page, because the store may hold far more than rooms.
+/// A failed page is retried without losing earlier pages. The scan can miss rooms if the store loses data or
+/// fails over; such a room is looked up on its next request.
 async fn load(inner: Arc<Inner>) {
     let mut status = inner.store.status();
     let mut from = LoadCursor::default();
@@ -159,7 +159,7 @@ async fn load(inner: Arc<Inner>) {
     }
 }
 
-/// Rooms in use, and connection counts, go to the other nodes: what a lost message did not tell them, this does.
+/// Gossips the rooms in use and the connection counts. This also repairs lost messages.
 fn spread_used(inner: &Inner) {
     let used = inner.table.take_unspread();
     let mut connections = Some(lock(&inner.own_connections).clone());
@@ -173,8 +173,8 @@ fn spread_used(inner: &Inner) {
     }
 }
 
-/// One pass over what was used until now. What is used meanwhile waits for the next: with a pass that ended only when
-/// nothing is left, a busy node's would never end.
+/// Writes the pins that were dirty when the call began. Later changes wait for the next pass, because a pass
+/// that drained the set would never end on a busy node.
 async fn write_dirty(inner: &Inner) -> Result<(), StoreError> {
     let dirty = inner.table.take_dirty();
     let options = &inner.options;

@@ -1,8 +1,8 @@
-//! Where rooms are: pins in the memory of every node, spread node to node, and durable in a shared store.
+//! Room placement: pins held in every node's memory, gossiped between nodes, and persisted in a shared store.
 //!
-//! A meeting room lives in the memory of one upstream, so every participant must be brought to the same one. The
-//! handle is [`Sessions`]; what it stands on are two seams: a [`Store`] ([`RedisStore`] or [`EmbeddedStore`]) and a
-//! [`Spread`] to the other nodes. The rules that keep a room whole are in `OVERVIEW.md`.
+//! A meeting room lives in the memory of one upstream, so every participant must reach the same upstream. The
+//! handle is [`Sessions`]. It depends on two traits: a [`Store`] ([`RedisStore`] or [`EmbeddedStore`]) and a
+//! [`Spread`] to the other nodes. `OVERVIEW.md` has the rules that keep a room from splitting.
 
 mod embedded;
 mod keeper;

@@ -1,4 +1,4 @@
-//! The pins in memory. Bounded; every change of a room's place is told to the proxy.
+//! The bounded in-memory pin table. It notifies the proxy whenever a room moves.
 #![allow(
     clippy::disallowed_types,
     reason = "looked up with every request; what is told is told in another order"
@@ -12,26 +12,27 @@ use std::time::Duration;
 use tokio::sync::broadcast;
 use twinsite_model::{RoomKey, Token, UpstreamName};
 
-/// Cores look up rooms at the same time; with so many locks they seldom meet.
+/// Number of shards. Cores look up rooms concurrently, and this many locks keep contention low.
 const SHARDS: usize = 16;
 
-/// How many entries are looked at to find one to give up when a shard is full.
+/// Number of entries sampled to pick an eviction victim in a full shard.
 const EVICTION_SAMPLE: usize = 16;
 
-/// A tunnel that was seen so lately counts as open. The program tells of its tunnels about once a second.
+/// Time for which an observed tunnel counts as open. The node reports its tunnels about once a second.
 const LIVE_LASTS: Duration = Duration::from_secs(30);
 
 struct Entry {
     pin: Pin,
-    /// The store, or a peer, said so at this time. Older than the loss of the upstream: the room may have moved.
+    /// When the store or a peer last confirmed the pin. If the upstream was lost after that, the room may have moved.
     vouched: Moment,
     /// When it was last used, here or on a peer.
     touched: Moment,
-    /// When use here was last noted for the store and for the other nodes.
+    /// When local use was last queued for the store and the peers.
     noted: Moment,
     /// When a tunnel of this node was last seen in it.
     live: Option<Moment>,
-    /// Whether a tunnel of this node was ever in it: anyone can name a room, and until then nobody is there.
+    /// Whether the room ever had a tunnel of this node. Any client can name a room, so only a tunnel proves
+    /// that it is in use.
     proven: bool,
     /// The store has acknowledged it.
     confirmed: bool,
@@ -46,10 +47,10 @@ impl Entry {
 #[derive(Default)]
 struct Shard {
     rooms: HashMap<RoomKey, Entry>,
-    /// Used here, or decided here, since they were last sent to the store. Apart from the entries, so that finding
-    /// them looks at nothing else while requests wait for the lock.
+    /// Rooms used or placed here since they were last sent to the store. A separate set, so that collecting
+    /// them does not scan the table while requests wait for the lock.
     dirty: BTreeSet<RoomKey>,
-    /// The same since they were last spread to the other nodes.
+    /// Rooms used or placed here since they were last gossiped.
     unspread: BTreeSet<RoomKey>,
 }
 
@@ -66,34 +67,34 @@ impl Shard {
     }
 }
 
-/// For how long rooms are kept, and how many.
+/// Size and lifetime limits of the pin table.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct TableLimits {
-    /// Rooms, at most; those with a live tunnel of this node are never given up.
+    /// Maximum number of rooms. Rooms with a live tunnel of this node are never evicted.
     pub pins_max: usize,
-    /// How long a room that nobody uses is kept.
+    /// TTL of an unused room.
     pub ttl: Duration,
-    /// The same for a room that no tunnel has proven.
+    /// TTL of a room that never had a tunnel.
     pub unproven_ttl: Duration,
-    /// How often use of one room is noted, for the store and the other nodes.
+    /// Minimum interval between reports of one room's use to the store and the peers.
     pub note_interval: Duration,
-    /// Events that a reader may be behind.
+    /// Maximum number of events that a subscriber may lag behind.
     pub events_max: usize,
 }
 
-/// What becomes of a known pin in view of another.
+/// The result of merging an incoming pin with the known one.
 enum Ruling {
-    /// The other stands from now on.
+    /// The incoming pin replaces the known one.
     Yields { to: Pin, confirmed: bool },
-    /// The known one stands.
+    /// The known pin stays.
     Stands,
-    /// The known one stands, and whoever said the other is behind: the store and the other nodes must hear of it, also
-    /// if nobody comes to the room here. Else they would never agree.
+    /// The known pin stays, and the source of the incoming one is out of date. The known pin must be sent to
+    /// the store and the peers even if the room is unused here, or they would never converge.
     Insists,
 }
 
 impl Ruling {
-    /// By rank alone.
+    /// Merges by rank alone.
     fn of(known: &Pin, heard: Pin, confirmed: bool) -> Self {
         if heard.outranks(known) {
             Self::Yields { to: heard, confirmed }
@@ -105,12 +106,12 @@ impl Ruling {
     }
 }
 
-/// Pins to be confirmed in the store.
+/// Pins that must be refreshed in the store.
 #[derive(Debug, Default)]
 pub(crate) struct Dirty {
-    /// A tunnel was in them.
+    /// Pins of rooms that had a tunnel.
     pub proven: Vec<PinUpdate>,
-    /// Nobody was seen in them yet.
+    /// Pins of rooms that never had a tunnel.
     pub unproven: Vec<PinUpdate>,
 }
 
@@ -123,7 +124,7 @@ pub(crate) struct PinTable {
     events: broadcast::Sender<PinEvent>,
 }
 
-/// Every critical section leaves the table whole, so a panic elsewhere in the holder's thread does not spoil it.
+/// Ignores poisoning, because every critical section leaves the table consistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -150,7 +151,7 @@ impl PinTable {
     }
 
     fn tell(&self, event: PinEvent) {
-        // No proxy listening is no error.
+        // Having no subscriber is not an error.
         let _ = self.events.send(event);
     }
 
@@ -159,14 +160,14 @@ impl PinTable {
         now < entry.touched + ttl
     }
 
-    /// Whether the upstream was lost after anyone vouched for the pin: the room may have been moved without this node
-    /// having heard of it.
+    /// Whether the upstream was lost after the pin was last confirmed. Another node may then have moved the
+    /// room without this node knowing.
     fn suspect(&self, entry: &Entry) -> bool {
         let lost = self.lost.read().unwrap_or_else(PoisonError::into_inner);
         lost.get(&entry.pin.upstream).is_some_and(|at| *at >= entry.vouched)
     }
 
-    /// The room's place, if memory alone may answer; counts as use.
+    /// Returns the room's pin if memory alone can be trusted. Counts as use of the room.
     pub(crate) fn find(&self, room: RoomKey, replace: Option<&UpstreamName>) -> Option<Pin> {
         let now = self.runtime.now();
         let mut shard = self.shard(room);
@@ -182,7 +183,7 @@ impl PinTable {
         Some(pin)
     }
 
-    /// Whether this use is to be noted: not each of many, or the store would hear of every request.
+    /// Throttles reports of use, so that not every request causes a store write.
     fn is_to_note(&self, entry: &mut Entry, now: Moment) -> bool {
         let due = now >= entry.noted + self.limits.note_interval;
         if due {
@@ -191,22 +192,22 @@ impl PinTable {
         due
     }
 
-    /// What memory has, trusted or not. For peers that ask, and for people.
+    /// Returns the pin in memory, trusted or not, for peer queries and operators.
     pub(crate) fn peek(&self, room: RoomKey) -> Option<Pin> {
         let now = self.runtime.now();
         let shard = self.shard(room);
         shard.rooms.get(&room).filter(|entry| self.alive(entry, now)).map(|entry| entry.pin.clone())
     }
 
-    /// Whether a tunnel of this node was in the room.
+    /// Whether the room ever had a tunnel of this node.
     pub(crate) fn is_proven(&self, room: RoomKey) -> bool {
         self.shard(room).rooms.get(&room).is_some_and(|entry| entry.proven)
     }
 
-    /// Takes what the store answered to a placement, and returns the pin that stands.
+    /// Merges the store's response to a placement and returns the winning pin.
     ///
-    /// Memory is left as it is only where it holds later knowledge. A store that lost data may answer with an older
-    /// pin than the one that is to be replaced; it is then taken under a higher version.
+    /// The pin in memory stays only if it is newer. A store that lost data may respond with a pin older than
+    /// the one being replaced; that pin is then adopted with a higher version.
     pub(crate) fn adopt_placement(&self, room: RoomKey, answer: Pin, replace: Option<&UpstreamName>) -> Pin {
         self.update(room, answer, true, |known, answer| {
             if known.upstream == answer.upstream {
@@ -221,7 +222,7 @@ impl PinTable {
         })
     }
 
-    /// Takes the store's word on a pin that was sent to be kept, unless memory has moved on since.
+    /// Adopts the store's response to a refresh, unless the pin in memory has changed since.
     pub(crate) fn adopt_kept(&self, sent: &PinUpdate, answer: Pin) {
         let mut shard = self.shard(sent.room);
         let Some(entry) = shard.rooms.get_mut(&sent.room) else { return };
@@ -238,8 +239,8 @@ impl PinTable {
         entry.confirmed = true;
     }
 
-    /// Takes a peer's pin if it outranks what is known, and returns the pin that stands. `to_keep`: this node shall
-    /// write it to the store.
+    /// Adopts a peer's pin if it outranks the known one, and returns the winning pin. With `to_keep`, this
+    /// node also writes it to the store.
     pub(crate) fn adopt_heard(&self, room: RoomKey, heard: Pin, to_keep: bool) -> Pin {
         self.update(room, heard, !to_keep, |known, heard| {
             if *known == heard {
@@ -250,8 +251,8 @@ impl PinTable {
         })
     }
 
-    /// Decides without the store: what is known stays, else the proposal. Returns the pin that stands and whether it
-    /// was decided now.
+    /// Places a room without the store: keeps a known pin, or else uses the proposal. Returns the winning pin
+    /// and whether it is new.
     pub(crate) fn decide(
         &self,
         room: RoomKey,
@@ -273,8 +274,8 @@ impl PinTable {
         (pin, decided)
     }
 
-    /// A live tunnel of the room to this upstream. Returns whether it contradicts the pin: the proxy is then told
-    /// again where the room is.
+    /// Records a live tunnel of the room to this upstream. Returns whether the tunnel contradicts the pin;
+    /// the proxy is then notified of the room's upstream again.
     pub(crate) fn touch_live(&self, room: RoomKey, upstream: &UpstreamName, token: Token) -> bool {
         let (pin, _) = self.decide(room, upstream.clone(), None, token);
         let stray = pin.upstream != *upstream;
@@ -288,7 +289,7 @@ impl PinTable {
             entry.touched = now;
             entry.live = Some(now);
             let first = !std::mem::replace(&mut entry.proven, true);
-            // The first proof goes to the store at once: there the room has only a short life yet.
+            // Write the first proof immediately, because the room still has the short TTL in the store.
             if self.is_to_note(entry, now) || first {
                 shard.note_use(room);
             }
@@ -296,11 +297,11 @@ impl PinTable {
         stray
     }
 
-    /// The one place where a room's entry changes. A room of which nothing is known gets the candidate; else `against`
-    /// compares it with the known pin. `confirmed`: the store has the candidate.
+    /// The only function that changes a room's entry. An unknown room gets the candidate; otherwise `against`
+    /// compares the candidate with the known pin. `confirmed` means that the store has the candidate.
     ///
-    /// Only a change of a known place is told: nobody can be elsewhere in a room that was not known, and should a
-    /// tunnel be, [`PinTable::touch_live`] finds it.
+    /// Only a change of a known placement emits an event. An unknown room should have no tunnels elsewhere,
+    /// and [`PinTable::touch_live`] finds any that exist.
     fn update(
         &self,
         room: RoomKey,
@@ -351,9 +352,9 @@ impl PinTable {
         candidate
     }
 
-    /// Makes space: of a sample goes a room that nobody was seen in, else one that the store has, which then only
-    /// costs a question to the store; of those the least recently used. A room with a live tunnel of this node stays:
-    /// its tunnels bound how many there are.
+    /// Evicts one room from a sample. Prefers unproven rooms, then rooms that the store has (they only cost a
+    /// lookup), then the least recently used. Rooms with a live tunnel of this node are never evicted; the
+    /// number of tunnels bounds them.
     fn evict(&self, shard: &mut Shard, now: Moment) {
         let idle = shard.rooms.iter().filter(|(_, entry)| !entry.is_live(now)).take(EVICTION_SAMPLE);
         let first = idle.min_by_key(|(_, entry)| (entry.proven, !entry.confirmed, entry.touched));
@@ -364,12 +365,12 @@ impl PinTable {
         }
     }
 
-    /// The upstream went away: what is known of rooms on it must be asked again before it is used again.
+    /// Marks an upstream as lost. Pins that point to it must be confirmed again before their next use.
     pub(crate) fn upstream_lost(&self, upstream: &UpstreamName) {
         let mut lost = self.lost.write().unwrap_or_else(PoisonError::into_inner);
         let now = self.runtime.now();
         lost.insert(upstream.clone(), now);
-        // Nothing that was vouched for before its time to live is in memory any more.
+        // Drop records older than the TTL: pins last confirmed before then have left memory.
         lost.retain(|_, at| now.since(*at) <= self.limits.ttl);
     }
 
@@ -389,7 +390,7 @@ impl PinTable {
         taken
     }
 
-    /// Takes the pins that were used here since the last call, for the other nodes.
+    /// Takes the pins used here since the last call, for gossip.
     pub(crate) fn take_unspread(&self) -> Vec<PinUpdate> {
         let now = self.runtime.now();
         let mut taken = Vec::new();
@@ -404,7 +405,7 @@ impl PinTable {
         taken
     }
 
-    /// Puts back what could not be kept.
+    /// Marks pins as dirty again after a failed write.
     pub(crate) fn mark_dirty(&self, updates: &[PinUpdate]) {
         for update in updates {
             let mut shard = self.shard(update.room);
@@ -414,7 +415,7 @@ impl PinTable {
         }
     }
 
-    /// Marks every live pin as to be kept: the store may have forgotten them.
+    /// Marks every pin as dirty, because the store may have lost them.
     pub(crate) fn mark_all_dirty(&self) {
         for shard in &self.shards {
             let Shard { rooms, dirty, .. } = &mut *lock(shard);
@@ -422,13 +423,13 @@ impl PinTable {
         }
     }
 
-    /// Forgets rooms that nobody used for their time to live.
+    /// Removes rooms that were unused for their TTL.
     pub(crate) fn sweep(&self) {
         let now = self.runtime.now();
         for shard in &self.shards {
             let Shard { rooms, dirty, unspread } = &mut *lock(shard);
             let over = rooms.iter().filter(|(_, entry)| !self.alive(entry, now)).map(|(room, _)| *room);
-            // Told in order, not in that of the table, which is another in each process.
+            // Emit events in sorted order, because the hash order differs between processes.
             for room in over.collect::<BTreeSet<_>>() {
                 rooms.remove(&room);
                 dirty.remove(&room);
@@ -447,7 +448,7 @@ impl PinTable {
             let alive = shard.rooms.iter().filter(|(_, entry)| self.alive(entry, now));
             all.extend(alive.map(|(room, entry)| PinUpdate { room: *room, pin: entry.pin.clone() }));
         }
-        // Not in the order of the table, which is another in each process.
+        // Sort, because the hash order differs between processes.
         all.sort_unstable_by_key(|update| update.room);
         all
     }

@@ -1,21 +1,21 @@
-//! How fast rooms may come into being.
+//! Rate limit for the creation of rooms.
 //!
-//! Anyone can name a room in a request, and each new one costs a write to the store (in the embedded store an fsynced
-//! command of the whole cluster) and a place in every node's memory. So each node creates them at a bounded rate.
-//! Rooms that exist are never held up.
+//! Any client can name a room in a request. Each new room costs a store write (in the embedded store, an
+//! fsynced command of the whole cluster) and an entry in every node's memory. Each node therefore limits the
+//! rate of new rooms. Existing rooms are never delayed.
 
 use crate::runtime::Moment;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// New rooms of one node: a burst, then a steady rate.
+/// One node's rate limiter for new rooms: a burst, then a steady rate.
 #[derive(Debug)]
 pub(crate) struct NewRooms {
-    /// What one room uses up.
+    /// The budget that one room consumes.
     each: Duration,
-    /// How far ahead of the clock the use may be.
+    /// How far `used_until` may run ahead of the clock.
     ahead_max: Duration,
-    /// Up to when everything is used up; in the past: nothing is.
+    /// The budget is consumed up to this instant. A past instant means a full budget.
     used_until: Mutex<Moment>,
 }
 
@@ -25,7 +25,7 @@ impl NewRooms {
         Self { each, ahead_max: each * burst.max(1), used_until: Mutex::default() }
     }
 
-    /// The right to create one room. `None`: too many were created lately.
+    /// Acquires a permit to create one room. Returns `None` if the limit is exceeded.
     pub(crate) fn admit(&self, now: Moment) -> Option<Admitted<'_>> {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
         let next = (*used_until).max(now) + self.each;
@@ -38,19 +38,19 @@ impl NewRooms {
     }
 }
 
-/// The right to place a room. A counted one is given back if it is dropped unused.
+/// A permit to place a room. A counted permit is refunded if it is dropped unused.
 #[derive(Debug)]
 pub(crate) struct Admitted<'a> {
     counted_in: Option<&'a NewRooms>,
 }
 
 impl Admitted<'_> {
-    /// For a room that exists.
+    /// Returns a free permit, for an existing room.
     pub(crate) const fn uncounted() -> Self {
         Self { counted_in: None }
     }
 
-    /// The room was created.
+    /// Consumes the permit after the room was created.
     pub(crate) fn spend(mut self) {
         self.counted_in = None;
     }

@@ -1,4 +1,4 @@
-//! A room's place, and what nodes tell each other about it.
+//! Pins, and the gossip messages that carry them.
 
 use crate::runtime::Moment;
 use std::collections::BTreeMap;
@@ -6,33 +6,33 @@ use std::fmt;
 use std::str::FromStr;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
 
-/// How many pins one message between nodes, and one write to the store, may carry.
+/// Maximum number of pins in one gossip message or one store write.
 pub const PIN_BATCH_MAX: usize = 512;
 
-/// How many rooms the connection counts of one node may name. The busiest are kept.
+/// Maximum number of rooms in one node's connection counts. The busiest are kept.
 pub(crate) const CONNECTION_ROOMS_MAX: usize = 4_096;
 
-/// A placement that was decided without the store. Every placement that a store made has a higher version, so what
-/// the store knew from the beginning outranks what a cut-off node guessed.
+/// Version of a placement decided without the store. Every placement by a store has a higher version, so it
+/// outranks the guess of a partitioned node.
 pub(crate) const VERSION_PROVISIONAL: u64 = 1;
 
 /// The recorded placement of a room.
 ///
-/// Pins of one room are ordered by `version`, then by `token`, then by upstream (the smaller name wins), so that
-/// nodes that exchange them end with the same one in whatever order they hear of them.
+/// Pins of one room are ordered by `version`, then by `token`, then by upstream (the smaller name wins).
+/// Nodes that exchange pins therefore converge in any delivery order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pin {
     /// The upstream.
     pub upstream: UpstreamName,
-    /// Grows with every change of the room's place. Redis: milliseconds of its clock, at least one more than before.
-    /// Embedded: the revision of the state. 1: decided without a store.
+    /// Increases whenever the room moves. Redis uses its clock in milliseconds, and at least the previous
+    /// version plus one. The embedded store uses the state's revision. 1 means decided without a store.
     pub version: u64,
     /// The session token under which it was written.
     pub token: Token,
 }
 
 impl Pin {
-    /// Whether this pin is later knowledge of the same room than `other`.
+    /// Whether this pin supersedes `other`, a pin of the same room.
     pub fn outranks(&self, other: &Self) -> bool {
         let ours = (self.version, self.token);
         let theirs = (other.version, other.token);
@@ -40,7 +40,7 @@ impl Pin {
     }
 }
 
-/// The form in which a pin is kept in Redis: `VERSION TOKEN UPSTREAM`.
+/// The format of a pin in Redis: `VERSION TOKEN UPSTREAM`.
 impl fmt::Display for Pin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.version, sortable(self.token), self.upstream)
@@ -59,22 +59,21 @@ impl FromStr for Pin {
     }
 }
 
-/// A token as text that sorts as the token does: scripts compare it without losing the digits that a Lua number
-/// cannot hold.
+/// Formats a token so that text order equals token order. Scripts compare the text, because a Lua number would lose digits.
 pub(crate) fn sortable(token: Token) -> String {
     format!("{:020}.{:020}", token.generation.0, token.epoch.0)
 }
 
-/// One room's pin, on its way between nodes.
+/// A room with its pin, as sent between nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PinUpdate {
     /// The room.
     pub room: RoomKey,
-    /// Its place.
+    /// The room's pin.
     pub pin: Pin,
 }
 
-/// How many connections a node carries. Sent whole and often; a node that falls silent is forgotten after a time.
+/// A node's connection counts. They are sent in full and often, and expire if the node goes silent.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeConnections {
     /// Open tunnels of each room, at most [`CONNECTION_ROOMS_MAX`] rooms.
@@ -83,38 +82,38 @@ pub struct NodeConnections {
     pub upstreams: BTreeMap<UpstreamName, u32>,
 }
 
-/// What one node tells the others: pins that are new or still in use, and its connection counts.
+/// A gossip message: pins that are new or still in use, and the sender's connection counts.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Gossip {
     /// The sender.
     pub from: NodeId,
     /// At most [`PIN_BATCH_MAX`].
     pub pins: Vec<PinUpdate>,
-    /// The sender's connections; absent when the message only spreads pins.
+    /// The sender's connection counts; `None` if the message only carries pins.
     pub connections: Option<NodeConnections>,
 }
 
-/// What the proxy must know of a pin.
+/// A pin change that the proxy must handle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PinEvent {
-    /// The room is now on this upstream. Tunnels of the room to another upstream must be closed, so that their
-    /// clients come back to where the room is.
+    /// The room is now on this upstream. Its tunnels to other upstreams must be closed, so that their clients
+    /// reconnect to this one.
     Changed {
         /// The room.
         room: RoomKey,
-        /// Where it is.
+        /// The room's upstream.
         upstream: UpstreamName,
     },
-    /// This node no longer keeps the room: nobody used it for its time to live, or there was no space.
+    /// This node dropped the room, because its TTL expired or it was evicted.
     Removed {
         /// The room.
         room: RoomKey,
     },
-    /// The reader fell behind and events were lost: take [`crate::Sessions::snapshot`] and go on from there.
+    /// The subscriber lagged and lost events. It must restart from [`crate::Sessions::snapshot`].
     Resync,
 }
 
-/// What is known of another node's connections, and for how long.
+/// A peer's connection counts, with their expiry.
 #[derive(Debug, Clone)]
 pub(crate) struct HeardConnections {
     pub counts: NodeConnections,
@@ -166,7 +165,7 @@ mod tests {
     proptest::proptest! {
         #![proptest_config(twinsite_fuzz::config())]
 
-        /// Anybody may have written what Redis has: a pin that is written and read the same again, or none.
+        /// Redis may contain arbitrary data. Parsing either fails or gives a pin that round-trips.
         #[test]
         fn fuzz_pin(bytes in twinsite_fuzz::mutated(vec![b"7 1.9 gra-meet-1".to_vec(), format!("3 {} a", sortable(Token::new(2, 5))).into()])) {
             if let Ok(pin) = String::from_utf8_lossy(&bytes).parse::<Pin>() {

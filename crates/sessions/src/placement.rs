@@ -1,4 +1,4 @@
-//! How a room gets its place, within the time that a request may wait.
+//! The placement algorithm, bounded by the time that a request may wait.
 
 use crate::new_rooms::Admitted;
 use crate::pin::{Pin, PinUpdate};
@@ -10,41 +10,42 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::{Fault, Faults, RoomKey, Token, UpstreamName};
 
-/// How much longer than for the store a caller may wait, so that the peers can be asked when the store does not answer: a
-/// room that they know and that is given another place is split until the nodes hear of each other.
+/// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the peers when
+/// the store does not respond. Placing a room that they know elsewhere would split it until the nodes
+/// exchange gossip.
 const WHOLE_TIMES: u32 = 3;
-/// The share of the whole time in which a decision must be ready: the rest covers its way back to the caller.
+/// Percentage of the total timeout available for the decision. The rest covers delivering it to the caller.
 const DECISION_SHARE: u32 = 90;
-/// What peers may take when they are asked before the store.
+/// Timeout for a peer query that precedes the store request.
 const ASK_FIRST_MAX: Duration = Duration::from_millis(20);
-/// So much earlier the peers' time ends than the wait for it: timers tick in milliseconds, and an answer that one peer
-/// gave must not be lost because another's time ends in the same tick as the wait.
+/// Margin by which the peer timeout ends before the wait for it. Timers tick in milliseconds. One peer's
+/// answer must not be lost because another peer times out in the same tick as the wait.
 const ASK_MARGIN: Duration = Duration::from_millis(4);
 
-/// A room's place.
+/// The result of a placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placed {
     /// The upstream.
     pub upstream: UpstreamName,
-    /// Who knew it.
+    /// The source of the placement.
     pub by: PlacedBy,
 }
 
-/// Who knew, or chose, a room's place.
+/// The source that knew or chose a room's upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum PlacedBy {
-    /// This node remembered it.
+    /// This node's memory.
     Memory,
     /// The store had it, or accepted the proposal.
     Store,
-    /// Another node remembered it.
+    /// A peer's memory.
     Peer,
-    /// Nobody who can be reached knew the room: the proposal, which is the same on all nodes.
+    /// The proposal, which is the same on all nodes. No reachable node or store knew the room.
     Proposal,
 }
 
 impl PlacedBy {
-    /// The word for metrics and logs.
+    /// Returns the label for metrics and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -58,26 +59,27 @@ impl PlacedBy {
 /// Why a room was not placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
-    /// The room is new, or must be moved, and this node cannot tell whether a quorum exists (design section 5).
+    /// The room is new or must move, and this node does not know whether a quorum exists. Placing rooms
+    /// requires a known quorum (see `docs/how-it-works.md`).
     #[error("a new room cannot be placed while it is unknown whether a quorum exists")]
     QuorumUnknown,
-    /// The room is new, and this node created too many lately; rooms that exist are still found.
+    /// The room is new, and this node's rate limit is exceeded. Existing rooms are still found.
     #[error("too many new rooms were placed lately")]
     TooManyNewRooms,
 }
 
-/// What came of asking the peers.
+/// The result of a peer query.
 enum Asked {
-    /// One of them knows the room.
+    /// A peer knows the room.
     Found(Placed),
-    /// None that answered does.
+    /// No responding peer knows the room.
     Unknown {
-        /// Whether all answered.
+        /// Whether all peers responded.
         complete: bool,
     },
 }
 
-/// What is asked for, and what concurrent callers share.
+/// A placement query. Concurrent callers with an equal query share one decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub(crate) struct Wish {
     pub room: RoomKey,
@@ -95,13 +97,13 @@ fn share(of: Duration, hundredths: u32) -> Duration {
 }
 
 impl Inner {
-    /// What memory alone can answer.
+    /// Answers the query from memory, if possible.
     pub(crate) fn remembered(&self, wish: &Wish) -> Option<Placed> {
         let pin = self.table.find(wish.room, wish.replace.as_ref())?;
         Some(placed(pin, PlacedBy::Memory))
     }
 
-    /// Waits for the shared decision, and decides alone when it does not come in time.
+    /// Waits for the shared decision, and decides locally if that times out.
     pub(crate) async fn decide_in_time(
         self: &Arc<Self>,
         wish: Wish,
@@ -117,7 +119,7 @@ impl Inner {
         self.decide_alone(&wish, proposal)
     }
 
-    /// The whole way: a local replica, the store, the peers, the proposal.
+    /// Runs the full algorithm: the local replica, then the store, the peers and finally the proposal.
     pub(crate) async fn decide(&self, wish: &Wish, proposal: UpstreamName) -> Result<Placed, Refused> {
         let begun = self.now();
         let deadline = begun + share(self.options.store_timeout * WHOLE_TIMES, DECISION_SHARE);
@@ -141,7 +143,7 @@ impl Inner {
         let Ok(admitted) = self.admit(wish) else {
             return self.find_existing(wish, store_deadline, deadline, Refused::TooManyNewRooms).await;
         };
-        // A process that stood still goes on where it was: what its peers said then is no news any more.
+        // Check the deadline, because after a process pause the peers' earlier answers are stale.
         while self.store_answers() && self.now() < store_deadline {
             let request = PlaceRequest {
                 room: wish.room,
@@ -177,17 +179,17 @@ impl Inner {
                     return Ok(placed(pin, PlacedBy::Store));
                 }
                 Ok(Placement::Stale { seen, .. }) => {
-                    // Others are ahead of this node by moments; its own state catches up.
+                    // Other nodes are slightly ahead; wait for this node's state to catch up.
                     if !self.token_reaches(seen, store_deadline).await {
                         break;
                     }
                 }
-                // Also when a peer was silent: it may know the room, and a place that the store gave would outrank
-                // what it knows. One decided without the store does not.
+                // This includes a silent peer, which may know the room. A placement by the store would
+                // outrank that peer's pin; a provisional one does not.
                 Ok(Placement::AskPeersFirst) | Err(_) => break,
             }
         }
-        // Who was silent in the short time before the store may answer in the time that is left.
+        // A peer that missed the short first query may respond in the remaining time.
         if asked != Some(true)
             && let Asked::Found(found) = self.ask_peers(wish, deadline).await
         {
@@ -200,7 +202,7 @@ impl Inner {
         self.view.borrow().quorum == Quorum::Unknown && !Faults::here().has(Fault::RoomsWithoutQuorum)
     }
 
-    /// Only what is new everywhere, as far as this node knows, is counted.
+    /// Applies the rate limit only to rooms that this node believes to be new.
     fn admit(&self, wish: &Wish) -> Result<Admitted<'_>, Refused> {
         if wish.replace.is_some() || self.table.peek(wish.room).is_some() {
             return Ok(Admitted::uncounted());
@@ -208,13 +210,13 @@ impl Inner {
         self.new_rooms.admit(self.now()).ok_or(Refused::TooManyNewRooms)
     }
 
-    /// A room that is being moved has been used; a new one must prove itself.
+    /// Returns the full TTL for a proven or moving room, and the short TTL for a new one.
     fn ttl_of(&self, wish: &Wish) -> Duration {
         let known = wish.replace.is_some() || self.table.is_proven(wish.room);
         if known { self.options.room_ttl } else { self.options.unproven_ttl() }
     }
 
-    /// Nothing new is decided, but a room that lives somewhere is found.
+    /// Looks up an existing room without placing a new one.
     async fn find_existing(
         &self,
         wish: &Wish,
@@ -232,13 +234,13 @@ impl Inner {
                 return Ok(placed(pin, PlacedBy::Store));
             }
         }
-        // A flood of new names shall not become a flood of questions to every node.
+        // A flood of new room names must not become a flood of queries to every node.
         if !(certainly_new && otherwise == Refused::TooManyNewRooms)
             && let Asked::Found(found) = self.ask_peers(wish, deadline).await
         {
             return Ok(found);
         }
-        // What this node remembers and no longer trusts is better than an end to the room.
+        // An untrusted pin from memory is better than making the room unreachable.
         let known = self.table.peek(wish.room).filter(|pin| wish.is_met_by(pin));
         known.map(|pin| placed(pin, PlacedBy::Memory)).ok_or(otherwise)
     }
@@ -251,7 +253,7 @@ impl Inner {
         let asked = self.timeout_at(until, self.spread.ask_peers(wish.room, within)).await;
         let PeersAnswer { pin, complete } = asked.unwrap_or_default();
         let Some(heard) = pin else { return Asked::Unknown { complete } };
-        // Also when it is the very place to be replaced: then its version is what the replacement must exceed.
+        // Adopt the pin even if it names the upstream being replaced, because the replacement must exceed its version.
         let pin = self.table.adopt_heard(wish.room, heard, true);
         if wish.is_met_by(&pin) {
             Asked::Found(placed(pin, PlacedBy::Peer))
@@ -260,8 +262,8 @@ impl Inner {
         }
     }
 
-    /// What this node decides by itself: what it remembers, else the proposal. All nodes hash alike, so they propose
-    /// the same.
+    /// Decides locally: uses the remembered pin, or else the proposal. All nodes use the same hash, so their
+    /// proposals agree.
     pub(crate) fn decide_alone(&self, wish: &Wish, proposal: UpstreamName) -> Result<Placed, Refused> {
         let admitted = self.admit(wish)?;
         self.decide_admitted(wish, proposal, admitted)

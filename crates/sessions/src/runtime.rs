@@ -1,4 +1,4 @@
-//! What the service runs on: time, waiting and tasks. The program gives it tokio, the simulation its own.
+//! The runtime abstraction: clock, timers and tasks. Production uses tokio, and the simulation uses its own executor.
 #![allow(clippy::disallowed_methods, reason = "this is where time comes in")]
 
 use crate::store::BoxFuture;
@@ -8,12 +8,12 @@ use std::pin::pin;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A point on the clock of one [`Runtime`]: how long after its beginning.
+/// An instant on the clock of one [`Runtime`], as the time since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Moment(pub Duration);
 
 impl Moment {
-    /// How long it has been since `earlier`; zero if that lies ahead.
+    /// Returns the time since `earlier`, or zero if `earlier` is in the future.
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
@@ -27,19 +27,19 @@ impl Add<Duration> for Moment {
     }
 }
 
-/// Time and tasks. Asked for the time with every request, so that must be cheap.
+/// A clock and an executor. Every request reads the clock, so reading must be cheap.
 pub trait Runtime: Send + Sync + 'static {
-    /// What its clock shows. Never goes back.
+    /// Returns the current time. The clock is monotonic.
     fn now(&self) -> Moment;
 
-    /// Waits. The waiting belongs to whoever called, on whatever runtime that is.
+    /// Returns a timer that the caller polls on its own runtime.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
 
-    /// Runs a task to its end, whoever asked for it.
+    /// Runs a task to completion, independently of the caller.
     fn spawn(&self, work: BoxFuture<'static, ()>);
 }
 
-/// Tokio, as it was current when the service was started.
+/// The tokio runtime that was current when the service started.
 pub(crate) struct OnTokio {
     begun: Instant,
     handle: tokio::runtime::Handle,
@@ -65,7 +65,7 @@ impl Runtime for OnTokio {
     }
 }
 
-/// What comes of the work, or `None` if its time runs out first.
+/// Returns the result of `work`, or `None` on timeout.
 pub(crate) async fn timeout<T>(
     runtime: &dyn Runtime,
     within: Duration,
@@ -80,7 +80,7 @@ pub(crate) async fn timeout<T>(
     }
 }
 
-/// Turns that come at an interval, the first at once. One that comes late puts off those after it.
+/// An interval timer whose first tick is immediate. A late tick delays the following ones.
 pub(crate) struct Turns {
     every: Duration,
     next: BoxFuture<'static, ()>,
@@ -91,7 +91,7 @@ impl Turns {
         Self { every, next: runtime.sleep(Duration::ZERO) }
     }
 
-    /// Waits for the next. Nothing is lost by giving up the wait.
+    /// Waits for the next tick. Cancel-safe.
     pub(crate) async fn next(&mut self, runtime: &dyn Runtime) {
         self.next.as_mut().await;
         self.next = runtime.sleep(self.every);

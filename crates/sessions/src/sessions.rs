@@ -1,4 +1,4 @@
-//! The handle that the proxy and the program use.
+//! The handle that the proxy and the node use.
 
 use crate::keeper::Keeper;
 use crate::memory::{PinTable, TableLimits};
@@ -17,17 +17,17 @@ use std::time::Duration;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
 
-/// Whether this node can tell that a quorum exists.
+/// Whether this node knows that a quorum exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Quorum {
-    /// A quorum exists (this node's, or one that it hears of).
+    /// A quorum exists. This node is part of it or has learned of it.
     Known,
-    /// It cannot be told: new rooms are refused.
+    /// No quorum is known, so new rooms are rejected.
     #[default]
     Unknown,
 }
 
-/// What placement must know of the replicated state. The program keeps it current.
+/// The part of the replicated state that placement needs. The node keeps it current.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct ClusterView {
     /// [`twinsite_model::State::session_token`] of the newest state that this node has applied.
@@ -36,41 +36,41 @@ pub struct ClusterView {
     pub quorum: Quorum,
 }
 
-/// How the service behaves. [`SessionsOptions::new`] has the defaults.
+/// Options of the service. [`SessionsOptions::new`] has the defaults.
 #[derive(Debug, Clone)]
 pub struct SessionsOptions {
     /// This node.
     pub node: NodeId,
-    /// How long a room that nobody uses keeps its place.
+    /// TTL of an unused room's pin.
     pub room_ttl: Duration,
-    /// The same for a room in which no tunnel was seen yet: anyone can name a room. It counts from the last request.
+    /// TTL of a room that never had a tunnel, counted from the last request. It is short because any client
+    /// can name a room.
     pub unproven_ttl: Duration,
-    /// Rooms that this node may create at once, and then in each second. Rooms that exist are not counted.
+    /// Burst size of the rate limit for new rooms on this node. Existing rooms are not counted.
     pub new_rooms_burst: u32,
-    /// See `new_rooms_burst`.
+    /// Sustained rate of new rooms on this node.
     pub new_rooms_per_second: u32,
-    /// How long the first placement of a room may wait for the store. When the store does not answer, the other nodes
-    /// are asked, and it may take three times as long, all in all.
+    /// Timeout of the store request in a room's first placement. If the store does not respond, the peers are
+    /// asked, and the total may be three times as long.
     pub store_timeout: Duration,
-    /// How often rooms in use are confirmed in the store and to the other nodes.
+    /// Interval at which rooms in use are refreshed in the store and gossiped.
     pub keep_interval: Duration,
-    /// How long one write to the store, off the request path, may take.
+    /// Timeout of one background write to the store.
     pub write_timeout: Duration,
-    /// How long a store counts as possibly forgetful after it was reached again.
+    /// Time after a reconnect during which the store may still be missing pins.
     pub settle: Duration,
-    /// Rooms in memory, at most.
+    /// Maximum number of rooms in memory.
     pub pins_max: usize,
-    /// Placements under way, at most; above it, nodes decide by memory and hash alone.
+    /// Maximum number of concurrent placements. Beyond it, the node decides from memory and hash alone.
     pub placements_max: usize,
-    /// Events that a slow reader of [`Sessions::subscribe`] may be behind.
+    /// Maximum number of events that a subscriber of [`Sessions::subscribe`] may lag behind.
     pub events_max: usize,
 }
 
 impl SessionsOptions {
-    /// The defaults: 50 ms for the store to place a room, an hour for an unused one, two minutes for one that nobody
-    /// was seen in, 200,000 rooms. A node creates a thousand rooms at once, as when a whole site's clients come back,
-    /// and fifty a second after that, so that names made up by a stranger take a small part of the memory before they
-    /// are forgotten.
+    /// Returns the defaults: a 50 ms store timeout, TTLs of an hour (unused) and two minutes (unproven), and
+    /// 200,000 rooms. The burst of a thousand new rooms covers a whole site's clients reconnecting. The rate
+    /// of fifty a second keeps invented room names to a small part of the memory until they expire.
     pub fn new(node: NodeId) -> Self {
         Self {
             node,
@@ -88,7 +88,7 @@ impl SessionsOptions {
         }
     }
 
-    /// Never longer than for a proven room.
+    /// Returns the TTL of an unproven room, capped at that of a proven one.
     pub(crate) fn unproven_ttl(&self) -> Duration {
         self.unproven_ttl.min(self.room_ttl)
     }
@@ -98,19 +98,19 @@ impl SessionsOptions {
             pins_max: self.pins_max,
             ttl: self.room_ttl,
             unproven_ttl: self.unproven_ttl(),
-            // Half of it: use between two turns of the keeper is then noted in time for the second.
+            // Half the interval, so that use between two refreshes is recorded in time for the second.
             note_interval: self.keep_interval / 2,
             events_max: self.events_max,
         }
     }
 }
 
-/// Pins waiting to be spread, at most. What does not fit is spread at the next keeping interval.
+/// Maximum number of pins queued for gossip. The overflow is gossiped at the next refresh interval.
 const NEWS_MAX: usize = 8_192;
 
 type Decision = Option<Result<Placed, Refused>>;
 
-/// What the handle and the keeper share.
+/// State that the handle and the background tasks share.
 pub(crate) struct Inner {
     pub options: SessionsOptions,
     pub runtime: Arc<dyn Runtime>,
@@ -121,7 +121,7 @@ pub(crate) struct Inner {
     pub slowness: Slowness,
     pub new_rooms: NewRooms,
     pub keep_soon: Notify,
-    /// The store's life in which every pin of this node was last written, and when that was.
+    /// The store incarnation in which all of this node's pins were last written, and the time of that write.
     pub kept_life: AtomicU64,
     pub kept_since: Mutex<Moment>,
     pub own_connections: Mutex<NodeConnections>,
@@ -171,8 +171,9 @@ impl Inner {
         }
     }
 
-    /// Joins the decision that is under way for the same wish, or begins one. It runs on the runtime of the service,
-    /// so that neither a caller that gives up nor a core that ends takes it from the others. `None`: too many.
+    /// Joins the pending decision for an equal query, or starts one. The decision runs on the service's
+    /// runtime, so that a cancelled caller or a stopping core does not abort it for the others. Returns
+    /// `None` if too many are pending.
     pub(crate) fn join(
         self: &Arc<Self>,
         wish: &Wish,
@@ -198,13 +199,13 @@ impl Inner {
         Some(decision)
     }
 
-    /// How long connection counts are believed: three lost messages are no silence.
+    /// Returns the TTL of connection counts. It tolerates three lost messages.
     pub(crate) fn connections_ttl(&self) -> Duration {
         self.options.keep_interval * 4
     }
 }
 
-/// Session placement on one node. Clones share everything; the background work ends with the last of them.
+/// Session placement on one node. Clones share all state; dropping the last clone stops the background tasks.
 #[derive(Clone)]
 pub struct Sessions {
     inner: Arc<Inner>,
@@ -256,18 +257,18 @@ impl Sessions {
         Self { inner, _keeper: keeper }
     }
 
-    /// What this node remembers of a room, without waiting; counts as use of the room. `None`: call
+    /// Returns the room's upstream from memory, without waiting. Counts as use of the room. On `None`, call
     /// [`Sessions::place`].
     pub fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
         self.inner.table.find(room, None).map(|pin| pin.upstream)
     }
 
-    /// The place of a room. A room without one gets the proposal, the upstream that the hash of the room gives: every
-    /// node proposes the same. `replace` names the upstream that may be left behind (because it is unhealthy); a room
-    /// that is elsewhere by now stays there.
+    /// Returns a room's upstream, placing the room if needed. An unplaced room gets `proposal`, which comes
+    /// from the room's hash and is the same on every node. `replace` names an unhealthy upstream that the
+    /// room may leave; a room that has already moved elsewhere stays there.
     ///
-    /// Answers within three times [`SessionsOptions::store_timeout`], from any runtime. Concurrent calls for one room
-    /// share one decision.
+    /// Returns within three times [`SessionsOptions::store_timeout`], on any runtime. Concurrent calls for
+    /// one room share one decision.
     pub async fn place(
         &self,
         room: RoomKey,
@@ -281,9 +282,9 @@ impl Sessions {
         self.inner.decide_in_time(wish, proposal).await
     }
 
-    /// Rooms with a live tunnel, and the upstream to which it goes: proof of their place. Call it for every live
-    /// tunnel, about once a second; cheap, never waits. Returns how many contradict their pin: the
-    /// proxy is told again where those rooms are.
+    /// Reports rooms with a live tunnel and the tunnel's upstream, which proves their placement. Call it for
+    /// every live tunnel about once a second; it is cheap and never waits. Returns the number of tunnels that
+    /// contradict their pin. The proxy is notified of those rooms' upstreams again.
     pub fn observe_live(&self, rooms: impl IntoIterator<Item = (RoomKey, UpstreamName)>) -> usize {
         let token = self.inner.token();
         let strays =
@@ -292,14 +293,14 @@ impl Sessions {
         strays
     }
 
-    /// An upstream became unhealthy. Rooms remembered on it are asked for again before the next use, because they may
-    /// be moved by others without this node hearing of it.
+    /// Marks an upstream as unhealthy. Its rooms are looked up again before their next use, because other
+    /// nodes may move them without this node knowing.
     pub fn upstream_lost(&self, upstream: &UpstreamName) {
         self.inner.table.upstream_lost(upstream);
     }
 
-    /// Raises the token under which this node writes and asserts it in the store, as soon as the store can be
-    /// reached. Never waits. Growth of [`ClusterView::token`] does the same by itself.
+    /// Raises this node's write token and asserts it in the store as soon as the store is reachable. Never
+    /// waits. An increase of [`ClusterView::token`] has the same effect automatically.
     pub fn assert_token(&self, token: Token) {
         {
             let mut asserted = lock(&self.inner.asserted);
@@ -308,7 +309,7 @@ impl Sessions {
         self.inner.store.assert_token(self.inner.token());
     }
 
-    /// Takes what another node tells. Bounded: pins above [`PIN_BATCH_MAX`] are ignored.
+    /// Handles a gossip message from a peer. Pins beyond [`PIN_BATCH_MAX`] are ignored.
     pub fn receive(&self, gossip: Gossip) {
         for update in gossip.pins.into_iter().take(PIN_BATCH_MAX) {
             self.inner.table.adopt_heard(update.room, update.pin, false);
@@ -321,12 +322,12 @@ impl Sessions {
         }
     }
 
-    /// The answer to another node's question; see [`Spread::ask_peers`].
+    /// Answers a peer's query; see [`Spread::ask_peers`].
     pub fn answer(&self, room: RoomKey) -> Option<Pin> {
         self.inner.table.peek(room)
     }
 
-    /// Changes of places from now on.
+    /// Subscribes to future pin changes.
     pub fn subscribe(&self) -> PinFeed {
         PinFeed { events: self.inner.table.subscribe() }
     }
@@ -336,7 +337,7 @@ impl Sessions {
         self.inner.table.snapshot()
     }
 
-    /// How many rooms are in memory.
+    /// Returns the number of rooms in memory.
     pub fn len(&self) -> usize {
         self.inner.table.len()
     }
@@ -346,13 +347,13 @@ impl Sessions {
         self.len() == 0
     }
 
-    /// This node's open connections, replaced whole.
+    /// Replaces this node's connection counts.
     pub fn put_connections(&self, mut counts: NodeConnections) {
         bound_rooms(&mut counts);
         *lock(&self.inner.own_connections) = counts;
     }
 
-    /// The open connections of every node that was heard of lately, this one included.
+    /// Returns the connection counts of this node and of every peer that reported recently.
     pub fn connections(&self) -> BTreeMap<NodeId, NodeConnections> {
         let now = self.inner.now();
         let mut heard = lock(&self.inner.heard);
@@ -363,13 +364,13 @@ impl Sessions {
         all
     }
 
-    /// The upstreams being drained, for the mirror in the store; replaced whole.
+    /// Replaces the set of draining upstreams, which is mirrored in the store.
     pub fn put_drains(&self, drains: BTreeMap<UpstreamName, WallTime>) {
         *lock(&self.inner.drains) = drains;
         self.inner.keep_soon.notify_one();
     }
 
-    /// Whether the store can be used: a report for the controller.
+    /// Returns the store's status, which the node reports to the controller.
     pub fn store_status(&self) -> watch::Receiver<StoreStatus> {
         self.inner.status.clone()
     }
@@ -385,7 +386,7 @@ fn bound_rooms(counts: &mut NodeConnections) {
     }
 }
 
-/// Changes of places, in order for each room. Bounded: a reader that falls behind is told to begin anew.
+/// A bounded feed of pin changes, ordered per room. A lagging subscriber gets a resync event.
 pub struct PinFeed {
     events: broadcast::Receiver<PinEvent>,
 }
@@ -401,15 +402,15 @@ impl PinFeed {
     }
 }
 
-/// Keeps requests from waiting, one after the other, for a store that hangs and has not been declared away yet.
+/// A circuit breaker that keeps requests from waiting for a store that hangs but is not yet marked as down.
 #[derive(Debug, Default)]
 pub(crate) struct Slowness {
     state: Mutex<(u32, Option<Moment>)>,
 }
 
-/// So many timeouts in a row make the store slow.
+/// Number of consecutive timeouts that opens the breaker.
 const SLOW_AFTER: u32 = 2;
-/// So long it is then left alone.
+/// Time for which the breaker stays open.
 const SLOW_PAUSE: Duration = Duration::from_millis(250);
 
 impl Slowness {

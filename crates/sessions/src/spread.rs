@@ -1,4 +1,4 @@
-//! The way to the other nodes. The program implements it over its node-to-node channel.
+//! The gossip interface to the other nodes. The node implements it on its peer channel.
 
 use crate::pin::{Gossip, Pin};
 use crate::store::BoxFuture;
@@ -8,21 +8,21 @@ use twinsite_model::RoomKey;
 /// Carries pins from node to node. The receiving side calls [`crate::Sessions::receive`] and
 /// [`crate::Sessions::answer`].
 pub trait Spread: Send + Sync + 'static {
-    /// Sends to every peer, without waiting. Bounded for each peer, so that a silent one takes nothing from the others;
-    /// what does not fit is dropped. What is lost is repeated while it matters: rooms in use are spread again at every
-    /// keeping interval.
+    /// Sends to every peer without waiting. Each peer has its own bounded queue, so that a silent peer does
+    /// not affect the others; the overflow is dropped. Loss is repaired, because rooms in use are gossiped
+    /// again at every refresh interval.
     fn broadcast(&self, gossip: Gossip);
 
-    /// Asks every peer where the room is, and returns the highest-ranking answer ([`Pin::outranks`]) that came within
-    /// the time, also when others are silent; at once when all have answered.
+    /// Queries every peer for the room and returns the highest-ranking answer ([`Pin::outranks`]) received in
+    /// time, even if some peers are silent. Returns as soon as all peers have responded.
     fn ask_peers(&self, room: RoomKey, within: Duration) -> BoxFuture<'_, PeersAnswer>;
 }
 
-/// What the peers know of a room.
+/// The combined result of a peer query.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeersAnswer {
     /// The highest-ranking answer.
     pub pin: Option<Pin>,
-    /// Whether every peer answered. If not, one of those that are silent may know better.
+    /// Whether every peer responded. If not, a silent peer may have a newer pin.
     pub complete: bool,
 }

@@ -10,71 +10,71 @@ use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
 /// A boxed future, so that the traits of this crate work behind `dyn`.
 pub type BoxFuture<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A wish to place a room.
+/// A request to place a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlaceRequest {
     /// The room.
     pub room: RoomKey,
-    /// Where it shall be, if it has no place.
+    /// The upstream to use if the room is not placed yet.
     pub proposal: UpstreamName,
-    /// The place that may be overwritten: the upstream that died. Any other place is kept.
+    /// The failed upstream that may be overwritten. Any other placement is kept.
     pub replace: Option<UpstreamName>,
     /// The writer's session token.
     pub token: Token,
-    /// How long the room keeps its place from now, at least; what a place has already is never shortened.
+    /// Minimum TTL of the pin from now. An existing longer TTL is never shortened.
     pub ttl: Duration,
-    /// Whether all other nodes were asked and did not know the room. A store that is young (it was emptied a moment
-    /// ago) creates a place only then.
+    /// Whether all peers were asked and none knew the room. A young (recently emptied) store places a room
+    /// only if this is set.
     pub peers_asked: bool,
 }
 
-/// What came of a [`PlaceRequest`].
+/// The result of a [`PlaceRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Placement {
-    /// The room's place now, whoever chose it.
+    /// The room's current placement, new or existing.
     At {
-        /// The place.
+        /// The room's pin.
         pin: Pin,
-        /// Whether this request chose it.
+        /// Whether this request created the pin.
         new: bool,
     },
-    /// The store is young and does not know the room: ask the other nodes, then repeat.
+    /// The store is young and does not know the room: ask the peers, then retry.
     AskPeersFirst,
-    /// The writer missed a change of owner; nothing was written.
+    /// The writer missed a change of owner. The write was rejected.
     Stale {
         /// The newest token that the store has seen.
         seen: Token,
-        /// Where the store has the room: reading needs no token.
+        /// The room's pin in the store. Reading needs no token.
         known: Option<Pin>,
     },
 }
 
-/// How far a walk over all pins has come. The default is its beginning.
+/// The position of a scan over all pins. The default is the start.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LoadCursor(pub u64);
 
-/// One step of a walk over all pins.
+/// One page of a scan over all pins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Loaded {
-    /// What the step found; often nothing, where the store is shared with others.
+    /// The pins found. Often empty if the store is shared with other applications.
     pub pins: Vec<PinUpdate>,
-    /// Where to go on; `None`: that was all.
+    /// The cursor of the next page; `None` at the end.
     pub next: Option<LoadCursor>,
 }
 
-/// Why a store did not do what it was asked.
+/// Why a store operation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {
-    /// It cannot be used now.
-    #[error("the session store is away: {0}")]
+    /// The store is unavailable.
+    #[error("the session store is unavailable: {0}")]
     Away(Why),
-    /// The writer missed a change of owner; nothing was written.
+    /// The writer missed a change of owner. The write was rejected.
     #[error("the writer's token is older than {seen}, which the session store has seen")]
     Stale {
         /// The newest token that the store has seen.
         seen: Token,
     },
-    /// The command arrived after its time (the store or the network had stood still); nothing was written.
+    /// The command arrived after its deadline because the store or the network stalled. The write was rejected.
     #[error("the command reached the session store too late")]
     Late,
 }
@@ -86,16 +86,16 @@ impl StoreError {
     }
 }
 
-/// Why the store is away.
+/// Why the store is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Why {
-    /// No attempt has ended yet.
+    /// The first connection attempt has not finished.
     #[error("not connected yet")]
     Starting,
     /// Its host name has no address.
     #[error("its host name does not resolve")]
     Resolve,
-    /// The address answers, and nobody listens there.
+    /// The host refused the connection.
     #[error("connection refused")]
     Refused,
     /// No answer to the connection attempt.
@@ -107,7 +107,7 @@ pub enum Why {
     /// User name or password are wrong, missing, or cannot be read.
     #[error("user name or password are missing, unreadable or wrong")]
     Authentication,
-    /// Connected, and it does not answer (hung, or cut off).
+    /// Connected, but the server does not respond (hung or partitioned).
     #[error("it does not answer")]
     ResponseTimeout,
     /// The connection broke.
@@ -125,18 +125,18 @@ pub enum Why {
     /// It refuses writes (memory full, disk error, permission).
     #[error("it refuses writes (memory, disk or permission)")]
     Refusing,
-    /// It answered something that is no answer to the question.
+    /// The response does not match the request.
     #[error("it answers in a way that is not understood")]
     Protocol,
     /// Embedded store: no leader took the proposal in time.
     #[error("no leader took the proposal in time")]
     NoLeader,
-    /// Embedded store: it holds as many rooms as it may.
+    /// Embedded store: the room limit is reached.
     #[error("the embedded store is full")]
     Full,
 }
 
-/// What a usable store is.
+/// The kind of an available store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// A Redis that accepted a write.
@@ -145,45 +145,47 @@ pub enum Role {
     Embedded,
 }
 
-/// Whether the store can be used; a report for the controller.
+/// The store's availability, as reported to the controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StoreStatus {
-    /// It accepts writes.
+    /// The store accepts writes.
     Up {
-        /// As what.
+        /// The kind of store.
         role: Role,
     },
-    /// It does not.
+    /// The store is unavailable.
     Down {
-        /// Why.
+        /// The reason.
         why: Why,
     },
 }
 
 impl StoreStatus {
-    /// Whether it can be used.
+    /// Whether the store is available.
     pub fn is_up(&self) -> bool {
         matches!(self, Self::Up { .. })
     }
 }
 
-/// The durable copy. Every write is refused if its token is older than the newest that the store has seen, and
-/// raises that otherwise.
+/// Durable storage of pins. A write is rejected if its token is older than the newest that the store has
+/// seen. Otherwise the write raises the stored token.
 pub trait Store: Send + Sync + 'static {
-    /// Places a room, if it has no place or has exactly the place to be replaced.
+    /// Places a room if it is unplaced, or is on exactly the upstream being replaced.
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>>;
 
-    /// Where the room is. Needs no token.
+    /// Returns the room's pin. Needs no token.
     fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>>;
 
-    /// What a local replica of the store knows, without waiting. Stores without one know nothing.
+    /// Returns the room's pin from a local replica, without waiting. Stores without a replica return `None`.
     fn replica(&self, _room: RoomKey) -> Option<Pin> {
         None
     }
 
-    /// Confirms pins in use: writes those that are missing, lengthens the life of those that agree to `ttl` (and
-    /// never shortens it), and where the store has another upstream, keeps the pin with the higher version; on a tie, the store's, with a new version.
-    /// Returns the store's pin for each, in the same order. At most [`crate::PIN_BATCH_MAX`].
+    /// Refreshes at most [`crate::PIN_BATCH_MAX`] pins in use, and returns the store's pin for each, in the same order.
+    ///
+    /// * A missing pin is written.
+    /// * A matching pin has its TTL extended to `ttl`, never shortened.
+    /// * If the store has another upstream, the higher version wins. On a tie the store's pin wins and gets a new version.
     fn keep(
         &self,
         pins: Vec<PinUpdate>,
@@ -191,10 +193,10 @@ pub trait Store: Send + Sync + 'static {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>>;
 
-    /// One step of a walk over all pins, to fill the memory of a node that has just started.
+    /// Returns one page of a scan over all pins, to fill a node's memory at start-up.
     fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>>;
 
-    /// Raises the token that the store has seen, as soon as it can be reached. Never waits.
+    /// Raises the store's token as soon as the store is reachable. Never waits.
     fn assert_token(&self, token: Token);
 
     /// Replaces this node's connection counts.
@@ -205,7 +207,7 @@ pub trait Store: Send + Sync + 'static {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// Replaces the mirror of the upstreams that a person is draining, with the time since when.
+    /// Replaces the mirror of the upstreams that an operator is draining, with their start times.
     fn put_drains(
         &self,
         drains: BTreeMap<UpstreamName, WallTime>,
@@ -213,10 +215,11 @@ pub trait Store: Send + Sync + 'static {
         ttl: Duration,
     ) -> BoxFuture<'_, Result<(), StoreError>>;
 
-    /// Whether it can be used.
+    /// Returns the store's availability.
     fn status(&self) -> watch::Receiver<StoreStatus>;
 
-    /// Changes whenever the store may have forgotten: a new connection, or one found empty. All live pins are then
-    /// written again. `None`: this store never forgets what it acknowledged.
+    /// Returns the store's incarnation counter, which changes whenever data may have been lost: on a
+    /// reconnect, or when the store is found empty. All live pins are then rewritten. `None` means that the
+    /// store never loses acknowledged writes.
     fn lives(&self) -> Option<watch::Receiver<u64>>;
 }

@@ -1,4 +1,4 @@
-//! How rooms get their places, with a store and peers whose behaviour the test decides.
+//! Placement tests with a scripted store and scripted peers.
 #![allow(clippy::disallowed_methods, reason = "tests live by the real clock")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
@@ -28,7 +28,7 @@ struct Bench {
 
 fn options() -> SessionsOptions {
     let mut options = SessionsOptions::new(NodeId(1));
-    // Generous: this is not about speed, and machines that run tests are slow.
+    // A generous timeout, because these tests do not measure speed and test machines are slow.
     options.store_timeout = Duration::from_secs(2);
     options
 }
@@ -53,7 +53,7 @@ impl Bench {
 async fn one_peers_answer_counts_though_another_is_silent_until_the_end() {
     let bench = bench(options(), Script { young: true, ..Script::default() });
     bench.peers.say(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, true);
-    // The silent one's time and the wait for it end close together: it must not be a matter of luck.
+    // The silent peer's timeout and the wait for it end close together. The result must not depend on that race.
     for number in 0..20 {
         let placed = bench.place(room(number), "one").await;
         assert_eq!(placed, Ok(("two".to_owned(), PlacedBy::Peer)), "room {number}");
@@ -105,7 +105,7 @@ async fn a_rooms_use_is_kept_once_in_a_while_and_not_with_every_request() {
         for _ in 0..50 {
             assert!(bench.sessions.remembered(room(1)).is_some());
         }
-        // Each makes the keeper write what is dirty.
+        // Each call makes the background task write the dirty pins.
         bench.sessions.put_drains(BTreeMap::from([(name(&format!("u{number}")), WallTime(number))]));
         tokio::task::yield_now().await;
     }
@@ -122,7 +122,7 @@ async fn new_rooms_come_at_a_bounded_rate_and_rooms_that_exist_are_never_held_up
     bench.store.has(room(100), pin("two", 9));
     for number in 0..5 {
         assert_eq!(bench.place(room(number), "one").await, Ok(("one".to_owned(), PlacedBy::Store)));
-        // What exists uses nothing up.
+        // Existing rooms consume no budget.
         let found = bench.sessions.place(room(100), name("one"), None).await.unwrap();
         assert_eq!(found.upstream, name("two"));
     }
@@ -182,7 +182,7 @@ async fn only_a_change_of_place_is_told() {
     bench.sessions.place(room(3), name("two"), Some(name("one"))).await.unwrap();
     let first = tokio::time::timeout(Duration::from_secs(10), events.next()).await.unwrap();
     assert_eq!(first, Some(PinEvent::Changed { room: room(3), upstream: name("two") }));
-    // A tunnel that is elsewhere is told where its room is.
+    // A tunnel to the wrong upstream causes an event with the room's upstream.
     assert_eq!(bench.sessions.observe_live([(room(4), name("two"))]), 1);
     let next = tokio::time::timeout(Duration::from_secs(10), events.next()).await.unwrap();
     assert_eq!(next, Some(PinEvent::Changed { room: room(4), upstream: name("one") }));
@@ -193,7 +193,7 @@ async fn who_knows_better_than_the_others_says_so_though_nobody_comes() {
     let mut options = options();
     options.keep_interval = Duration::from_millis(40);
     let bench = bench(options, Script::default());
-    // Decided by a node that lost its power before the store heard of it; the others have what the store has.
+    // A node decided this pin and lost power before writing it. The other nodes have the store's pin.
     let tell =
         |pin| Gossip { from: NodeId(2), pins: vec![PinUpdate { room: room(1), pin }], connections: None };
     bench.sessions.receive(tell(pin("two", 9)));
@@ -240,7 +240,7 @@ async fn a_room_with_a_live_tunnel_is_never_given_up_for_others() {
     let mut options = options();
     options.pins_max = 16 * 4; // four in each shard
     let bench = bench(options, Script::default());
-    // All of one shard: the first byte decides.
+    // All keys fall into one shard, because the first byte selects it.
     let key = |number: u8| RoomKey([0, number, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     let live: Vec<_> = (0..3).map(|number| (key(number), name("one"))).collect();
     bench.sessions.observe_live(live.clone());
@@ -250,12 +250,12 @@ async fn a_room_with_a_live_tunnel_is_never_given_up_for_others() {
         assert_eq!(bench.sessions.remembered(*room).as_ref(), Some(at));
     }
     assert_eq!(bench.sessions.len(), 4, "bounded");
-    // More live rooms than there is space for: their tunnels bound them.
+    // More live rooms than the table's limit: only their tunnels bound them.
     bench.sessions.observe_live((0..9).map(|number| (key(number), name("one"))));
     assert!((0..9).all(|number| bench.sessions.answer(key(number)).is_some()));
 }
 
-/// A clock that can be put on, as if the process had stood still meanwhile.
+/// A runtime whose clock can jump forward, as after a process pause.
 struct Standing {
     begun: Instant,
     stood: Arc<AtomicU64>,
@@ -275,7 +275,7 @@ impl Runtime for Standing {
     }
 }
 
-/// A peer that knows the room, and needs so long to say so.
+/// A peer that knows the room and responds after this delay.
 struct Slow(Duration);
 
 impl Spread for Slow {
@@ -300,7 +300,7 @@ async fn who_was_silent_before_the_store_is_asked_again_after_it() {
     assert_eq!((placed.upstream, placed.by), (name("two"), PlacedBy::Peer));
 }
 
-/// Peers that know nothing, and after whose answer the asking process stands still.
+/// Peers that do not know the room. The querying process pauses right after their response.
 struct StandsStill(Arc<AtomicU64>);
 
 impl Spread for StandsStill {

@@ -1,4 +1,5 @@
-//! Who may call OVH's API: consumer keys that sign each call, and service accounts with tokens (RFC 6749 section 4.4).
+//! Authentication for the OVH API: consumer keys that sign each call, and service accounts with tokens (RFC
+//! 6749 section 4.4).
 
 use super::refusal::Refusal;
 use super::signature::signature;
@@ -14,17 +15,17 @@ use http::{Method, StatusCode};
 use serde_json::json;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Consumer keys that there may be.
+/// Maximum number of consumer keys.
 const KEYS_MAX: usize = 2_000;
-/// Tokens that are kept; of more, the oldest is forgotten.
+/// Maximum number of tokens. Beyond it, the oldest is evicted.
 const TOKENS_MAX: usize = 2_000;
 
-/// A consumer key as it is now.
+/// The runtime state of a consumer key.
 pub(super) struct Key {
     pub(super) number: usize,
     pub(super) said: ConsumerKey,
     pub(super) made: Moment,
-    /// Asked for over the API and not yet accepted by a person: the word by which that is done.
+    /// Validation token of a key that was requested over the API and is not yet approved by a person.
     pub(super) awaits: Option<String>,
     pub(super) expires: Option<Moment>,
 }
@@ -35,7 +36,7 @@ struct Token {
     ends: Moment,
 }
 
-/// All who may call.
+/// All valid credentials.
 pub(crate) struct Access {
     pub(super) keys: Vec<Key>,
     accounts: Vec<ServiceAccount>,
@@ -43,7 +44,7 @@ pub(crate) struct Access {
     numbers: usize,
 }
 
-/// What a call needs: the IAM actions for accounts; for consumer keys, its method and path below the base.
+/// The permissions that a call requires: IAM actions for accounts, and the path below the API base for consumer keys.
 pub(super) struct Need<'a> {
     pub(super) path: &'a str,
     pub(super) actions: &'a [&'static str],
@@ -59,7 +60,7 @@ impl Access {
         access
     }
 
-    /// Takes a new consumer key. Says whether there was room.
+    /// Adds a consumer key. Returns `false` if the limit is reached.
     pub(super) fn add(&mut self, said: ConsumerKey, awaits: Option<String>, now: Moment) -> bool {
         if self.keys.len() >= KEYS_MAX {
             return false;
@@ -70,7 +71,7 @@ impl Access {
         true
     }
 
-    /// Whether an application is one of those that are known; its secret.
+    /// Returns the secret of a known application.
     pub(super) fn application(&self, key: &str) -> Option<&Secret> {
         self.keys
             .iter()
@@ -84,7 +85,7 @@ impl Access {
         self.keys.iter().find(|key| key.said.consumer_key.reveal() == consumer)
     }
 
-    /// Lets a call pass, or says why not. The consumer key is returned if there is one.
+    /// Authenticates and authorises a call. Returns the consumer key if the call used one.
     pub(super) fn check(
         &self,
         call: &Call,

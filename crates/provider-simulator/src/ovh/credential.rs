@@ -1,4 +1,4 @@
-//! Consumer keys that a client asks for, and that a person accepts in a browser.
+//! Consumer keys that a client requests and a person approves in a browser.
 
 use super::access::{Access, Need};
 use super::{Refusal, body, parameter, parameters};
@@ -11,11 +11,11 @@ use serde_json::{Value, json};
 use std::time::Duration;
 use twinsite_model::spec::{Cidr, HumanDuration};
 
-/// The page on which a person accepts a key.
+/// Path of the approval page.
 pub(super) const PAGE: &str = "/auth/sso/api";
-/// How long a key lasts, unless the person chooses otherwise.
+/// Default lifetime of a key.
 const LASTS: Duration = Duration::from_hours(24);
-/// Rules and addresses that one key may have.
+/// Maximum number of rules, and of allowed addresses, per key.
 const EACH_MAX: usize = 100;
 
 #[derive(Deserialize)]
@@ -67,7 +67,7 @@ pub(super) fn ask(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Result
     if access.add(key, Some(word), scene.now) { Ok(answer) } else { Err(Refusal::TooMany(Duration::ZERO)) }
 }
 
-/// The page: who opens it accepts the key, for a day or, with `duration=unlimited`, for ever.
+/// Serves the approval page. Opening it approves the key for a day, or without expiry if `duration=unlimited` is given.
 pub(super) fn accept(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Answer {
     if call.method != Method::GET {
         return Answer::html(StatusCode::METHOD_NOT_ALLOWED, "Open this page in a browser");
@@ -86,10 +86,10 @@ pub(super) fn accept(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Ans
     Answer::html(StatusCode::OK, "The key is valid for 24 hours; with &amp;duration=unlimited it had no end")
 }
 
-/// `GET /auth/currentCredential`: what the key may by which the call is signed.
+/// `GET /auth/currentCredential`: describes the key that signed the call.
 pub(super) fn current(access: &Access, call: &Call, path: &str, scene: &Scene<'_>) -> Result<Value, Refusal> {
     parameters(call, &[])?;
-    // Every key may ask this about itself.
+    // Every key may query itself.
     let key = match access.check(call, &Need { path, actions: &[] }, scene) {
         Err(Refusal::NotGranted) => access.named(call),
         checked => checked?,

@@ -1,4 +1,4 @@
-//! The API of OVH (version 1), as far as moving an additional IP needs it.
+//! The subset of the OVH API (version 1) needed to move an additional IP.
 
 mod access;
 mod credential;
@@ -20,13 +20,13 @@ use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use twinsite_model::spec::ServerName;
 
-/// Both are the same.
+/// Equivalent base paths.
 const BASES: [&str; 2] = ["/1.0/", "/v1/"];
-/// Where tokens are given; at OVH on another host.
+/// Path of the token endpoint. The real OVH serves it on another host.
 pub(crate) const TOKEN_PATH: &str = "/auth/oauth2/token";
-/// What the tasks of moves are called.
+/// Function name of move tasks.
 const MOVE_FUNCTION: &str = "genericMoveFloatingIp";
-/// The other functions and states that tasks may have.
+/// All functions and states that a task can have.
 const FUNCTIONS: [&str; 5] = [
     "arinBlockReassign",
     "changeRipeOrg",
@@ -115,27 +115,27 @@ fn answered(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Result<V
     }
 }
 
-/// OVH publishes no limit, so there is one only as trouble.
+/// Applies a rate limit only while that fault is injected, because OVH publishes no limit.
 fn rate(call: &Call, scene: &mut Scene<'_>) -> Result<(), Refusal> {
     let limit = scene.schedule.now(scene.now).find_map(|trouble| match trouble {
         Trouble::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });
     let Some((most, per)) = limit else { return Ok(()) };
-    // By credentials, as its people describe it.
+    // The limit is per credential, as OVH staff describe it.
     let caller =
         call.header("x-ovh-application").or_else(|| call.header("authorization")).unwrap_or_default();
     let counted = scene.limits.count(caller, most, per, scene.now);
     counted.map_err(|wait| Refusal::TooMany(scene.clock.truly(wait)))
 }
 
-/// The block with this name: one address may be written without its length, a block may not.
+/// Looks up a block by name. Only a single address may omit the prefix length.
 fn block(text: &str, scene: &Scene<'_>) -> Result<Block, Refusal> {
     let block = text.parse().map_err(|_| Refusal::InvalidParameter("ip", "ipBlock"))?;
     scene.world.blocks().find(|known| *known == block).ok_or(Refusal::NoService)
 }
 
-/// No other parameters than these.
+/// Rejects query parameters that are not in `known`.
 fn parameters(call: &Call, known: &[&str]) -> Result<(), Refusal> {
     match call.query.iter().find(|(key, _)| !known.contains(&key.as_str())) {
         Some((key, _)) => Err(Refusal::UnknownParameter(key.clone())),
@@ -147,7 +147,8 @@ fn parameter<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
     call.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
-/// The body: a JSON object with no other fields than these. A call without parameters may have none.
+/// Parses the body as a JSON object and rejects fields that are not in `known`. A call without parameters may
+/// omit the body.
 fn body(call: &Call, known: &[&str]) -> Result<Map<String, Value>, Refusal> {
     if call.body.is_empty() && known.is_empty() {
         return Ok(Map::new());
@@ -211,7 +212,7 @@ fn destinations(block: Block, config: &Config) -> Value {
     })
 }
 
-/// Where a move shall go.
+/// Returns the destination server of a move.
 fn destination(block: Block, body: &Map<String, Value>, config: &Config) -> Result<ServerName, Refusal> {
     let to = body.get("to").ok_or(Refusal::MissingParameter("to"))?;
     let to = to.as_str().ok_or(Refusal::InvalidParameter("to", "string"))?;
@@ -267,7 +268,7 @@ fn task_json(task: &Task, clock: &Clock) -> Value {
     })
 }
 
-/// As OVH writes dates: with an offset, never `Z`.
+/// Formats a date as OVH does: with an offset, never `Z`.
 fn date(moment: Moment, clock: &Clock) -> String {
     let date = humantime::format_rfc3339_seconds(clock.date(moment)).to_string();
     date.replace('Z', "+00:00")

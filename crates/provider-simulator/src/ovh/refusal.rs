@@ -1,5 +1,5 @@
-//! What OVH's API says when it says no. Statuses, classes, codes and the messages of credentials and signatures are those
-//! that its clients have reported; where none was found, the message is ours, and clients should not read it.
+//! Error responses of the OVH API. Statuses, classes, codes and the messages about credentials and signatures
+//! follow reports from OVH's clients. The other messages are invented, and clients should not parse them.
 
 use crate::call::Answer;
 use http::StatusCode;
@@ -9,9 +9,9 @@ use std::time::Duration;
 /// Why a call is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// No such call.
+    /// Unknown path.
     NoUrl,
-    /// There is such a path, for another method.
+    /// The path exists, but not for this method.
     Method,
     /// No credentials.
     Anonymous,
@@ -19,37 +19,37 @@ pub(crate) enum Refusal {
     InvalidKey,
     /// A consumer key that does not exist.
     NotCredential,
-    /// A consumer key or token that is not valid: not yet, or not any more.
+    /// The consumer key or token is not yet valid, or has expired.
     InvalidCredential,
-    /// Not from this address.
+    /// The source address is not allowed.
     Forbidden,
-    /// The consumer key has no rule for this.
+    /// No rule of the consumer key allows this call.
     NotGranted,
     /// The account lacks these actions.
     NotGrantedByIam(Vec<&'static str>),
-    /// Signed otherwise than the call that came.
+    /// The signature does not match the request.
     InvalidSignature,
-    /// Signed at another time.
+    /// The signature's timestamp is outside the tolerance.
     QueryTimeOut,
-    /// The body is no JSON object, or does not say that it is one.
+    /// The body is not a JSON object, or has another content type.
     NotJson,
-    /// A parameter that the call does not have.
+    /// An unknown parameter.
     UnknownParameter(String),
-    /// A parameter that the call needs.
+    /// A required parameter is missing.
     MissingParameter(&'static str),
-    /// A parameter that is not what it should be: its name, and what it should be.
+    /// An invalid parameter: its name and the expected type.
     InvalidParameter(&'static str, &'static str),
     /// An address, a server or a destination that the account does not have.
     NoService,
     /// A task that the address does not have.
     NoTask,
-    /// The address cannot go there.
+    /// The address cannot be moved to that destination.
     IllegalDestination,
     /// Another move is not finished.
     Busy,
-    /// Too many calls; how long to wait.
+    /// Rate limit exceeded, with the time to wait.
     TooMany(Duration),
-    /// A status that somebody asked for.
+    /// A status injected by a fault.
     Simulated(u16),
 }
 

@@ -1,10 +1,10 @@
-//! Signatures of OVH's API: `$1$` and the SHA-1 of what only the application, its user and OVH know, and of the call.
+//! Signatures of the OVH API: `$1$` followed by the SHA-1 of the application secret, the consumer key and the request.
 
 use crate::secret::Secret;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::fmt::Write;
 
-/// What a call must be signed with.
+/// Computes the expected signature of a call.
 pub(crate) fn signature(
     application_secret: &Secret,
     consumer_key: &Secret,
@@ -19,7 +19,7 @@ pub(crate) fn signature(
     signed.extend_from_slice(format!("+{timestamp}").as_bytes());
     let mut signature = "$1$".to_owned();
     for byte in digest(&SHA1_FOR_LEGACY_USE_ONLY, &signed).as_ref() {
-        write!(signature, "{byte:02x}").ok(); // a string takes everything
+        write!(signature, "{byte:02x}").ok(); // writing to a string cannot fail
     }
     signature
 }

@@ -34,7 +34,7 @@ impl World {
         self.take(block(), Some(server(to)), now, troubles.iter()).unwrap().id
     }
 
-    /// Carries out what is due, at once.
+    /// Immediately applies all orders that are due.
     fn pass(&mut self, now: Moment) -> Option<Moment> {
         loop {
             match self.next(now) {

@@ -1,4 +1,4 @@
-//! A client that sends exactly what it is told, and what the tests have in common.
+//! A client that sends requests verbatim, and shared test helpers.
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use http::{HeaderMap, Method, Request, StatusCode};
@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use twinsite_provider_simulator::{Config, Provider, Scheduled, Simulator};
 
-/// Nothing that a test waits for takes so long.
+/// Upper bound for every wait in a test.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
 /// An address, and the servers to which it can go.
 pub(crate) const ADDRESS: &str = "198.51.100.7";
@@ -102,7 +102,7 @@ user = "robot"
 password = "secret"
 "#;
 
-/// A simulator of the network above, after some lines of its configuration were replaced.
+/// Starts a simulator with the configuration above, after applying the given replacements.
 pub(crate) async fn simulator(provider: Provider, replaced: &[(&str, &str)]) -> Simulator {
     let mut text = CONFIG.to_owned();
     for (old, new) in replaced {
@@ -118,7 +118,7 @@ pub(crate) fn trouble(line: &str) -> Scheduled {
     Scheduled::from_words(&words[0], &words[1..]).unwrap()
 }
 
-/// What came back.
+/// A received response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -132,7 +132,7 @@ impl Answer {
     }
 }
 
-/// Sends one call on a connection of its own; an error if there is no whole answer.
+/// Sends each call on a new connection. An incomplete response is an error.
 pub(crate) struct Client {
     address: SocketAddr,
     host: String,
@@ -154,12 +154,12 @@ impl Client {
         Self { address, host: address.to_string(), tls: TlsConnector::from(Arc::new(config)), from: None }
     }
 
-    /// The same, from another address of this machine.
+    /// Creates a client with another local source address.
     pub(crate) fn from(simulator: &Simulator, ip: &str) -> Self {
         Self { from: Some(SocketAddr::new(ip.parse().unwrap(), 0)), ..Self::new(simulator) }
     }
 
-    /// The same, for whom the provider is called so.
+    /// Creates a client that uses `host` as the provider's host name.
     pub(crate) fn calling(simulator: &Simulator, host: &str) -> Self {
         Self { host: host.to_owned(), ..Self::new(simulator) }
     }
@@ -234,7 +234,7 @@ impl Client {
         self.signed(Method::POST, path, body).await.unwrap()
     }
 
-    /// Has the address moved; the number of the task.
+    /// Starts a move of the address and returns the task number.
     pub(crate) async fn begin(&self, to: &str) -> u64 {
         let answer = self.post(&format!("/ip/{ADDRESS}/move"), &format!(r#"{{"to":"{to}"}}"#)).await;
         assert_eq!(answer.status, 200, "{}", answer.text);
@@ -270,7 +270,7 @@ pub(crate) fn sign(text: &str) -> String {
     digest.as_ref().iter().fold("$1$".to_owned(), |signature, byte| format!("{signature}{byte:02x}"))
 }
 
-/// Nothing comes of this for a while.
+/// Whether the call stays pending for 300 ms.
 pub(crate) async fn is_silent<T>(call: impl Future<Output = T>) -> bool {
     timeout(Duration::from_millis(300), call).await.is_err()
 }

@@ -12,7 +12,7 @@ async fn start(provider: Provider, directory: &Path) -> Simulator {
     Simulator::start(provider, config, Some(directory)).await.unwrap()
 }
 
-/// Asks from another thread, as another process does.
+/// Sends a control request from another thread, like a separate process.
 async fn asked(directory: &Path, wish: Wish) -> Outcome {
     let directory = directory.to_owned();
     tokio::task::spawn_blocking(move || ask(&directory, &wish)).await.unwrap().unwrap()

@@ -90,7 +90,7 @@ async fn published_signatures_are_accepted() {
         async move { client.send(method, target, &headers, body).await.unwrap() }
     };
     let (url, signature) = ("/1.0/ip/198.51.100.7%2F32/move", "$1$283fa302c5b856ae3bf991af9b8cf734acc53a02");
-    // The server of the example is none of ours, which only somebody hears whose signature is right.
+    // The example's server does not exist here. Only a correctly signed request gets that 404.
     let known = send(Method::POST, url, signature, r#"{"to":"ns3000001.ip-203-0-113.eu"}"#).await;
     refused(&known, 404, "Client::NotFound", None);
     let other = send(Method::POST, url, signature, r#"{"to":"ns3000002.ip-203-0-113.eu"}"#).await;
@@ -184,8 +184,8 @@ async fn what_makes_no_sense_is_refused() {
     let to = |server: &str| format!(r#"{{"to":"{server}"}}"#);
     for (path, status, class) in [
         ("/ip/198.51.100.99", 404, missing),
-        ("/ip/198.51.100.8", 404, missing), // a block is called with its length
-        ("/ip/198.51.100.7/32", 404, missing), // and its border is written %2F
+        ("/ip/198.51.100.8", 404, missing), // a block needs its prefix length
+        ("/ip/198.51.100.7/32", 404, missing), // and the slash must be written %2F
         ("/ip/here", 400, bad),
         ("/ip/198.51.100.7?routed=true", 400, bad),
         ("/ip/198.51.100.7/task?status=slow", 400, bad),
@@ -311,7 +311,7 @@ async fn a_service_account_calls_with_a_token() {
         assert_eq!((answer.status.as_u16(), &answer.json()["error"]), (status, &json!(error)), "{body}");
     }
 
-    // Tokens come to their end.
+    // Tokens expire.
     let deadline = Instant::now() + SOON;
     let headers = [("authorization", bearer.as_str())];
     loop {

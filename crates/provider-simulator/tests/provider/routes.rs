@@ -1,4 +1,4 @@
-//! Addresses that really go elsewhere: a router and two servers, each in a network namespace of its own.
+//! Real routing changes between a router and two servers, each in its own network namespace.
 
 use crate::client::{ADDRESS, Client, GRA, SBG, simulator, trouble};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -12,7 +12,7 @@ use twinsite_provider_simulator::Provider;
 
 const PORT: u16 = 7;
 
-/// Says that a check cannot run on this machine, where `cargo xtask test` finds it for its summary.
+/// Records a check that cannot run on this machine, for the summary of `cargo xtask test`.
 fn left_out(what: &str, why: &str) {
     let Some(path) = std::env::var_os("TWINSITE_LEFT_OUT") else {
         #[allow(clippy::print_stderr, reason = "a test run by hand says it on the terminal")]
@@ -25,7 +25,7 @@ fn left_out(what: &str, why: &str) {
     writeln!(file, "{what}: {why}").unwrap();
 }
 
-/// The namespaces; they go with it.
+/// The test's namespaces, deleted on drop.
 struct Network(String);
 
 impl Network {
@@ -58,7 +58,7 @@ impl Network {
         format!("{}-{host}", self.0)
     }
 
-    /// Does something on a thread of a host.
+    /// Runs `work` on a thread in the host's namespace.
     fn inside<T: Send + 'static>(&self, host: &str, work: impl FnOnce() -> T + Send + 'static) -> T {
         let namespace = self.name(host);
         let visit = move || {
@@ -69,7 +69,7 @@ impl Network {
         std::thread::spawn(visit).join().unwrap()
     }
 
-    /// Answers with its name as long as the process lives.
+    /// Starts a server that responds with its name until the process exits.
     fn serve(&self, server: &'static str) {
         let listener = self.inside(server, || TcpListener::bind(("0.0.0.0", PORT)).unwrap());
         std::thread::spawn(move || {
@@ -79,7 +79,7 @@ impl Network {
         });
     }
 
-    /// Who answers for the address, as the router's clients see it.
+    /// Returns the name of the server that the router's clients reach at the address.
     fn answers(&self) -> Result<String, String> {
         self.inside("router", || {
             let address = SocketAddr::new(ADDRESS.parse().unwrap(), PORT);

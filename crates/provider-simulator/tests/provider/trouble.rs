@@ -1,4 +1,4 @@
-//! Every kind of trouble, as clients notice it.
+//! Every kind of fault, as clients observe it.
 
 use crate::client::{ADDRESS, Client, GRA, SBG, SOON, is_silent, simulator, trouble};
 use http::Method;
@@ -54,7 +54,7 @@ async fn calls_are_read_and_never_answered_and_nothing_is_done() {
     assert!(is_silent(client.signed(Method::POST, &path, &body)).await);
     assert_eq!(client.get(PATH).await.status, 200, "who asks is answered");
     assert!(simulator.view().tasks.is_empty());
-    // Who waits when it ends hears no answer to what was not done.
+    // A call that is pending when the fault ends fails and is not executed.
     let waits = client.signed(Method::POST, &path, &body);
     let ends = async {
         sleep(Duration::from_millis(100)).await;

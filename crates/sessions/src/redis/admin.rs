@@ -1,4 +1,4 @@
-//! What a server is, and having it be something else: for whoever decides which server is primary.
+//! Inspecting a Redis server and changing its replication role, for the code that chooses the primary.
 
 use super::connection::{Live, reason};
 use super::server::RedisServer;
@@ -9,37 +9,37 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 
-/// How long an answer may take.
+/// Response timeout.
 const ANSWER_WITHIN: Duration = Duration::from_millis(400);
-/// A replica that has said nothing for longer does not count, in seconds: they speak once in each.
+/// Maximum lag of a replica that counts, in seconds. Replicas acknowledge once a second.
 const LAG_MAX: u64 = 3;
-/// How long a primary may wait for its replica to have everything, in milliseconds.
+/// Time that a primary waits for its replica to catch up in a hand-over, in milliseconds.
 const HAND_OVER_WITHIN: u64 = 2_000;
 
-/// A server, by its own word (`INFO`).
+/// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Inspected {
-    /// The life of its process: the beginning of its run id.
+    /// The process incarnation: a prefix of the run ID.
     pub life: u64,
-    /// Whether it takes writes as a primary.
+    /// Whether the server is a primary.
     pub leads: bool,
-    /// Replicas that follow it closely.
+    /// Number of replicas that are in sync.
     pub replicas: u32,
-    /// Whom it follows, or tries to.
+    /// The configured primary of a replica.
     pub follows: Option<SocketAddr>,
-    /// Whether it does.
+    /// Whether the replication link is up.
     pub linked: bool,
-    /// For how long a replica has heard nothing of its primary, at most; none: it has not heard of it yet.
+    /// Upper bound of the time since a replica's last contact with its primary; `None` if there was no contact yet.
     pub silence: Option<Duration>,
-    /// How far it is in its history, in bytes.
+    /// Replication offset, in bytes.
     pub offset: u64,
-    /// Its keys, of all databases.
+    /// Number of keys in all databases.
     pub keys: u64,
-    /// Whether it takes writes only with a replica.
+    /// Whether writes require a replica.
     pub paired: bool,
-    /// Whether it is still reading its data, from disk or from another one.
+    /// Whether the server is still loading data, from disk or from its primary.
     pub partial: bool,
-    /// Whether it is making another one primary. Then it takes no writes, and no orders.
+    /// Whether a hand-over to a replica is in progress. The server then accepts neither writes nor role changes.
     pub hands_over: bool,
 }
 
@@ -61,7 +61,7 @@ impl Inspected {
                 "master_host" => host = value.parse::<IpAddr>().ok(),
                 "master_port" => port = value.parse::<u16>().ok(),
                 "master_link_status" => seen.linked = value == "up",
-                // In whole seconds, and -1 if it says nothing.
+                // The value is in whole seconds, or -1 if unknown.
                 "master_last_io_seconds_ago" | "master_link_down_since_seconds" => {
                     let silence = value.parse().ok().map(|seconds: u64| Duration::from_secs(seconds + 1));
                     seen.silence = seen.silence.max(silence);
@@ -76,7 +76,8 @@ impl Inspected {
                 }
                 _ if key.starts_with("slave") && field("state") == Some("online") => {
                     let field = |name| field(name).and_then(|value| value.parse::<u64>().ok());
-                    // Online is also one that has the data of the beginning, and is sent no more before it has acknowledged them.
+                    // A replica is also "online" right after the initial sync, but receives no more data
+                    // until it acknowledges.
                     let follows = field("offset").is_some_and(|acknowledged| acknowledged > 0);
                     seen.replicas += u32::from(follows && field("lag").is_some_and(|lag| lag <= LAG_MAX));
                 }
@@ -88,16 +89,16 @@ impl Inspected {
     }
 }
 
-/// A way to a server that is kept open, so that its end is noticed at once.
+/// An administrative connection to a server. It stays open, so that the server's exit is noticed immediately.
 pub struct RedisAdmin {
     server: RedisServer,
-    /// Where the others reach it.
+    /// The address at which other servers reach this one.
     at: SocketAddr,
     live: Mutex<Option<Arc<Live>>>,
 }
 
 impl RedisAdmin {
-    /// To a server, which the others reach at this address.
+    /// Creates a client for a server that other servers reach at `at`.
     pub fn new(server: RedisServer, at: SocketAddr) -> Self {
         Self { server, at, live: Mutex::default() }
     }
@@ -117,20 +118,20 @@ impl RedisAdmin {
         command.arg(&words[1..]);
         let answer = command.query_async(&mut connection).await;
         if answer.is_err() {
-            // What is wrong with it is found out anew.
+            // Drop the connection, so that the next call reconnects and diagnoses the failure.
             *self.live.lock().await = None;
         }
         answer.map_err(|error| reason(&error))
     }
 
-    /// What the server is.
+    /// Returns the server's status.
     pub async fn inspect(&self) -> Result<Inspected, Why> {
         Ok(Inspected::read(&self.say::<String>(&["INFO"]).await?))
     }
 
-    /// Makes it primary. `paired`: it takes writes only with a replica.
+    /// Promotes the server to primary. With `paired`, writes require a replica.
     pub async fn lead(&self, paired: bool) -> Result<(), Why> {
-        // A replica that gets nothing has nothing to acknowledge, and does not count.
+        // Ping every second, because an idle replica sends no acknowledgements and would not count.
         self.set("repl-ping-replica-period", "1").await?;
         self.set("min-replicas-max-lag", &LAG_MAX.to_string()).await?;
         self.set("min-replicas-to-write", if paired { "1" } else { "0" }).await?;
@@ -138,7 +139,7 @@ impl RedisAdmin {
         self.say(&["REPLICAOF", "NO", "ONE"]).await
     }
 
-    /// Makes it a replica. What it has and the other one has not is lost.
+    /// Makes the server a replica of `other`. Data that `other` lacks is lost.
     pub async fn follow(&self, other: SocketAddr) -> Result<(), Why> {
         self.may_follow().await?;
         self.set("min-replicas-to-write", "0").await?;
@@ -152,7 +153,7 @@ impl RedisAdmin {
         let _timed_out = self.say::<()>(&["REPLCONF", "GETACK", "*"]).await;
     }
 
-    /// Makes its replica primary as soon as that has everything, and itself that one's replica.
+    /// Swaps roles with the replica as soon as the replica has caught up.
     pub async fn hand_over(&self, other: SocketAddr) -> Result<(), Why> {
         self.may_follow().await?;
         let (host, port, within) =
@@ -160,14 +161,15 @@ impl RedisAdmin {
         self.say(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &within]).await
     }
 
-    /// Calls off that it makes another one primary. If that one does not answer any more, this would take `repl-timeout`, a minute.
+    /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise last for
+    /// `repl-timeout`, a minute.
     async fn keep_part(&self) -> Result<(), Why> {
         if self.inspect().await?.hands_over { self.say(&["FAILOVER", "ABORT"]).await } else { Ok(()) }
     }
 
-    /// The servers of a cluster have the same credentials.
+    /// Configures the server for replication. All servers of a cluster share the same credentials.
     async fn may_follow(&self) -> Result<(), Why> {
-        // So its primary knows it by the address that it has in the specification.
+        // The primary must know the replica by its address in the specification.
         self.set("replica-announce-ip", &self.at.ip().to_string()).await?;
         self.set("replica-announce-port", &self.at.port().to_string()).await?;
         let (username, password) = self.server.proof().await?;

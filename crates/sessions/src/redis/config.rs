@@ -1,18 +1,18 @@
-//! Which Redis, and how this node proves itself to it.
+//! Configuration of the Redis connection and its credentials.
 
 use super::server::RedisServer;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_model::{ClusterName, NodeId};
 
-/// The longest credential that is read, in bytes.
+/// Maximum size of a credential, in bytes.
 const SECRET_LENGTH_MAX: u64 = 4_096;
 
-/// Where a credential is found. It is read anew at every connection, so that a changed one takes effect, and never
-/// kept or shown.
+/// The source of a credential. It is read again for every connection, so that changes take effect. The value
+/// is never stored or displayed.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum SecretSource {
-    /// There is none.
+    /// No credential.
     #[default]
     None,
     /// The whole content of a file, without a trailing line break.
@@ -22,12 +22,12 @@ pub enum SecretSource {
 }
 
 impl SecretSource {
-    /// The file if one is named, else the environment variable.
+    /// Uses the file if one is given, and the environment variable otherwise.
     pub fn file_or_environment(file: Option<&Path>, variable: &str) -> Self {
         file.map_or_else(|| Self::Environment(variable.to_owned()), |file| Self::File(file.to_owned()))
     }
 
-    /// The secret; an error when a named file cannot be used.
+    /// Reads the secret. Fails if a configured file is unusable.
     pub(super) async fn read(&self) -> std::io::Result<Option<String>> {
         match self {
             Self::None => Ok(None),
@@ -45,50 +45,50 @@ impl SecretSource {
     }
 }
 
-/// A Redis and how to use it.
+/// Configuration of the Redis store.
 #[derive(Clone)]
 pub struct RedisConfig {
     pub(super) cluster: ClusterName,
     pub(super) node: NodeId,
-    /// The way to it.
+    /// The server to connect to.
     pub server: RedisServer,
-    /// Whether accepted writes are noted in a bounded stream.
+    /// Whether accepted writes are recorded in a bounded audit stream.
     pub audit: bool,
-    /// How long an answer may take before the connection is examined.
+    /// Response timeout. A timeout triggers a health check of the connection.
     pub response_timeout: Duration,
-    /// How often the connection is examined.
+    /// Interval between health checks of the connection.
     pub beat_interval: Duration,
-    /// The longest pause between attempts to connect; the first is 20 ms.
+    /// Maximum reconnect backoff. The backoff starts at 20 ms.
     pub backoff_max: Duration,
-    /// How long an emptied store counts as young: it creates a place only after the peers were asked.
+    /// Time for which an emptied store counts as young. A young store places a room only after the peers were asked.
     pub settle: Duration,
 }
 
 /// Why a Redis configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum RedisConfigError {
-    /// Not a URL of the right form.
+    /// The URL is malformed.
     #[error("sessions.url: write `redis://HOST:PORT/DB` or `rediss://HOST:PORT/DB`")]
     Url,
-    /// Credentials in the URL, which everybody can read in the specification.
+    /// The URL contains credentials, which any reader of the specification could see.
     #[error(
         "sessions.url must not hold credentials: put them into a file (`password_file` in node.toml) or into \
          TWINSITE_REDIS_PASSWORD"
     )]
     CredentialsInUrl,
     /// The certificate authority cannot be read.
-    #[error("{}: no certificate can be read from it; it must hold PEM certificates", .0.display())]
+    #[error("{}: no certificate found; the file must hold PEM certificates", .0.display())]
     CaFile(PathBuf),
     /// The machine has no certificate authorities and none was named.
     #[error("`rediss://` needs certificate authorities: this machine has none; name one with `ca_file`")]
     NoRoots,
     /// TLS cannot be set up.
-    #[error("TLS towards Redis cannot be set up: {0}")]
+    #[error("cannot set up TLS for Redis: {0}")]
     Tls(#[from] rustls::Error),
 }
 
 impl RedisConfig {
-    /// Reads the URL. `ca_file` is for `rediss://`; without it the machine's own authorities count.
+    /// Parses the URL. `ca_file` applies to `rediss://`; the default is the system's trust store.
     pub fn new(
         cluster: ClusterName,
         node: NodeId,

@@ -1,7 +1,7 @@
-//! The connection to Redis: made, examined, given up and made again, for as long as the store lives.
+//! The Redis connection: connecting, health checks and reconnecting, for the lifetime of the store.
 //!
-//! The stream is dialled here and handed to the client library, so that every address goes through the node's dial
-//! map, and each phase has its own limit and its own reason when it fails.
+//! This module dials the stream and passes it to the client library. Every address thus goes through the
+//! node's dial map, and each phase has its own timeout and failure reason.
 
 use super::config::RedisConfig;
 use super::scripts::Scripts;
@@ -20,14 +20,14 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use twinsite_model::Token;
 
-/// The first pause between attempts to connect.
+/// Initial reconnect backoff.
 const BACKOFF_MIN: Duration = Duration::from_millis(20);
-/// A connection that held so long lets the next attempts begin with the shortest pause again.
+/// A connection that lasted this long resets the backoff.
 const STEADY: Duration = Duration::from_secs(2);
-/// Commands under way, at most; more wait.
+/// Maximum number of commands in flight. Further commands wait.
 const COMMANDS_MAX: usize = 1_024;
 
-/// One connection. The library's task ends with it.
+/// An open connection. Dropping it aborts the library's driver task.
 pub(super) struct Live {
     pub connection: MultiplexedConnection,
     driver: AbortOnDropHandle<()>,
@@ -38,7 +38,7 @@ impl Live {
         !self.driver.is_finished()
     }
 
-    /// Connects to a server and proves who this is. An answer may take so long.
+    /// Connects to a server and authenticates.
     pub(super) fn open(server: &RedisServer, response_timeout: Duration) -> BoxFuture<'_, Result<Self, Why>> {
         Box::pin(async move {
             let stream = server.connect().await?;
@@ -69,7 +69,7 @@ impl Live {
     }
 }
 
-/// What the store and its background task share.
+/// State that the store and its background task share.
 pub(super) struct Link {
     pub config: RedisConfig,
     pub keys: Keys,
@@ -77,9 +77,9 @@ pub(super) struct Link {
     pub live: ArcSwapOption<Live>,
     pub status: watch::Sender<StoreStatus>,
     pub lives: watch::Sender<u64>,
-    /// Somebody had trouble, or wants the token asserted: examine the connection now.
+    /// Requests an immediate health check, after a command failed or the token changed.
     pub examine: Notify,
-    /// Set by whoever got an answer that means the end of the connection.
+    /// The fatal connection error that a command encountered, if any.
     verdict: Mutex<Option<Why>>,
     asserted: Mutex<Token>,
     /// The server's clock minus ours, in ms, as of the last beat; `i64::MIN` before the first.
@@ -121,7 +121,8 @@ impl Link {
         i64::try_from(self.begun.elapsed().as_millis()).unwrap_or(i64::MAX)
     }
 
-    /// The time on the server's clock after which a command sent now shall do nothing; 0 before the first beat.
+    /// Returns the deadline, on the server's clock, after which a command sent now must have no effect.
+    /// Returns 0 before the first heartbeat.
     pub(super) fn not_after(&self) -> i64 {
         let offset = self.clock_offset.load(Ordering::Relaxed);
         if offset == i64::MIN {
@@ -131,7 +132,7 @@ impl Link {
         self.uptime_ms().saturating_add(offset).saturating_add(patience)
     }
 
-    /// Notes an error that a command met: some mean the end of the connection.
+    /// Records a command's error. Some errors end the connection.
     pub(super) fn note(&self, error: &RedisError) -> Why {
         let why = reason(error);
         if why == Why::ResponseTimeout {
@@ -168,14 +169,14 @@ impl Link {
             if begun.elapsed() > STEADY {
                 pause = BACKOFF_MIN;
             }
-            // Jitter: the nodes of a cluster lose their store together and should not return together.
+            // Add jitter, because all nodes lose the store together and should not reconnect together.
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
             pause = (pause * 2).min(self.config.backoff_max);
         }
     }
 
-    /// Uses a connection until it is good for nothing, and returns why. The token is asserted before anyone else can
-    /// write over it.
+    /// Uses a connection until it fails, and returns the reason. Asserts the token before making the
+    /// connection available for other writes.
     async fn hold(&self, live: Live) -> Why {
         *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let mut beats = live.connection.clone();
@@ -204,12 +205,12 @@ impl Link {
         why
     }
 
-    /// Asserts the token, and shows that the server takes writes. Returns whether it was found empty.
+    /// Asserts the token and checks that the server accepts writes. Returns whether the server was empty.
     async fn beat(&self, connection: &mut MultiplexedConnection) -> Result<bool, Why> {
         let mut call = self.scripts.beat.prepare_invoke();
         self.keys.begin(&mut call);
         call.key(&self.keys.presence);
-        // No time limit here: raising the token late is as right as raising it early.
+        // No deadline, because raising the token late is still correct.
         call.arg(sortable(self.asserted())).arg(0).arg(self.config.node.0).arg(self.audit_entries());
         call.arg(u64::try_from((self.config.beat_interval * 10).as_millis()).unwrap_or(u64::MAX));
         let before = self.uptime_ms();
@@ -228,7 +229,7 @@ impl Link {
     }
 }
 
-/// What an error of the client library means here.
+/// Maps an error of the client library to a failure reason.
 pub(super) fn reason(error: &RedisError) -> Why {
     if error.is_timeout() {
         return Why::ResponseTimeout;
@@ -240,7 +241,7 @@ pub(super) fn reason(error: &RedisError) -> Why {
             "READONLY" => return Why::ReadOnly,
             "MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT" | "TRYAGAIN" => return Why::Misrouted,
             "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => return Why::Refusing,
-            // Who has not said a password may send short commands only; a script's call is refused with these words.
+            // Unauthenticated clients may only send short commands, so Redis rejects a script call with this text.
             "ERR" if error.detail().is_some_and(|detail| detail.contains("unauthenticated")) => {
                 return Why::Authentication;
             }

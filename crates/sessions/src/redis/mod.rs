@@ -26,9 +26,9 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use twinsite_model::{ClusterName, NodeId, RoomKey, Token, UpstreamName, WallTime};
 
-/// About how many accepted writes the audit stream keeps.
+/// Approximate number of accepted writes that the audit stream keeps.
 const AUDIT_ENTRIES: u64 = 100_000;
-/// How many keys one step of a scan looks at.
+/// Number of keys examined per `SCAN` call.
 const SCAN_STEP: usize = 1_000;
 
 /// The names of the keys.
@@ -60,7 +60,7 @@ impl Keys {
         format!("{}{room}", self.pins)
     }
 
-    /// The keys with which every script begins.
+    /// Adds the keys that every script takes first.
     fn begin(&self, call: &mut ScriptInvocation<'_>) {
         call.key(&self.token).key(&self.audit).key(&self.refused);
     }
@@ -73,8 +73,8 @@ pub struct RedisStore {
 }
 
 impl RedisStore {
-    /// Begins to connect, in the background of the current tokio runtime. The store is away until that succeeds; it
-    /// is made again whenever it is lost.
+    /// Starts connecting in the background, on the current tokio runtime. The store is unavailable until
+    /// then, and reconnects whenever the connection is lost.
     pub fn start(config: RedisConfig) -> Self {
         let link = Arc::new(Link::new(config));
         let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&link).run()));
@@ -88,7 +88,7 @@ impl RedisStore {
         })
     }
 
-    /// Begins the arguments of a writing script.
+    /// Adds the arguments that every writing script takes first.
     fn begin(&self, call: &mut ScriptInvocation<'_>, token: Token) {
         let node = self.link.config.node.0;
         call.arg(sortable(token)).arg(self.link.not_after()).arg(node).arg(self.link.audit_entries());
@@ -108,7 +108,7 @@ impl RedisStore {
         }
     }
 
-    /// Runs a script whose refusal of a stale token is an error.
+    /// Runs a script and turns a stale-token rejection into an error.
     async fn write(&self, call: &ScriptInvocation<'_>) -> Result<Vec<String>, StoreError> {
         let answer = self.run(call).await?;
         match answer.as_slice() {
@@ -148,7 +148,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX).max(1)
 }
 
-/// What is kept in Redis can have been written by anyone: anything may be wrong with it.
+/// Parses a value from Redis. Any client may have written it, so it may be malformed.
 fn parse<T: std::str::FromStr>(text: &str) -> Result<T, StoreError> {
     text.parse().map_err(|_| StoreError::Away(Why::Protocol))
 }
@@ -208,14 +208,14 @@ impl Store for RedisStore {
                 return Err(StoreError::Away(Why::Protocol));
             };
             if blank == "1" {
-                // Emptied since the last beat: this batch is in, the rest of this node's pins must follow.
+                // Redis was emptied since the last heartbeat. This batch is stored; the node's other pins must follow.
                 self.link.lives.send_modify(|life| *life += 1);
             }
             stored.iter().map(|pin| parse(pin)).collect()
         })
     }
 
-    /// One step of a scan. The keyspace is shared: most steps may find nothing of ours.
+    /// Runs one `SCAN` step. The keyspace is shared, so most steps may find no pins.
     fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
         Box::pin(async move {
             let prefix = &self.link.keys.pins;

@@ -1,16 +1,16 @@
-//! The scripts that run inside Redis. Each checks the writer's token first and keeps the highest it has seen, in the
-//! same step as the write, so that no stale writer can slip in between.
+//! The Lua scripts that run inside Redis. Each checks the writer's token and stores the highest one,
+//! atomically with the write. A stale writer therefore cannot slip in between.
 
 use redis::Script;
 
-/// Common beginning.
+/// The prelude of every script.
 ///
-/// `KEYS`: 1 the token, 2 the audit stream, 3 the refused counts. `ARGV`: 1 the writer's token, sortable; 2 the time
-/// on this server's clock after which the command does nothing (`0`: none); 3 the writer's node; 4 how many entries
-/// the audit stream keeps (`0`: no audit).
+/// `KEYS`: 1 the token, 2 the audit stream, 3 the rejection counts. `ARGV`: 1 the writer's token, sortable; 2
+/// the command's deadline on this server's clock (`0`: none); 3 the writer's node; 4 the length of the audit
+/// stream (`0`: no audit).
 ///
-/// The time limit is for commands that lay in the buffers of a stopped server or a cut network: their sender has long
-/// decided otherwise. The token key has no time to live: a fence that expires is none.
+/// The deadline discards commands that were buffered by a stopped server or a network partition, because
+/// their sender has moved on. The token key has no TTL, because a fence must not expire.
 const BEGIN: &str = r"
 if redis.replicate_commands then redis.replicate_commands() end
 local clock = redis.call('TIME')
@@ -72,8 +72,7 @@ accept('place', ARGV[10])
 return {'NEW', write(KEYS[4], math.max(now, (version or 0) + 1), ARGV[1], ARGV[5], ARGV[7])}
 ";
 
-/// Confirms pins in use. `KEYS`: 4 and on, the pins. `ARGV`: 5 time to live, ms; then version, token and upstream of
-/// each.
+/// Refreshes pins in use. `KEYS`: 4 and on, the pins. `ARGV`: 5 time to live, ms; then version, token and upstream of each.
 const KEEP: &str = r"
 if stale then refuse() return {'STALE', seen} end
 local ttl = ARGV[5]
@@ -96,8 +95,8 @@ end
 return answer
 ";
 
-/// Raises the token and shows that this node is there and that writes are accepted. `KEYS`: 4 the node's presence.
-/// `ARGV`: 5 its time to live, ms.
+/// Heartbeat: raises the token, records this node's presence and checks that writes are accepted. `KEYS`: 4
+/// the presence key. `ARGV`: 5 its time to live, ms.
 const BEAT: &str = r"
 local ms = string.format('%.0f', now)
 if stale then return {'STALE', seen, ms} end
@@ -107,8 +106,8 @@ redis.call('SET', KEYS[4], ARGV[1], 'PX', ARGV[5])
 return {'OK', blank, ms}
 ";
 
-/// Replaces a hash. `KEYS`: 4 the hash. `ARGV`: 5 time to live, ms; 6 what it is, for the audit; then field and value
-/// of each entry.
+/// Replaces a hash. `KEYS`: 4 the hash. `ARGV`: 5 time to live, ms; 6 its kind, for the audit; then field and
+/// value of each entry.
 const REPLACE: &str = r"
 if stale then refuse() return {'STALE', seen} end
 accept(ARGV[6], '')

@@ -1,4 +1,4 @@
-//! Asking Sentinels which server is primary.
+//! Discovery of the primary through Redis Sentinel.
 
 use super::connection::{Live, reason};
 use super::server::RedisServer;
@@ -8,10 +8,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use twinsite_model::dial::DialMap;
 
-/// How long one may take to answer.
+/// Response timeout of one Sentinel.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
-/// Where the primary of these servers is, by what most of these Sentinels say that answer. None: nobody knows it.
+/// Returns the primary's address that most responding Sentinels report, or `None` if none knows it.
 pub async fn primary_by_sentinels(
     sentinels: &[SocketAddr],
     name: &str,

@@ -1,4 +1,4 @@
-//! The way to a Redis server: its address, TLS, and how this node proves itself.
+//! How to reach a Redis server: address, TLS and credentials.
 
 use super::config::{RedisConfigError, SecretSource};
 use crate::store::Why;
@@ -18,16 +18,16 @@ use tokio_util::either::Either;
 use twinsite_connector::TlsSetupError;
 use twinsite_model::dial::DialMap;
 
-/// How many addresses of one host name are tried.
+/// Maximum number of addresses tried for one host name.
 const ADDRESSES_MAX: usize = 8;
 
-/// A connection to a server: as it is, or inside TLS.
+/// A plain or TLS connection to a server.
 pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// User name and password.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Credentials {
-    /// The user; none: Redis' default user.
+    /// The user name. Without one, Redis uses its default user.
     pub username: SecretSource,
     /// The password.
     pub password: SecretSource,
@@ -40,11 +40,11 @@ pub struct RedisServer {
     pub(super) port: u16,
     pub(super) database: i64,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
-    /// How this node proves itself.
+    /// This node's credentials.
     pub credentials: Credentials,
     /// How addresses are reached from this node.
     pub dial: DialMap,
-    /// How long resolving, connecting and the handshakes may take, each address.
+    /// Timeout for name resolution, for connecting to each address, and for the handshakes.
     pub connect_timeout: Duration,
 }
 
@@ -55,8 +55,8 @@ impl fmt::Display for RedisServer {
 }
 
 impl RedisServer {
-    /// Reads a URL: `redis://HOST:PORT/DB`, or `rediss://` for TLS, for which `ca_file` is; without it the machine's own
-    /// authorities count.
+    /// Parses a URL: `redis://HOST:PORT/DB`, or `rediss://` for TLS. `ca_file` applies to TLS; the default is
+    /// the system's trust store.
     pub fn new(url: &str, ca_file: Option<&Path>) -> Result<Self, RedisConfigError> {
         if !url.starts_with("redis://") && !url.starts_with("rediss://") {
             return Err(RedisConfigError::Url);
@@ -64,7 +64,7 @@ impl RedisServer {
         if url.contains('@') || url.contains('?') {
             return Err(RedisConfigError::CredentialsInUrl);
         }
-        // The library's own words on a bad URL may repeat it; ours do not.
+        // The library's error may quote the URL, so it is replaced.
         let info = url.into_connection_info().map_err(|_| RedisConfigError::Url)?;
         let (host, port, secured) = match info.addr() {
             ConnectionAddr::Tcp(host, port) => (host.clone(), *port, false),
@@ -94,7 +94,7 @@ impl RedisServer {
         self.database
     }
 
-    /// Connects to the first of its addresses that answers. Nothing is said yet.
+    /// Connects to the first address that accepts. Sends no Redis command.
     pub async fn connect(&self) -> Result<RedisStream, Why> {
         let limit = self.connect_timeout;
         let lookup = lookup_host((self.host.as_str(), self.port));
@@ -123,7 +123,7 @@ impl RedisServer {
         Ok(Either::Right(Box::new(secured.map_err(|_| Why::Tls)?)))
     }
 
-    /// User name and password, as they are now.
+    /// Reads the current user name and password.
     pub async fn proof(&self) -> Result<(Option<String>, Option<String>), Why> {
         let username = self.credentials.username.read().await.map_err(|_| Why::Authentication)?;
         let password = self.credentials.password.read().await.map_err(|_| Why::Authentication)?;

@@ -1,4 +1,4 @@
-//! A store and peers that do what a test tells them.
+//! A scripted store and scripted peers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,7 +24,7 @@ pub(crate) fn pin(upstream: &str, version: u64) -> Pin {
     Pin { upstream: name(upstream), version, token: Token::new(1, 1) }
 }
 
-/// Waits for something that must come.
+/// Waits until the condition holds, and fails the test on timeout.
 pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
     let begun = Instant::now();
     while !is_so() {
@@ -36,13 +36,13 @@ pub(crate) async fn eventually(what: &str, mut is_so: impl FnMut() -> bool) {
 /// How the store behaves.
 #[derive(Default)]
 pub(crate) struct Script {
-    /// It creates places only after the peers were asked.
+    /// The store places rooms only after the peers were asked.
     pub(crate) young: bool,
-    /// It cannot be used.
+    /// The store is unavailable.
     pub(crate) away: bool,
-    /// How long a confirmation takes.
+    /// Duration of a refresh.
     pub(crate) keep_takes: Duration,
-    /// What a walk through it brings, step by step; an error is repeated by nobody but the walker.
+    /// The results of successive scan calls. After an error, the caller must retry.
     pub(crate) pages: Vec<Result<Vec<PinUpdate>, ()>>,
 }
 
@@ -54,7 +54,7 @@ struct Noted {
     cursors: Vec<u64>,
 }
 
-/// The store.
+/// A store that follows a script and records its requests.
 pub(crate) struct ScriptedStore {
     script: Script,
     noted: Mutex<Noted>,
@@ -81,7 +81,7 @@ impl ScriptedStore {
         self.noted.lock().unwrap()
     }
 
-    /// Another node placed this room.
+    /// Inserts a pin, as if another node had placed the room.
     pub(crate) fn has(&self, room: RoomKey, pin: Pin) {
         self.noted().pins.insert(room, pin);
     }
@@ -187,7 +187,7 @@ pub(crate) struct Peers {
 }
 
 impl Peers {
-    /// What they answer from now on. `late`: at the very end of the time that they have.
+    /// Sets the peers' response. With `late`, it arrives at the very end of the timeout.
     pub(crate) fn say(&self, answer: PeersAnswer, late: bool) {
         *self.answer.lock().unwrap() = (answer, late);
     }
@@ -196,7 +196,7 @@ impl Peers {
         self.broadcasts.lock().unwrap().len()
     }
 
-    /// All pins that they were told.
+    /// Returns all pins that were broadcast.
     pub(crate) fn told(&self) -> Vec<PinUpdate> {
         self.broadcasts.lock().unwrap().iter().flat_map(|gossip| gossip.pins.clone()).collect()
     }
@@ -211,7 +211,7 @@ impl Spread for Peers {
         let (answer, late) = self.answer.lock().unwrap().clone();
         Box::pin(async move {
             if late {
-                // Timers end in the tick after their time.
+                // Timers fire in the tick after their deadline.
                 sleep(within + Duration::from_millis(2)).await;
             }
             answer

@@ -1,4 +1,4 @@
-//! Who is let in: names and passwords from files and from the environment, and TLS.
+//! Authentication with credentials from files and from the environment, and TLS.
 
 use crate::redis_server::{RedisServer, config, free_port};
 use crate::{PATIENCE, name, status, up, wish};
@@ -10,12 +10,12 @@ use twinsite_model::Token;
 use twinsite_sessions::{Credentials, Placement, RedisStore, SecretSource, Store, StoreStatus, Why};
 
 const PASSWORD: &str = "correct-horse";
-/// Set in the process that looks for its credentials in the environment: the port of the server.
+/// Set in the child process that reads its credentials from the environment. Holds the server's port.
 const INNER: &str = "TWINSITE_TEST_REDIS_PORT";
 const USERNAME_VARIABLE: &str = "TWINSITE_TEST_REDIS_USERNAME";
 const PASSWORD_VARIABLE: &str = "TWINSITE_TEST_REDIS_PASSWORD";
 
-/// A server that lets in nobody but `alice`; the list of users is in the folder.
+/// Starts a server that accepts only the user `alice`. The ACL file is in the folder.
 async fn guarded(folder: &Path) -> Option<RedisServer> {
     let users = format!("user default off\nuser alice on >{PASSWORD} ~* &* +@all\n");
     let acl = written(folder, "users.acl", &users);
@@ -65,7 +65,7 @@ async fn without_credentials_a_guarded_server_lets_nobody_in() {
     refused(&store, Why::Authentication).await;
 }
 
-/// The environment of a running program must not be changed, so the one that looks into it is another.
+/// Uses a child process, because a running program must not change its own environment.
 #[tokio::test]
 async fn credentials_come_from_the_environment() {
     if let Ok(port) = std::env::var(INNER) {
@@ -99,7 +99,7 @@ async fn credentials_come_from_the_environment() {
     }
 }
 
-/// An authority that lives as long as a test.
+/// A CA for one test.
 struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -120,7 +120,7 @@ impl Authority {
     }
 }
 
-/// A server that speaks TLS on a second port, under a certificate for these names and addresses.
+/// Starts a server with TLS on a second port, with a certificate for these names and addresses.
 async fn secured(folder: &Path, authority: &Authority, names: Vec<SanType>) -> Option<(RedisServer, u16)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
     let mut params = CertificateParams::default();

@@ -1,4 +1,4 @@
-//! Servers of the example's configuration, which are made primary and replica, with a password.
+//! Role changes of password-protected servers that use the example configuration.
 
 use crate::redis_server::RedisServer;
 use rustix::process::Signal;
@@ -10,7 +10,7 @@ use twinsite_sessions::{Credentials, Inspected, RedisAdmin, SecretSource};
 
 const PASSWORD: &str = "of all servers";
 
-/// A server, and the way to it.
+/// Starts a server and returns it with its admin client.
 async fn start(password_file: &std::path::Path) -> Option<(RedisServer, RedisAdmin)> {
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example/redis-twinsite.conf");
     let server = RedisServer::configured(example, &["--requirepass", PASSWORD]).await?;
@@ -33,13 +33,13 @@ async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&Inspected) -> bool
     }
 }
 
-/// A primary and its replica, each with the way to it and its address; and the folder with their password.
+/// Starts a primary and its replica. Returns each with its admin client and address, and the folder with their password.
 async fn pair() -> Option<([(RedisServer, RedisAdmin, SocketAddr); 2], TempDir)> {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("password");
     std::fs::write(&file, PASSWORD).unwrap();
     let ((first, one), (second, other)) = (start(&file).await?, start(&file).await?);
-    // By its own file a server is nobody's primary.
+    // The configuration file starts a server as an unlinked replica.
     becomes("a replica of nobody", &one, |seen| !seen.leads && !seen.linked).await;
     one.lead(false).await.unwrap();
     becomes("a primary", &one, |seen| seen.leads && !seen.paired).await;

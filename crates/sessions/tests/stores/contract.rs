@@ -1,4 +1,4 @@
-//! What both stores promise.
+//! The contract that both stores must satisfy.
 
 use crate::embedded::Embedded;
 use crate::redis_server::{InRedis, RedisServer};
@@ -7,14 +7,14 @@ use std::collections::BTreeSet;
 use twinsite_model::Token;
 use twinsite_sessions::{LoadCursor, Pin, PinUpdate, PlaceRequest, Placement, Store, StoreError};
 
-/// A store, and a way to do to it what happens to it in the world.
+/// A store, with hooks to simulate external events.
 pub(crate) trait StoreUnderTest {
     fn store(&self) -> &dyn Store;
 
-    /// A newer token, which writers have from now on. The store need not have seen it yet.
+    /// Issues a newer token for writers. The store need not have seen it yet.
     fn raise(&mut self) -> Token;
 
-    /// Makes the store forget everything; says whether it can.
+    /// Empties the store. Returns `false` if this store cannot lose data.
     async fn forget(&mut self) -> bool;
 }
 
@@ -137,7 +137,7 @@ async fn the_token_is_raised_again_in_a_store_that_forgot(bench: &mut impl Store
     let forgot = bench.forget().await;
     assert_eq!(forgot, bench.store().lives().is_some(), "it says that it never forgets");
     let store = bench.store();
-    // Nobody writes under the newest token meanwhile: it is raised all the same.
+    // The token is raised even though no writer uses the newest token meanwhile.
     let mut number = 10;
     let seen = eventually("a stale writer is refused", async || {
         number += 1;
@@ -155,7 +155,7 @@ async fn what_is_kept_is_there_and_what_is_there_stays(bench: &mut impl StoreUnd
     let token = bench.raise();
     let store = bench.store();
     let (placed, _) = place(store, wish(1, "one", token)).await;
-    // Decided without the store: it ranks below whatever the store has.
+    // A provisional pin ranks below every pin in the store.
     let guessed =
         |number| PinUpdate { room: room(number), pin: Pin { upstream: name("two"), version: 1, token } };
     let kept = store.keep(vec![guessed(1), guessed(2)], token, ROOM_TTL).await.unwrap();
@@ -166,8 +166,8 @@ async fn what_is_kept_is_there_and_what_is_there_stays(bench: &mut impl StoreUnd
     assert_eq!(store.get(room(2)).await.unwrap().unwrap().upstream, name("two"));
 }
 
-/// The store was too slow to be asked when the room's instance had died. When it answers again the room must not go back to
-/// where it was, however much else has happened there since.
+/// The store was too slow when the room's instance died. After the store recovers, the room must not move
+/// back, regardless of other writes since.
 async fn a_place_given_up_without_the_store_is_written_when_it_answers(bench: &mut impl StoreUnderTest) {
     let token = bench.raise();
     let store = bench.store();

@@ -1,4 +1,4 @@
-//! The embedded store over a state of its own, in place of a cluster's log.
+//! The embedded store on a local state instead of a cluster's log.
 
 use crate::contract::StoreUnderTest;
 use std::sync::{Arc, Mutex};
@@ -42,7 +42,7 @@ site = "gra"
 address = "10.1.0.13:3443"
 "#;
 
-/// A log of one: what is proposed is applied at once.
+/// A single-node log that applies each proposal immediately.
 #[derive(Clone, Default)]
 pub(crate) struct OneLog(Arc<Mutex<(u64, State)>>);
 
@@ -84,14 +84,14 @@ impl StoreUnderTest for Embedded {
         &self.store
     }
 
-    /// An owner changes: that is what makes a token old in the replicated state.
+    /// Simulates a change of owner, which makes older tokens stale in the replicated state.
     fn raise(&mut self) -> Token {
         let state = &mut self.log.0.lock().unwrap().1;
         state.moves = Epoch(state.moves.0 + 1);
         state.session_token()
     }
 
-    /// It forgets nothing that it has acknowledged.
+    /// This store never loses acknowledged writes.
     async fn forget(&mut self) -> bool {
         false
     }

@@ -1,4 +1,4 @@
-//! What every store must do, asked of both; and what only a real Redis can go through.
+//! Contract tests for both stores, and fault tests against a real Redis.
 #![allow(clippy::disallowed_methods, reason = "tests live by the real clock")]
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_sessions::{PlaceRequest, Store, StoreStatus};
 
-/// How long anything may take here that takes some time.
+/// Timeout for every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
 const ROOM_TTL: Duration = Duration::from_hours(1);
 
@@ -51,7 +51,7 @@ async fn up(store: &dyn Store) {
     status(store, StoreStatus::is_up).await;
 }
 
-/// Asks again and again until the answer is there.
+/// Polls until `ask` returns a value.
 async fn eventually<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let begun = Instant::now();
     loop {

@@ -1,4 +1,4 @@
-//! A real `redis-server` of a test's own, on a free port, in a folder of its own.
+//! A real `redis-server` per test, on a free port and in its own folder.
 
 use crate::contract::StoreUnderTest;
 use crate::{PATIENCE, up};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 use twinsite_model::{ClusterName, NodeId, Token};
 use twinsite_sessions::{RedisConfig, RedisStore, Store};
 
-/// One server; it ends with this value.
+/// A server process, killed on drop.
 pub(crate) struct RedisServer {
     process: Process,
     folder: Arc<TempDir>,
@@ -32,7 +32,7 @@ impl Drop for Process {
     }
 }
 
-/// Whether the tests that need it are left out; said plainly, and an error where everything must be tested.
+/// Whether tests that need Redis are skipped. Prints a notice, and fails if skipping is not allowed.
 #[allow(clippy::print_stdout, reason = "whoever reads the results must see what was not tested")]
 fn is_left_out() -> bool {
     let there = Command::new("redis-server").arg("--version").stdout(Stdio::null()).status();
@@ -46,7 +46,7 @@ fn is_left_out() -> bool {
     true
 }
 
-/// A port that nobody uses at the moment.
+/// Returns a port that is currently free.
 pub(crate) fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
@@ -54,11 +54,12 @@ pub(crate) fn free_port() -> u16 {
 impl RedisServer {
     /// Starts one with a configuration file and these further arguments.
     pub(crate) async fn configured(file: &str, arguments: &[&str]) -> Option<Self> {
-        // A file comes before all arguments.
+        // The configuration file must precede all arguments.
         Self::begin(Some(file.to_owned()), arguments).await
     }
 
-    /// Starts one with these further arguments and waits until it answers. `None`: left out.
+    /// Starts a server with these extra arguments and waits until it accepts connections. Returns `None` if
+    /// the test is skipped.
     pub(crate) async fn start(arguments: &[&str]) -> Option<Self> {
         Self::begin(None, arguments).await
     }
@@ -68,7 +69,7 @@ impl RedisServer {
             return None;
         }
         let folder = Arc::new(tempfile::tempdir().unwrap());
-        // Somebody else may take the port before the server does.
+        // Another process may take the port before the server binds it.
         for _ in 0..5 {
             let port = free_port();
             let mut server = Self::spawn(port, Arc::clone(&folder), file.clone(), own(arguments));
@@ -116,7 +117,7 @@ impl RedisServer {
         format!("redis://127.0.0.1:{}", self.port)
     }
 
-    /// Ends it without any warning.
+    /// Kills the server.
     pub(crate) fn kill(&mut self) {
         self.process.0.kill().unwrap();
         self.process.0.wait().unwrap();
@@ -130,13 +131,13 @@ impl RedisServer {
         assert!(self.answers().await, "redis-server does not start again: {}", log(self.folder.path()));
     }
 
-    /// Stops its process where it stands, or lets it go on.
+    /// Sends a signal, for example to stop or continue the process.
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
         let process = rustix::process::Pid::from_child(&self.process.0);
         rustix::process::kill_process(process, signal).unwrap();
     }
 
-    /// What it answers to a command.
+    /// Runs a command and returns the response.
     pub(crate) async fn ask<T: redis::FromRedisValue>(&self, words: &[&str]) -> T {
         let client = redis::Client::open(self.url()).unwrap();
         let mut command = redis::cmd(words[0]);
@@ -157,7 +158,7 @@ fn log(folder: &Path) -> String {
     std::fs::read_to_string(folder.join("log")).unwrap_or_default()
 }
 
-/// How a store of these tests is set up: as by default, and quick to try again.
+/// Returns the default store configuration with faster retries.
 pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
     let mut config = RedisConfig::new(ClusterName::new("meet").unwrap(), NodeId(1), url, ca_file).unwrap();
     config.beat_interval = Duration::from_millis(100);
@@ -165,7 +166,7 @@ pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
     config
 }
 
-/// The store over such a server.
+/// A Redis store on a test server.
 pub(crate) struct InRedis<'a> {
     pub(crate) server: &'a RedisServer,
     pub(crate) store: RedisStore,

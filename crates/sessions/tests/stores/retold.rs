@@ -1,5 +1,5 @@
-//! The simulation tells the scripts a second time (`sim/src/cluster/redis_data.rs`). Here both are given the same
-//! commands, and must answer the same and keep the same, to the millisecond.
+//! Compares the Lua scripts with the simulation's model of them (`sim/src/cluster/redis_data.rs`). Both get
+//! the same commands, and must give the same responses and store the same data, to the millisecond.
 
 #[path = "../../../tools/sim/src/cluster/redis_data.rs"]
 mod redis_data;
@@ -15,12 +15,12 @@ use std::collections::BTreeMap;
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_sessions::{Pin, PinUpdate};
 
-/// Commands that are compared, for each seed, and how many more may be needed on a machine that is busy.
+/// Number of commands compared per seed, and the maximum number sent, because a busy machine needs more.
 const COMPARED: u32 = 3_000;
 const COMMANDS_MAX: u32 = 60_000;
 const PREFIX: &str = "twinsite:{meet}:";
 
-/// Every key of ours with its end and what it holds, at one instant.
+/// A script that atomically dumps each of our keys with its expiry and value.
 const DUMP: &str = r"
 local all = {}
 for _, key in ipairs(redis.call('KEYS', ARGV[1] .. '*')) do
@@ -133,7 +133,7 @@ impl Bench {
         Call { token: self.token(), not_after, what }
     }
 
-    /// The same to the server, and what it says.
+    /// Sends the command to the real server and returns its response.
     async fn ask(&mut self, call: &Call) -> Vec<String> {
         let (script, keys) = match &call.what {
             What::Place { room, .. } => (&self.scripts.place, vec![pin_key(*room)]),
@@ -176,7 +176,7 @@ impl Bench {
     }
 }
 
-/// An answer of the second telling, in the words of the scripts.
+/// Converts the model's response to the scripts' wire format.
 fn words(answer: Answer) -> Vec<String> {
     let blank = |blank: bool| if blank { "1" } else { "0" }.to_owned();
     let word = |word: &str| word.to_owned();
@@ -233,7 +233,7 @@ async fn the_scripts_and_what_the_simulation_makes_of_them_are_the_same() {
             let call = bench.call(before);
             let answer = bench.ask(&call).await;
             if bench.now().await != before {
-                // Across the edge of a millisecond nobody can say what the script's clock showed.
+                // The command crossed a millisecond boundary, so the script's clock value is unknown.
                 bench.data = bench.dump().await;
                 continue;
             }

@@ -1,4 +1,4 @@
-//! What a real Redis goes through: restarts, loss of data, a change of role, standing still, loading. Normal events.
+//! Routine faults of a real Redis: restarts, data loss, role changes, pauses and loading.
 
 use crate::redis_server::{InRedis, RedisServer, config};
 use crate::{ROOM_TTL, eventually, name, room, status, up, wish};
@@ -12,7 +12,7 @@ use twinsite_sessions::{
 
 const TOKEN: Token = Token::new(1, 7);
 
-/// The token that the server has seen, as it is stored.
+/// Returns the server's token in its stored form.
 async fn stored_token(server: &RedisServer) -> Option<String> {
     server.ask(&["HGET", "twinsite:{meet}:token", "token"]).await
 }
@@ -56,7 +56,7 @@ async fn after_a_kill_and_a_restart_the_store_comes_back_and_says_that_it_may_ha
     assert!(stored_token(&server).await.is_some(), "asserted before anyone can write");
     let stale = store.place(wish(3, "one", Token::new(1, 6))).await;
     assert!(matches!(stale, Ok(Placement::Stale { seen, .. }) if seen == TOKEN), "{stale:?}");
-    // It lost everything, and does not invent places before the nodes were asked.
+    // The store lost all data, so it places no room before the peers were asked.
     let unasked = PlaceRequest { peers_asked: false, ..wish(1, "two", TOKEN) };
     assert_eq!(store.place(unasked).await, Ok(Placement::AskPeersFirst));
 }
@@ -121,7 +121,7 @@ async fn a_store_that_stands_still_costs_a_bounded_time_and_does_nothing_late() 
     let begun = Instant::now();
     assert!(store.place(wish(3, "one", TOKEN)).await.is_err());
     assert!(begun.elapsed() < limit, "known to be away: {:?}", begun.elapsed());
-    // Long past the time that the command may have taken.
+    // Wait until the command's deadline has long passed.
     tokio::time::sleep(limit).await;
 
     server.signal(Signal::CONT);
@@ -141,7 +141,7 @@ async fn a_store_that_is_loading_is_away_until_it_has_loaded() {
     let _: String = server.ask(&["SAVE"]).await;
 
     server.kill();
-    // A millisecond for each key, and an ear for clients in between.
+    // Load one key per millisecond, and serve clients in between.
     server
         .start_again(&["--key-load-delay", "1000", "--loading-process-events-interval-bytes", "1024"])
         .await;

@@ -1,17 +1,17 @@
-//! What the kernel says that processes used.
+//! CPU time and memory of processes, read from `/proc`.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 use std::{fs, io};
 
-/// A process and all below it.
+/// Returns a process and all its descendants.
 pub(crate) fn family(root: u32) -> io::Result<BTreeSet<u32>> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
             continue;
         };
-        // Who has ended meanwhile is nobody's child any more.
+        // Skip processes that have exited meanwhile.
         let Ok(stat) = fs::read_to_string(format!("/proc/{pid}/stat")) else { continue };
         if let Some(parent) = parent(&stat) {
             parents.push((pid, parent));
@@ -29,12 +29,12 @@ pub(crate) fn family(root: u32) -> io::Result<BTreeSet<u32>> {
     }
 }
 
-/// The field after the state, behind a name that may contain anything.
+/// Parses the parent PID. It follows the state field, after a name that may contain any character.
 fn parent(stat: &str) -> Option<u32> {
     stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
-/// The time that all threads of these processes have been on a processor, in user and system mode.
+/// Returns the CPU time (user and system) of all threads of these processes.
 pub(crate) fn on_processor(processes: &BTreeSet<u32>) -> Duration {
     let threads = processes.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten();
     let times = threads.flatten().filter_map(|thread| {
@@ -44,7 +44,7 @@ pub(crate) fn on_processor(processes: &BTreeSet<u32>) -> Duration {
     Duration::from_nanos(times.sum())
 }
 
-/// The time that all processes which this one has started, and which have ended, were on a processor.
+/// Returns the CPU time of all exited children of this process.
 pub(crate) fn ended_children() -> io::Result<Duration> {
     let stat = fs::read_to_string("/proc/self/stat")?;
     let fields = stat.rsplit_once(')').map(|(_, fields)| fields.split_whitespace()).into_iter().flatten();
@@ -53,7 +53,7 @@ pub(crate) fn ended_children() -> io::Result<Duration> {
     Ok(Duration::from_millis(10 * ticks.sum::<u64>()))
 }
 
-/// The memory of these processes, shared pages by their part, in bytes.
+/// Returns the proportional set size of these processes, in bytes.
 pub(crate) fn memory(processes: &BTreeSet<u32>) -> u64 {
     let of = |pid: &u32| {
         let text = fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).ok()?;

@@ -1,4 +1,4 @@
-//! What every proxy is asked for.
+//! The benchmark cases that every proxy runs.
 
 use crate::accounting::{memory, on_processor};
 use crate::error::BenchError;
@@ -11,20 +11,20 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-/// One case.
+/// One benchmark case.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Case {
     pub(crate) name: &'static str,
-    /// The same in words.
+    /// Description for the report.
     pub(crate) says: &'static str,
     pub(crate) what: What,
 }
 
-/// What is asked for.
+/// The workload of a case.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum What {
     Requests(Requests),
-    /// At half of what it can do at most.
+    /// Requests at half of the proxy's maximum rate.
     Half(Requests),
     /// TLS 1.3 handshakes, none of them resumed.
     Handshakes,
@@ -108,21 +108,21 @@ const fn requests(path: &'static str, connections: u32, speaks: Speaks) -> Reque
 /// One measurement.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub(crate) struct Measured {
-    /// Time on a processor for each answer, message or, of idle ones, handshake, in microseconds.
+    /// CPU time per response, message or (for idle connections) handshake, in microseconds.
     pub(crate) cpu_us: f64,
-    /// Answers or messages in a second.
+    /// Responses or messages per second.
     pub(crate) per_second: f64,
-    /// How long a message took, in microseconds.
+    /// Median latency, in microseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p50_us: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) p99_us: Option<u64>,
-    /// Memory for each connection, in bytes.
+    /// Memory per connection, in bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) memory: Option<u64>,
 }
 
-/// Does it to one proxy, which is started for it.
+/// Starts a proxy and measures one case.
 pub(crate) fn measure(
     case: Case,
     peer: Peer,
@@ -188,7 +188,7 @@ pub(crate) fn measure(
             let mut generator = Generator::start("idle", places, &arguments)?;
             let open: usize = generator.line()?;
             let cpu_us = per(open as u64);
-            // What was only needed for the handshakes is given back first.
+            // Let the proxy free the memory that only the handshakes needed.
             std::thread::sleep(Duration::from_secs(1));
             let memory = memory(&processes).saturating_sub(empty) / open.max(1) as u64;
             Ok(Measured { cpu_us, per_second: 0.0, p50_us: None, p99_us: None, memory: Some(memory) })
@@ -196,13 +196,13 @@ pub(crate) fn measure(
     }
 }
 
-/// What is run, and where its files go.
+/// The binary under test, and the folder for generated files.
 pub(crate) struct Programs<'a> {
     pub(crate) twinsite: &'a Path,
     pub(crate) folder: &'a Path,
 }
 
-/// This program again, as a generator or upstream on the other processor.
+/// A child process of this program that acts as load generator or upstream, on the other processor.
 pub(crate) struct Generator(Child);
 
 impl Generator {
@@ -220,7 +220,7 @@ impl Generator {
         Ok(Self(command.spawn().map_err(start)?))
     }
 
-    /// What it says in one line.
+    /// Reads one line of JSON from the child.
     fn line<T: serde::de::DeserializeOwned>(&mut self) -> Result<T, BenchError> {
         let mut line = String::new();
         if let Some(out) = self.0.stdout.as_mut() {
@@ -229,7 +229,7 @@ impl Generator {
         serde_json::from_str(&line).map_err(|_| {
             let mut why = String::new();
             if let Some(error) = self.0.stderr.as_mut() {
-                // What it says last is all there is to know.
+                // Its stderr is the only diagnostic available.
                 error.read_to_string(&mut why).ok();
             }
             BenchError::Load { program: "generator".to_owned(), why: why.trim().to_owned() }

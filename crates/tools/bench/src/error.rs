@@ -1,29 +1,29 @@
-//! Why nothing was measured.
+//! Errors of the benchmark.
 
 use std::io;
 
-/// What went wrong.
+/// A benchmark failure.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BenchError {
     /// A program cannot be started.
     #[error("cannot start {program}: {source}; is it installed?")]
     Start { program: String, source: io::Error },
-    /// A proxy does not answer.
-    #[error("{proxy} gave no good answer within {seconds} s, or ended; it said: {said}")]
+    /// A proxy did not become ready.
+    #[error("{proxy} exited or gave no good response within {seconds} s; last log line: {said}")]
     NotReady { proxy: String, seconds: u64, said: String },
-    /// A generator ended badly.
+    /// A load generator failed.
     #[error("{program} failed: {why}")]
     Load { program: String, why: String },
-    /// A file or socket.
+    /// An I/O error on a file or socket.
     #[error("{what}: {source}")]
     Io { what: String, source: io::Error },
-    /// Answers were wrong, so that their speed says nothing.
+    /// Some requests failed, so the measurement is invalid.
     #[error("{proxy}, {case}: {failed} of {of} requests failed")]
     Failures { proxy: String, case: String, failed: u64, of: u64 },
-    /// Something is missing in the report.
-    #[error("{0} of the measurements failed; the lines above say which")]
+    /// The report is incomplete.
+    #[error("{0} of the measurements failed; see the lines above")]
     NotAll(u32),
-    /// Certificates cannot be made.
+    /// Generating certificates failed.
     #[error(transparent)]
     Certificate(#[from] twinsite_certificates::CertificateError),
 }

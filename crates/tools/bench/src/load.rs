@@ -1,4 +1,4 @@
-//! Requests, by `h2load`.
+//! HTTP load generation with `h2load`.
 
 use crate::error::BenchError;
 use crate::peers::{OTHER_PROCESSOR, Places};
@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// What is asked for.
+/// Parameters of an HTTP workload.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Requests {
     pub(crate) path: &'static str,
@@ -14,29 +14,29 @@ pub(crate) struct Requests {
     pub(crate) speaks: Speaks,
 }
 
-/// How a proxy is spoken to.
+/// The protocol between client and proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Speaks {
-    /// HTTP/1.1 in clear.
+    /// Plain HTTP/1.1.
     Http1,
-    /// HTTP/1.1 by TLS 1.3.
+    /// HTTP/1.1 over TLS 1.3.
     Tls,
-    /// HTTP/2 by TLS 1.3, ten requests at a time on each connection.
+    /// HTTP/2 over TLS 1.3, with ten concurrent requests per connection.
     Http2,
 }
 
-/// What came of it.
+/// The result of an `h2load` run.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Answered {
     pub(crate) good: u64,
     pub(crate) bad: u64,
     pub(crate) per_second: f64,
-    /// How long a request took, in microseconds, where that was written down.
+    /// Median latency in microseconds, if latencies were logged.
     pub(crate) p50_us: Option<u64>,
     pub(crate) p99_us: Option<u64>,
 }
 
-/// As fast as they can, for so long.
+/// Sends requests at the maximum rate for the given duration.
 pub(crate) fn as_fast_as_possible(
     requests: Requests,
     places: &Places,
@@ -45,7 +45,7 @@ pub(crate) fn as_fast_as_possible(
     run(requests, places, lasts, None)
 }
 
-/// So many in each second, and how long each took: written to a file there.
+/// Sends requests at a fixed rate and logs each latency to a file in `folder`.
 pub(crate) fn at_a_rate(
     requests: Requests,
     places: &Places,
@@ -55,7 +55,7 @@ pub(crate) fn at_a_rate(
 ) -> Result<Answered, BenchError> {
     let each = format!("{:.0}", (per_second / f64::from(requests.connections)).max(1.0));
     let log = folder.join("h2load.log");
-    // What an earlier run wrote would be read again.
+    // Remove the log of an earlier run, or it would be read again.
     std::fs::remove_file(&log).ok();
     let mut answered = run(requests, places, lasts, Some((each, &log)))?;
     let text = std::fs::read_to_string(&log).map_err(BenchError::io(log.display().to_string()))?;
@@ -95,7 +95,8 @@ fn run(
     answered(&text).ok_or_else(|| failed(format!("it said something unknown: {text}")))
 }
 
-/// `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9 started, 9 done, 8 succeeded, 1 failed, ...`.
+/// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9
+/// started, 9 done, 8 succeeded, 1 failed, ...`.
 fn answered(text: &str) -> Option<Answered> {
     let finished = text.lines().find_map(|line| line.strip_prefix("finished in "))?;
     let per_second = finished.split(", ").nth(1)?.strip_suffix(" req/s")?.parse().ok()?;

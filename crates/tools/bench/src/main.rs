@@ -1,4 +1,4 @@
-//! `twinsite-bench`: the proxy beside others. See `OVERVIEW.md`.
+//! `twinsite-bench`: compares the proxy with other proxies. See `OVERVIEW.md`.
 
 mod accounting;
 mod cases;
@@ -31,12 +31,12 @@ struct Arguments {
 enum Command {
     /// Compare proxies: each alone on processor 0, upstreams and clients on processor 1
     Proxy(Comparison),
-    /// Compare the ways to a Redis: direct, by HAProxy, and by the endpoint
+    /// Compare Redis access paths: direct, through HAProxy, and through the endpoint
     Redis(redis::Comparison),
-    /// Be the upstreams
+    /// Run the upstreams
     #[command(hide = true)]
     Upstream { addresses: Vec<SocketAddr> },
-    /// Be clients that wait for echoes
+    /// Run WebSocket clients that wait for echoes
     #[command(hide = true)]
     Echo {
         at: SocketAddr,
@@ -46,10 +46,10 @@ enum Command {
         #[arg(long)]
         tls: bool,
     },
-    /// Be clients that shake hands and go
+    /// Run clients that perform a TLS handshake and disconnect
     #[command(hide = true)]
     Handshakes { at: SocketAddr, seconds: u64 },
-    /// Be clients that wait for nothing
+    /// Run idle WebSocket clients
     #[command(hide = true)]
     Idle {
         at: SocketAddr,
@@ -61,13 +61,13 @@ enum Command {
 
 #[derive(clap::Args)]
 struct Comparison {
-    /// The program that is measured
+    /// The twinsite binary to measure
     #[arg(long, default_value = "target/release/twinsite")]
     twinsite: PathBuf,
-    /// How often every proxy meets every case
+    /// Number of runs of each case with each proxy
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// How long requests and messages last
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=600))]
     seconds: u64,
     /// Only this proxy; may be given several times
@@ -82,7 +82,7 @@ struct Comparison {
     /// Write the results to this folder too, as `proxy.json` and `proxy.md`
     #[arg(long, value_name = "FOLDER", requires = "machine")]
     keep: Option<PathBuf>,
-    /// What they are of
+    /// Description of this machine, for the results
     #[arg(long, value_name = "TEXT")]
     machine: Option<String>,
 }
@@ -159,7 +159,7 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     if failed > 0 { Err(BenchError::NotAll(failed)) } else { Ok(()) }
 }
 
-/// Ports that nobody has: three in a row for the proxy, which twinsite needs for its other listeners, and one for TLS.
+/// Finds free ports: three consecutive ones for the proxy, because twinsite has further listeners, and one for TLS.
 fn places() -> Result<Places, BenchError> {
     let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));

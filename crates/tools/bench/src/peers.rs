@@ -1,4 +1,4 @@
-//! The proxies: their configurations, with the same features on, and their processes.
+//! The compared proxies: their equivalent configurations and their processes.
 
 use crate::accounting;
 use crate::error::BenchError;
@@ -15,14 +15,14 @@ use std::time::{Duration, Instant};
 use twinsite_certificates::Authority;
 use twinsite_model::{ClusterName, NodeId};
 
-/// The processor of whatever is measured; everybody else has the other one.
+/// The processor of the measured proxy. All other processes use the other one.
 pub(crate) const PROXY_PROCESSOR: &str = "0";
 /// The processor of upstreams and generators.
 pub(crate) const OTHER_PROCESSOR: &str = "1";
-/// How long a proxy may take until it answers.
+/// Timeout for a proxy to become ready.
 const READY_SECONDS: u64 = 20;
 
-/// Whose proxy.
+/// A proxy under test.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Peer {
@@ -51,7 +51,7 @@ impl fmt::Display for Peer {
     }
 }
 
-/// Where everything listens.
+/// The listening addresses.
 #[derive(Debug, Clone)]
 pub(crate) struct Places {
     pub(crate) proxy: SocketAddr,
@@ -59,7 +59,7 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// Where the proxy speaks TLS.
+    /// Returns the proxy's TLS address.
     pub(crate) fn tls(&self) -> SocketAddr {
         SocketAddr::new(self.proxy.ip(), self.proxy.port() + 6)
     }
@@ -68,18 +68,18 @@ impl Places {
 /// The host in every certificate and request.
 pub(crate) const HOST: &str = "bench.example";
 
-/// A running proxy; it ends with this value.
+/// A running proxy, stopped on drop.
 #[derive(Debug)]
 pub(crate) struct Running {
     peer: Peer,
     child: Child,
-    /// The guardian that a node of ours wants beside it. It does nothing for requests.
+    /// The guardian that a twinsite node requires. It takes no part in requests.
     guardian: Option<Child>,
     log: PathBuf,
 }
 
 impl Running {
-    /// Starts it and waits until it answers.
+    /// Starts the proxy and waits until it responds.
     pub(crate) fn start(
         peer: Peer,
         twinsite: &Path,
@@ -87,7 +87,7 @@ impl Running {
         folder: &Path,
     ) -> Result<Self, BenchError> {
         let home = folder.join(peer.name());
-        // What an earlier life of it has left there would be read again.
+        // Remove the files of an earlier run, or the proxy would read them.
         fs::remove_dir_all(&home).ok();
         fs::create_dir_all(&home).map_err(BenchError::io(home.display().to_string()))?;
         let (program, arguments) = configured(peer, twinsite, places, &home)?;
@@ -112,7 +112,7 @@ impl Running {
         while !answers(at) {
             let ended = matches!(self.child.try_wait(), Ok(Some(_)));
             if ended || Instant::now() > deadline {
-                // What it said last is the best there is.
+                // The last log line is the best diagnostic available.
                 let said = fs::read_to_string(&self.log).unwrap_or_default();
                 let said = said.lines().next_back().unwrap_or("nothing").to_owned();
                 return Err(BenchError::NotReady {
@@ -126,7 +126,7 @@ impl Running {
         Ok(())
     }
 
-    /// It and its workers.
+    /// Returns the proxy's process and its workers.
     pub(crate) fn processes(&self) -> Result<BTreeSet<u32>, BenchError> {
         accounting::family(self.child.id()).map_err(BenchError::io("/proc"))
     }
@@ -142,8 +142,8 @@ impl Drop for Running {
     }
 }
 
-/// Ends a program as it wants to be ended: workers end with their master when it is asked to, not when it is killed, and one that
-/// counts what it does writes that down.
+/// Stops a program with SIGTERM first. Workers exit with their master only on a graceful stop, and an
+/// instrumented binary then writes its counters.
 pub(crate) fn end(child: &mut Child) {
     if let Ok(pid) = i32::try_from(child.id())
         && let Some(pid) = rustix::process::Pid::from_raw(pid)
@@ -174,7 +174,7 @@ fn guardian(twinsite: &Path, home: &Path) -> Result<Child, BenchError> {
     Ok(child)
 }
 
-/// One request with a good answer.
+/// Whether one request succeeds.
 fn answers(at: SocketAddr) -> bool {
     let ask = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect_timeout(&at, Duration::from_millis(500))?;
@@ -187,7 +187,7 @@ fn answers(at: SocketAddr) -> bool {
     ask().is_ok_and(|head| head.starts_with("HTTP/1.1 200"))
 }
 
-/// Writes the configuration; the program, and its arguments.
+/// Writes the configuration, and returns the program with its arguments.
 fn configured(
     peer: Peer,
     twinsite: &Path,
@@ -236,8 +236,8 @@ fn configured(
     })
 }
 
-/// nginx closes connections that wait for their request when fewer than a sixteenth of its places are free, so it has
-/// places for more than the 18,000 that 9,000 tunnels take.
+/// nginx closes connections that wait for their request when fewer than a sixteenth of its slots are free. It
+/// therefore gets more than the 18,000 slots that 9,000 tunnels need.
 fn nginx(places: &Places, home: &Path) -> String {
     let mut servers = String::new();
     for one in places.upstreams {

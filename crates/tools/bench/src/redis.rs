@@ -1,8 +1,9 @@
-//! The Redis endpoint beside a direct connection and HAProxy in TCP mode: the same server, the same `redis-benchmark`, in turn.
+//! Compares the Redis endpoint with a direct connection and with HAProxy in TCP mode. All use the same server
+//! and the same `redis-benchmark`, in turn.
 //!
-//! On a machine with few processors, whatever is between clients and server takes time from both. So throughput is measured twice:
-//! as it comes, and with a share of the processors for each process that the others cannot take (the kernel's `SCHED_DEADLINE`).
-//! The second is what a host sees that has a processor for each, only slower.
+//! On a machine with few processors, a proxy takes CPU time from both clients and server. Throughput is
+//! therefore measured twice: with normal scheduling, and with a reserved CPU share for each process (the
+//! kernel's `SCHED_DEADLINE`). The second models a slower host with one processor per process.
 
 use crate::accounting::{ended_children, on_processor};
 use crate::error::BenchError;
@@ -19,36 +20,36 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
-/// Clients at once, where throughput is measured.
+/// Number of concurrent clients in throughput measurements.
 const CLIENTS: u32 = 50;
-/// What each process gets of a millisecond of one processor, where each has a share: four of them fit on two processors, and the
-/// kernel takes a while to give back what the last `redis-benchmark` had.
+/// Each process's reserved share of one processor, per millisecond. Four shares must fit on two processors,
+/// and the kernel takes a while to release the share of the previous `redis-benchmark`.
 const SHARE: [&str; 6] =
     ["--sched-runtime", "300000", "--sched-deadline", "1000000", "--sched-period", "1000000"];
 /// The size of a session, in bytes.
 const SESSION_BYTES: u32 = 400;
-/// Sessions that there are.
+/// Number of sessions.
 const KEYS: u32 = 10_000;
 /// The endpoint's socket, in the folder of its configuration.
 const SOCKET: &str = "redis.sock";
-/// What gives a process its share; of `util-linux`, which every Debian has.
+/// The program that reserves a CPU share. It is part of `util-linux`, which every Debian has.
 const CHRT: &str = "chrt";
-/// How long something may take to listen.
+/// Timeout for a process to start listening.
 const READY_WITHIN: Duration = Duration::from_secs(10);
 
 /// `twinsite-bench redis`.
 #[derive(clap::Args)]
 pub(crate) struct Comparison {
-    /// The program that is measured
+    /// The twinsite binary to measure
     #[arg(long, default_value = "target/release/twinsite")]
     twinsite: PathBuf,
-    /// How often each way is measured
+    /// Number of measurements of each access path
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Commands of each measurement
+    /// Number of commands per measurement
     #[arg(long, default_value_t = 200_000, value_parser = clap::value_parser!(u32).range(1_000..))]
     requests: u32,
-    /// Only use the endpoint, as it comes: nothing is compared
+    /// Only load the endpoint, with normal scheduling and without a comparison
     #[arg(long, conflicts_with = "keep")]
     endpoint_only: bool,
     /// Print JSON instead of a table
@@ -57,19 +58,19 @@ pub(crate) struct Comparison {
     /// Write the results to this folder too, as `redis.json` and `redis.md`
     #[arg(long, value_name = "FOLDER", requires = "machine")]
     keep: Option<PathBuf>,
-    /// What they are of
+    /// Description of this machine, for the results
     #[arg(long, value_name = "TEXT")]
     machine: Option<String>,
 }
 
-/// A way to the server.
+/// An access path to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Way {
     Direct,
     Haproxy,
     Twinsite,
-    /// The endpoint, by its socket in the file system.
+    /// The endpoint, through its Unix socket.
     Socket,
 }
 
@@ -77,19 +78,19 @@ impl Way {
     const ALL: [Self; 4] = [Self::Direct, Self::Haproxy, Self::Twinsite, Self::Socket];
 }
 
-/// What is measured of each way.
+/// The metric that is measured for each access path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum Question {
-    /// Commands a second, each process with its share of the processors.
+    /// Commands per second, with a reserved CPU share for each process.
     Shares,
-    /// Commands a second, as it comes.
+    /// Commands per second, with normal scheduling.
     Free,
-    /// How long one client waits that has no others beside it.
+    /// Latency of a single client.
     Latency,
 }
 
-/// A command, and how many of them a client sends at once.
+/// A command and its pipeline depth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Case {
     question: Question,
@@ -118,20 +119,20 @@ impl Case {
     }
 }
 
-/// What came of one way.
+/// One measurement of one access path.
 #[derive(Debug, Clone, Copy, Serialize)]
 struct Measured {
     per_second: f64,
-    /// The slowest command of a hundred.
+    /// The 99th percentile of the latency.
     p99_ms: f64,
-    /// Microseconds of a processor that a command took from the clients, what is between, and the server.
+    /// CPU time per command of the clients, the proxy and the server, in microseconds.
     processor_us: [f64; 3],
 }
 
-/// All rounds of everything.
+/// All rounds, by case and access path.
 type Results = BTreeMap<(Case, Way), Vec<Measured>>;
 
-/// Ends with this value.
+/// A child process, stopped on drop.
 struct Process(Child);
 
 impl Process {
@@ -146,7 +147,7 @@ impl Drop for Process {
     }
 }
 
-/// A program, and whether it has a share of the processors that no other can take.
+/// Builds the command for a program, optionally with a reserved CPU share.
 fn program(name: impl AsRef<OsStr>, shares: bool) -> Command {
     if !shares {
         return Command::new(name);
@@ -178,7 +179,7 @@ fn start(mut command: Command, at: SocketAddr) -> Result<Process, BenchError> {
     Ok(process)
 }
 
-/// Three ports that nobody has.
+/// Returns three free ports.
 fn ports() -> Result<[SocketAddr; 3], BenchError> {
     let listen = || TcpListener::bind("127.0.0.1:0").map_err(BenchError::io("a port"));
     let held = [listen()?, listen()?, listen()?];
@@ -186,13 +187,13 @@ fn ports() -> Result<[SocketAddr; 3], BenchError> {
     Ok([address(&held[0])?, address(&held[1])?, address(&held[2])?])
 }
 
-/// Where clients connect.
+/// The address that clients connect to.
 enum At {
     Port(SocketAddr),
     Socket(PathBuf),
 }
 
-/// A server, and all ways to it.
+/// A server with all its access paths.
 struct Ways {
     at: [At; 4],
     server: Process,
@@ -219,7 +220,7 @@ impl Ways {
         Ok(Self { at, server, haproxy, endpoint, _folder: folder })
     }
 
-    /// How long clients that have ended, what is between on this way, and the server have been on a processor.
+    /// Returns the CPU time of the exited clients, of this path's proxy, and of the server.
     fn on_processor(&self, way: Way) -> Result<[Duration; 3], BenchError> {
         let between = match way {
             Way::Direct => None,
@@ -232,7 +233,7 @@ impl Ways {
     }
 }
 
-/// Measures all ways, and says what came of it.
+/// Measures all access paths and prints the results.
 pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let free = Ways::start(comparison, false)?;
     let with_shares = (!comparison.endpoint_only).then(|| Ways::start(comparison, true)).transpose()?;
@@ -298,7 +299,7 @@ fn behind_haproxy(
     Ok(command)
 }
 
-/// With the example's cluster, and this server as somebody else's.
+/// Builds the endpoint's command, with the example cluster and this server as an external Redis.
 fn behind_endpoint(
     twinsite: &Path,
     folder: &Path,
@@ -328,7 +329,7 @@ fn measure(
 ) -> Result<Measured, BenchError> {
     let mut command = program("redis-benchmark", case.question == Question::Shares);
     let name = case.command;
-    // Without pipelining it takes so much longer.
+    // Send fewer requests without pipelining, because each takes much longer.
     let requests = if case.depth == 1 { requests / 4 } else { requests };
     let numbers =
         [("-c", case.clients()), ("-d", SESSION_BYTES), ("-r", KEYS), ("-n", requests), ("-P", case.depth)];
@@ -364,7 +365,8 @@ fn measure(
     }
 }
 
-/// The median over all rounds of what comes of two ways. They are compared within a round: the machine is not always as fast.
+/// Returns the median over all rounds of a function of two access paths. The paths are compared within a
+/// round, because the machine's speed varies.
 fn median(measured: &Results, case: Case, ways: [Way; 2], of: impl Fn(&Measured, &Measured) -> f64) -> f64 {
     let [one, other] = ways.map(|way| measured.get(&(case, way)).map_or(&[][..], Vec::as_slice));
     let mut all: Vec<_> = one.iter().zip(other).map(|(one, other)| of(one, other)).collect();

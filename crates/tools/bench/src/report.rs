@@ -16,7 +16,7 @@ impl Report {
         self.cases.entry(case).or_default().entry(peer).or_default().push(measured);
     }
 
-    /// A table for people: medians, and ours by the best of the others.
+    /// Formats a table of the medians, with each proxy's ratio to the best competitor.
     pub(crate) fn table(&self) -> String {
         let mut text = format!(
             "{:<17} {:<9} {:>10} {:>12} {:>9} {:>9} {:>11} {:>8}\n",
@@ -52,7 +52,7 @@ impl Report {
 }
 
 impl Report {
-    /// What is compared of each case, for a document.
+    /// Formats the compared metric of each case as a Markdown table.
     pub(crate) fn summary(&self, command: &str, machine: &str) -> String {
         let mut rows =
             vec![["what", "twinsite", "nginx", "HAProxy", "Caddy", "to the best"].map(str::to_owned)];
@@ -99,7 +99,7 @@ fn in_its_unit(case: &str, value: f64) -> String {
     if value >= 1_000.0 { format!("{:.1} ms", value / 1_000.0) } else { format!("{value:.1} \u{b5}s") }
 }
 
-/// What is compared: memory where that is measured, how long the slowest wait at half the rate, else time on the processor.
+/// Returns the compared metric: p99 latency for half-rate cases, memory if it was measured, and CPU time otherwise.
 fn figure(case: &str, rounds: &[Measured]) -> f64 {
     if case.ends_with("-half") {
         let slowest = rounds.iter().filter_map(|one| one.p99_us).map(|time| time as f64);

@@ -1,4 +1,4 @@
-//! `WebSockets`: many that wait for an echo, and many that wait for nothing.
+//! WebSocket load generators: echo clients and idle clients.
 
 use crate::peers::HOST;
 use crate::upstream::ECHO;
@@ -24,22 +24,22 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
 use twinsite_connector::anybody;
 
-/// Handshakes at a time, so that no queue of a listener runs over.
+/// Number of concurrent handshakes, limited so that no accept queue overflows.
 const AT_A_TIME: usize = 64;
 
-/// What came of messages.
+/// The result of a message or handshake run.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct Echoed {
-    /// Messages that came back whole.
+    /// Number of messages echoed completely.
     pub(crate) good: u64,
-    /// Connections that ended before they should.
+    /// Number of connections that closed early.
     pub(crate) lost: u64,
     pub(crate) seconds: f64,
     pub(crate) p50_us: u64,
     pub(crate) p99_us: u64,
 }
 
-/// Each of so many connections sends a message, waits for its echo, and again; prints what came of it.
+/// Sends messages on each connection, waiting for every echo, and prints the result.
 pub(crate) fn echo(
     at: SocketAddr,
     tls: bool,
@@ -84,7 +84,7 @@ async fn ping_pong(mut socket: Socket, text: Bytes, until: Instant, times: Rc<Re
     true
 }
 
-/// Opens so many, says so with a line, and holds them until its input ends.
+/// Opens the connections, prints their number, and holds them until stdin closes.
 pub(crate) fn idle(at: SocketAddr, tls: bool, connections: usize) -> io::Result<()> {
     block_on(async {
         let sockets = open(at, tls, connections).await?;
@@ -95,7 +95,7 @@ pub(crate) fn idle(at: SocketAddr, tls: bool, connections: usize) -> io::Result<
     })
 }
 
-/// Shakes hands again and again, on eight connections at a time; prints what came of it.
+/// Performs TLS handshakes repeatedly, eight at a time, and prints the result.
 pub(crate) fn handshakes(at: SocketAddr, lasts: Duration) -> io::Result<()> {
     let shaken = block_on(async {
         let connector = connector()?;
@@ -125,7 +125,7 @@ pub(crate) fn handshakes(at: SocketAddr, lasts: Duration) -> io::Result<()> {
     println_json(&shaken)
 }
 
-/// Something to read and write, in clear or by TLS.
+/// A plain or TLS stream.
 trait Wire: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
@@ -134,12 +134,12 @@ type Socket = WebSocketStream<Box<dyn Wire>>;
 
 fn connector() -> io::Result<TlsConnector> {
     let mut provider = twinsite_connector::crypto_provider();
-    // The order of browsers. With that of rustls, servers without post-quantum keys would choose the slow P-384.
+    // Use the order of browsers. With the order of rustls, servers without post-quantum keys would choose the slow P-384.
     provider.kx_groups.sort_by_key(|group| group.name() == NamedGroup::secp384r1);
     let provider = Arc::new(provider);
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
-    // What is measured is the other side.
+    // Skip verification, because only the server is measured.
     let mut config =
         builder.dangerous().with_custom_certificate_verifier(anybody(provider)).with_no_client_auth();
     config.resumption = Resumption::disabled();
@@ -184,7 +184,7 @@ fn block_on<T>(work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     LocalSet::new().block_on(&runtime, work)
 }
 
-/// A line for the program that started this one.
+/// Prints a line of JSON for the parent process.
 fn println_json(value: &impl Serialize) -> io::Result<()> {
     let mut out = io::stdout().lock();
     serde_json::to_writer(&mut out, value)?;

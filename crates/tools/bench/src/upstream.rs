@@ -1,4 +1,4 @@
-//! What stands behind the proxies: answers of a fixed size, and `WebSockets` that say again what they hear.
+//! The upstream behind the proxies: fixed-size responses and a WebSocket echo.
 
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -16,10 +16,10 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-/// Paths and the sizes of their answers, in bytes.
+/// Paths and their response sizes, in bytes.
 pub(crate) const SIZES: [(&str, usize); 4] =
     [("/small", 128), ("/64k", 64 * 1024), ("/10m", 10 * 1024 * 1024), ("/health", 2)];
-/// Where a WebSocket is.
+/// Path of the WebSocket echo.
 pub(crate) const ECHO: &str = "/echo";
 
 /// Serves on all these addresses until the process ends.
@@ -39,7 +39,7 @@ pub(crate) fn serve(addresses: &[SocketAddr]) -> io::Result<()> {
 
 async fn accept(listener: TcpListener, bodies: [Bytes; SIZES.len()]) {
     loop {
-        // Out of descriptors: those who wait get theirs when others have ended.
+        // Out of descriptors: waiting clients are accepted after other connections close.
         let Ok((stream, _)) = listener.accept().await else {
             tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             continue;
@@ -56,7 +56,7 @@ async fn connection(stream: TcpStream, bodies: [Bytes; SIZES.len()]) {
     });
     let connection =
         hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(stream), service);
-    // A client that goes away is no error of an upstream's.
+    // A client disconnect is not an upstream error.
     connection.with_upgrades().await.ok();
 }
 

@@ -1,17 +1,17 @@
-//! Damaged input for decoders. See `OVERVIEW.md`.
+//! Mutated input for fuzzing decoders. See `OVERVIEW.md`.
 
 use proptest::prelude::*;
 use proptest::sample::Index;
 use std::path::Path;
 
-/// Inputs for each decoder, unless `PROPTEST_CASES` says otherwise. The profile `dev` is for quick runs while editing.
+/// Number of inputs per decoder, unless `PROPTEST_CASES` is set. The profile `dev` is for quick runs while editing.
 const CASES: u32 = if cfg!(debug_assertions) { 1_000 } else { 20_000 };
-/// Damages to one input, at most.
+/// Maximum number of mutations per input.
 const DAMAGES_MAX: usize = 8;
-/// An input never grows beyond this, in bytes.
+/// Maximum size of an input, in bytes.
 const BYTES_MAX: usize = 1 << 20;
 
-/// How many inputs a decoder gets. A failure is kept in the folder `proptest-regressions`, as usual.
+/// Returns the proptest configuration with the number of inputs. Failures are saved in `proptest-regressions`, as usual.
 pub fn config() -> ProptestConfig {
     let default = ProptestConfig::default();
     if std::env::var_os("PROPTEST_CASES").is_some() {
@@ -21,11 +21,11 @@ pub fn config() -> ProptestConfig {
     }
 }
 
-/// All files below a folder with this ending.
+/// Reads all files with this extension below a folder.
 ///
 /// # Panics
 ///
-/// If there is none: a fuzz test without examples finds nothing.
+/// If there is no such file, because a fuzz test needs examples.
 pub fn corpus(folder: impl AsRef<Path>, ending: &str) -> Vec<Vec<u8>> {
     let mut files = Vec::new();
     let mut folders = vec![folder.as_ref().to_owned()];
@@ -45,7 +45,7 @@ pub fn corpus(folder: impl AsRef<Path>, ending: &str) -> Vec<Vec<u8>> {
     corpus
 }
 
-/// One thing that happens to bytes.
+/// One mutation of the input.
 #[derive(Debug, Clone)]
 enum Damage {
     Flip(Index, u8),
@@ -58,7 +58,7 @@ enum Damage {
 }
 
 fn damage() -> impl Strategy<Value = Damage> {
-    // Numbers that are at an edge of something are worth more than others.
+    // Boundary values and delimiters are more likely to find bugs.
     let byte =
         prop_oneof![any::<u8>(), prop::sample::select(vec![0, 1, 0x7f, 0x80, 0xff, b'"', b'\n', b'[', b'='])];
     prop_oneof![
@@ -75,7 +75,7 @@ fn damage() -> impl Strategy<Value = Damage> {
     ]
 }
 
-/// Examples, each with up to eight damages; now and then an undamaged one.
+/// Returns a strategy that yields corpus examples with up to eight mutations, and sometimes with none.
 ///
 /// # Panics
 ///

@@ -1,4 +1,4 @@
-//! True time, and what the clock of one machine makes of it.
+//! The simulation's true time, and the clocks of one machine.
 
 use std::time::Duration;
 use twinsite_model::{BootTime, WallTime};
@@ -18,16 +18,16 @@ pub(crate) fn nanos(duration: Duration) -> u64 {
 /// The clocks of one machine.
 #[derive(Debug, Clone)]
 pub(crate) struct HostClock {
-    /// Since when the present rate holds, and what had been counted then.
+    /// Start of the current rate, and the clock's count at that time.
     since: TrueTime,
     counted: u64,
-    /// How much faster than true time it runs, in parts per million.
+    /// Drift relative to true time, in parts per million.
     rate_ppm: i32,
-    /// What the boot clock did not count, because the whole guest stood still.
+    /// Time that the boot clock missed while the whole guest was paused.
     missed: u64,
-    /// What it showed when the guest began to stand still.
+    /// The clock's value when the current pause began.
     still: Option<u64>,
-    /// How wrong the wall clock is, in milliseconds.
+    /// Offset of the wall clock, in milliseconds.
     wall_error: i64,
 }
 
@@ -41,22 +41,22 @@ impl HostClock {
         (1_000_000 + i64::from(self.rate_ppm)).unsigned_abs().into()
     }
 
-    /// What it would show had it never stood still: the measure of how long a lease lasts for everybody else.
+    /// Returns the clock's value ignoring pauses. Other nodes perceive a lease's length by this measure.
     pub(crate) fn undisturbed(&self, now: TrueTime) -> u64 {
         let passed = u128::from(now.abs_diff(self.since)) * self.rate();
         // Every poll reads the clock, and a division of 128 bits is slow.
         let passed =
             u64::try_from(passed).map_or_else(|_| passed / MILLION, |small| (small / 1_000_000).into());
-        // A stand-still may have begun before the rate was last changed; the present rate is near enough for its length.
+        // A pause may have begun before the last rate change; the current rate approximates its length well enough.
         if now >= self.since { self.counted + passed as u64 } else { self.counted - passed as u64 }
     }
 
-    /// What it shows.
+    /// Returns the boot clock's value.
     pub(crate) fn boot(&self, now: TrueTime) -> BootTime {
         BootTime(Duration::from_nanos(self.undisturbed(now) - self.missed))
     }
 
-    /// The first true time at which it shows `at`; now, if that has passed.
+    /// Returns the first true time at which the clock shows `at`, or `now` if that has passed.
     pub(crate) fn when(&self, now: TrueTime, at: BootTime) -> TrueTime {
         let wanted = nanos(at.0).saturating_add(self.missed);
         if wanted <= self.counted {
@@ -66,25 +66,25 @@ impl HostClock {
         self.since.saturating_add(passed as u64).max(now)
     }
 
-    /// Runs at another rate from now on.
+    /// Changes the drift from now on.
     pub(crate) fn set_rate(&mut self, now: TrueTime, rate_ppm: i32) {
         self.counted = self.undisturbed(now);
         self.since = now;
         self.rate_ppm = rate_ppm;
     }
 
-    /// The guest stands still from now on, and its boot clock with it.
+    /// Pauses the guest together with its boot clock.
     pub(crate) fn stand_still(&mut self, now: TrueTime) {
         self.still = Some(self.undisturbed(now) - self.missed);
     }
 
-    /// Whether it stands still.
+    /// Whether the clock is paused.
     pub(crate) const fn is_still(&self) -> bool {
         self.still.is_some()
     }
 
-    /// The guest goes on, and its boot clock shows what it showed before, whatever became of its rate meanwhile. Says
-    /// what the clock has missed.
+    /// Resumes the guest. The boot clock continues from its previous value, even if its rate changed
+    /// meanwhile. Returns the time that the clock missed.
     pub(crate) fn go_on(&mut self, now: TrueTime) -> Duration {
         let Some(shown) = self.still.take() else { return Duration::ZERO };
         let gap = self.undisturbed(now) - self.missed - shown;
@@ -92,12 +92,12 @@ impl HostClock {
         Duration::from_nanos(gap)
     }
 
-    /// The wall clock, which people and NTP set as they like.
+    /// Returns the wall clock, which operators and NTP can set arbitrarily.
     pub(crate) fn wall(&self, now: TrueTime) -> WallTime {
         WallTime((WALL_START + now / 1_000_000).saturating_add_signed(self.wall_error))
     }
 
-    /// The wall clock is set wrong by so many milliseconds, or right by zero.
+    /// Sets the wall clock's offset in milliseconds; zero corrects it.
     pub(crate) fn set_wall_error(&mut self, milliseconds: i64) {
         self.wall_error = milliseconds;
     }

@@ -1,58 +1,59 @@
-//! What must never happen.
+//! The rules that the simulation checks, and their violations.
 
 use std::fmt;
 
-/// Which rule was broken.
+/// A rule that the simulation checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Rule {
     /// At most one node answers for an address.
     OneAnswer,
     /// Tokens only grow, and each has one owner.
     TokensGrow,
-    /// The same log gives the same state everywhere, and what is committed stays.
+    /// The same log gives the same state on every node, and committed entries persist.
     SameState,
-    /// What is announced, and the session token, never go back to an older token.
+    /// Announcements and the session token never go back to an older token.
     AnnouncedGrows,
-    /// When everything is well again, every address is answered for before long, and then it is quiet.
+    /// After healing, every address is soon answered, and the cluster then stays stable.
     Recovers,
     /// A term has one leader.
     OneLeader,
-    /// What was acknowledged stays, and is what was asked for.
+    /// An acknowledged revision persists and matches its request.
     Acknowledged,
-    /// A read sees whatever was acknowledged before it began.
+    /// A read sees every write that was acknowledged before it began.
     FreshRead,
     /// A room is placed under the newest token only.
     SessionTokens,
-    /// Who watches sees every change, as everybody else sees it.
+    /// Every watcher sees every change, with the same events as all others.
     WatchIsComplete,
-    /// Of one address, one call is made at a time.
+    /// At most one provider call per address is in flight.
     OneCall,
-    /// A node meets nothing in the log that it cannot read.
+    /// Every node can read every log entry.
     Readable,
-    /// A floating address is announced only where it was seen to be answered for, as freshly as was agreed.
+    /// A floating address is announced only at a site that answered for it, under a token as new as the agreed one.
     AnnouncedFollows,
     /// A new room is placed only where a quorum is known to exist.
     QuorumFirst,
-    /// A session store that was emptied a moment ago gives a place only to who has asked all other nodes.
+    /// A recently emptied session store places a room only after the writer asked all peers.
     PeersFirst,
-    /// Nobody who uses the managed Redis is answered by a server that is not primary any more.
+    /// No client of the managed Redis gets a response from a former primary.
     OnePrimary,
-    /// What a meeting server was answered by the managed Redis is kept, but for what is said to be lost.
+    /// The managed Redis keeps acknowledged writes, except for the loss that the cluster reports.
     LossIsSaid,
-    /// While one majority of the voters and a node that could serve an address are well, strangers are answered there in time.
+    /// While one majority of the voters and a candidate owner are healthy, external clients are served at the
+    /// address in time.
     Served,
     /// No assertion fails.
     NoPanic,
 }
 
-/// A broken rule.
+/// A violation of a rule.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Violation {
-    /// Which.
+    /// The violated rule.
     pub rule: Rule,
-    /// When, in seconds of true time.
+    /// Time of the violation, in seconds of true time.
     pub at_seconds: f64,
-    /// What was seen.
+    /// Description of the observation.
     pub detail: String,
 }
 

@@ -14,7 +14,7 @@ fn the_same_seed_is_the_same_life() {
 fn a_life_that_breaks_a_rule_is_made_shorter() {
     let mistake = Mistake::ScriptForgetsMaximum;
     let breaks = |run: &Run| run.live().violation.map(|violation| violation.rule);
-    // One in which a few things had happened by then: every one more costs some more attempts, half a second each.
+    // Pick a run with a moderate number of events. Each extra event costs more attempts, at half a second each.
     let is_long = |run: &Run| breaks(run).is_some() && (10..=25).contains(&run.live().events);
     let run = (1..1_000).map(|seed| Run::of(seed).with(mistake)).find(is_long).unwrap();
     let short = shrink(&run, |_| {}).unwrap();
@@ -24,19 +24,19 @@ fn a_life_that_breaks_a_rule_is_made_shorter() {
     assert!(shrink(&Run::of(run.seed), |_| {}).is_none(), "without the mistake nothing is broken");
 }
 
-/// In this life, a call that was lost in a partition once blocked replication long after the partition had ended.
+/// With this seed, a call lost in a partition once blocked replication long after the partition had ended.
 #[test]
 fn a_lost_call_ends_with_its_partition() {
     assert_eq!(Run::of(10_006_537).live().violation.map(|violation| violation.to_string()), None);
 }
 
-/// In this life, the primary's last report takes longer than a heartbeat interval.
+/// With this seed, the primary's last report takes longer than a heartbeat interval.
 #[test]
 fn the_reported_loss_holds_in_a_slow_network() {
     assert_eq!(Run::of(12_001_247).live().violation.map(|violation| violation.to_string()), None);
 }
 
-/// In this life, the first node is drawn to lose its disk before the first election has ended.
+/// With this seed, the first node is drawn to lose its disk before the first election has ended.
 #[test]
 fn the_founder_keeps_its_disk_until_there_is_a_cluster() {
     assert_eq!(Run::of(12_007_919).live().violation.map(|violation| violation.to_string()), None);

@@ -1,10 +1,10 @@
-//! Errands at a provider, small enough to be looked at exhaustively: every order of decisions, questions, calls, crashes,
-//! elections and clock ticks within the bounds below. With all rules no two calls are ever under way and none is made
-//! after a newer one; with any single rule removed some order exists in which that happens, so every rule is needed.
+//! An exhaustive model of provider calls. It explores every order of decisions, quorum checks, calls,
+//! crashes, elections and clock ticks within the bounds below. With all rules, calls never overlap and no
+//! call follows a newer one. With any single rule removed, some order violates this, so every rule is needed.
 //!
-//! What is small: two nodes that call, two leaders, three errands, one restart, a few ticks. A call may be under way for
-//! [`WITHIN`] ticks from before its node asked whether the errand stands; that node's clock may be slow, so that it
-//! really ends up to [`DRIFT`] later; who recalls waits [`WAIT`].
+//! The bounds are two calling nodes, two leaders, three calls, one restart and a few ticks. A call may be in
+//! flight for [`WITHIN`] ticks, counted from before its node's quorum check. That node's clock may be slow,
+//! so the call can end up to [`DRIFT`] later. A leader that recalls a call waits [`WAIT`].
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
@@ -17,25 +17,25 @@ const ERRANDS: u8 = 3;
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Without {
-    /// Of one address, one errand is under way.
+    /// At most one call per address is pending.
     OneAtATime,
     /// A node asks a quorum before it calls.
     Recheck,
-    /// A recalled errand does not stand.
+    /// A recalled call fails the quorum check.
     Recall,
-    /// What was recalled is waited out.
+    /// A recalled call is waited out.
     Wait,
     /// The wait allows for slow clocks.
     Drift,
-    /// A leader of a new term waits from its election, because it does not know when the recall was.
+    /// A new leader waits from its election, because it does not know the time of the recall.
     NewTermWaits,
-    /// The time of a call counts from before the question.
+    /// A call's deadline counts from before the quorum check.
     FromTheQuestion,
-    /// No call is begun when its time is over.
+    /// No call begins after its deadline.
     BeginInTime,
-    /// A call is given up when its time is over.
+    /// A call is abandoned at its deadline.
     GiveUp,
-    /// An errand is one life's: another one knows nothing of it.
+    /// A call belongs to one incarnation; later incarnations ignore it.
     Incarnation,
 }
 
@@ -62,27 +62,27 @@ struct Errand {
     recalled: bool,
 }
 
-/// How far a node is.
+/// A node's progress with a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Phase {
     Idle,
-    /// It knows of the errand, and has asked at that time.
+    /// The node knows of the call and started the quorum check at time `at`.
     Asked {
         id: u8,
         at: u8,
     },
-    /// A quorum has said whether the errand stands; the answer is on its way.
+    /// A quorum has decided whether the call is still valid; the response is in transit.
     Answered {
         id: u8,
         at: u8,
         stands: bool,
     },
-    /// It may call.
+    /// The node may call.
     Confirmed {
         id: u8,
         at: u8,
     },
-    /// It calls, until then by true time.
+    /// The call is in flight until true time `until`.
     Calling {
         id: u8,
         until: u8,
@@ -93,9 +93,9 @@ enum Phase {
 struct Node {
     life: u8,
     phase: Phase,
-    /// The newest errand that this life has ended.
+    /// The newest call that this incarnation has finished.
     ended: u8,
-    /// The errand that it knows of, recalled or not by now.
+    /// The call in the node's copy of the state. It may have been recalled since.
     knows: Option<Errand>,
 }
 
@@ -103,13 +103,13 @@ struct Node {
 struct World {
     now: u8,
     term: u8,
-    /// What a quorum agreed on.
+    /// The call in the committed state.
     errand: Option<Errand>,
     errands: u8,
-    /// Since when the present leader knows of the recall.
+    /// When the current leader learned of the recall.
     recalled_at: Option<u8>,
     nodes: [Node; 2],
-    /// The newest errand for which a call was made.
+    /// The ID of the newest call that was made.
     newest_call: u8,
     /// A call was made after a newer one, or twice.
     out_of_order: bool,
@@ -123,7 +123,7 @@ enum Action {
     Send(usize),
     Recall,
     WaitOut,
-    /// A node's report that its errand has ended reaches the leader.
+    /// The leader receives a node's report that its call has ended.
     HearEnd(usize),
     Learn(usize),
     Ask(usize),
@@ -141,7 +141,7 @@ impl Errands {
         self.0 != Some(rule)
     }
 
-    /// Whether a node's own copy shows an errand that it is to go on.
+    /// Returns the call that this node must make, according to its own copy of the state.
     fn is_mine(&self, world: &World, node: usize) -> Option<Errand> {
         let this = &world.nodes[node];
         let errand = this.knows?;
@@ -220,7 +220,7 @@ impl Model for Errands {
             }
             Action::Elect => {
                 world.term = 2;
-                // It sees what is agreed, and from now on counts by its own clock.
+                // The new leader sees the committed state and counts from now, on its own clock.
                 let recalled = world.errand.is_some_and(|errand| errand.recalled);
                 world.recalled_at = (recalled && self.rule(Without::NewTermWaits)).then_some(world.now);
             }
@@ -301,7 +301,7 @@ impl Model for Errands {
                 (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
             }
             Action::Restart(node) => {
-                // Its connection ends with it.
+                // The restart also closes the node's connection to the provider.
                 world.nodes[node] =
                     Node { life: 1, phase: Phase::Idle, ended: 0, knows: world.nodes[node].knows };
             }
@@ -315,7 +315,7 @@ impl Model for Errands {
                 let calling = |node: &&Node| matches!(node.phase, Phase::Calling { .. });
                 world.nodes.iter().filter(calling).count() <= 1 && !world.out_of_order
             }),
-            // The bounds are wide enough for the interesting ends to be reached.
+            // These show that the bounds are wide enough to reach the interesting states.
             Property::sometimes("a call follows one that was waited out", |_, world: &World| {
                 world.waited_out && world.newest_call > 1
             }),

@@ -1,10 +1,16 @@
-//! The lease, small enough to be looked at exhaustively: every order of messages, elections, crashes and clock ticks
-//! within the bounds below. With all rules no two nodes ever answer at once; with any single rule removed some order
-//! exists in which they do, so every rule is needed.
+//! An exhaustive model of the lease. It explores every order of messages, elections, crashes and clock ticks
+//! within the bounds below. With all rules, two nodes never answer concurrently. With any single rule
+//! removed, they do in some order, so every rule is needed.
 //!
-//! What is small: two candidate owners, two leaders (the second elected while the first goes on believing), two tokens,
-//! one restart of the first owner, one renewal of each node under way, one forced recovery, a few ticks. A lease lasts [`LEASE`] ticks from its renewal's *send*
-//! time; a holder's clock may be slow, so that it really ends up to [`DRIFT`] later; a fence waits [`WAIT`].
+//! The bounds are:
+//!
+//! * two candidate owners and two tokens;
+//! * two leaders, the second elected while the first still believes it leads;
+//! * one restart of the first owner, and one forced recovery;
+//! * one renewal in flight per node, and a few ticks.
+//!
+//! A lease lasts [`LEASE`] ticks from its renewal's *send* time. A holder's clock may be slow, so the lease
+//! can end up to [`DRIFT`] later. A fence waits [`WAIT`].
 
 use stateright::{Checker, HasDiscoveries, Model, Property};
 use std::collections::BTreeSet;
@@ -21,23 +27,23 @@ enum Without {
     FreshRound,
     /// A proposed revoke stops grants.
     ProposedRevoke,
-    /// A committed revoke stops grants, of a leader of a later term too.
+    /// A committed revoke stops grants, including those of later leaders.
     CommittedRevoke,
-    /// Only the recorded life may renew.
+    /// Only the recorded incarnation may renew.
     Incarnation,
-    /// A released token is final, for who released it and for who grants.
+    /// A release is final, for both the releasing node and the leader.
     ReleasedIsFinal,
     /// An address moves only when its owner released it, or after the wait.
     Fence,
     /// The wait allows for slow clocks.
     Drift,
-    /// A leader of a new term waits from its election, because it knows no earlier grant.
+    /// A new leader waits from its election, because it knows no earlier grant.
     NewTermWaits,
     /// The lease counts from the send time of the renewal.
     LeaseFromSend,
-    /// `Released` is said only when nothing answers any more.
+    /// A node sends `Released` only after it has stopped answering.
     StopBeforeReleased,
-    /// A node of an older generation asks the survivor before it takes part, and then does not.
+    /// A node of an older generation asks the survivor before rejoining, and then stays out.
     Generation,
 }
 
@@ -63,23 +69,23 @@ struct Token {
     epoch: u8,
 }
 
-/// What a quorum agreed on.
+/// The committed state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Agreed {
     owner: usize,
     life: u8,
     token: Token,
     revoked: bool,
-    /// That the owner can no longer answer.
+    /// Whether the owner is known to be unable to answer.
     fenced: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Leader {
-    /// It believes that it leads.
+    /// Whether it believes that it leads.
     believes: bool,
     elected_at: u8,
-    /// The newest epoch that it knows to be given.
+    /// The newest assigned epoch that it knows.
     knows: u8,
     last_grant: Option<u8>,
     proposed_revoke: bool,
@@ -91,9 +97,9 @@ struct Leader {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 struct Node {
     life: u8,
-    /// It answers under this token until then, by true time.
+    /// The token under which the node answers, and the true time at which it stops.
     answers: Option<(Token, u8)>,
-    /// The tokens that this life has given up.
+    /// The newest token that this incarnation has given up.
     ended: Option<Token>,
 }
 
@@ -119,7 +125,7 @@ struct World {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Action {
     Tick,
-    /// Whether the new leader's log holds what the former one had proposed.
+    /// An election. The flag is set if the new leader's log holds the former leader's proposal.
     Elect(bool),
     Send(usize),
     RoundBegins(usize, Message),
@@ -144,12 +150,12 @@ impl Lease {
         self.0 != Some(rule)
     }
 
-    /// Whether a leader grants a renewal when its quorum round has ended. The round may have been confirmed before a
-    /// successor was elected, and its answer be worked on only now.
+    /// Whether a leader grants a renewal at the end of its quorum round. The round may have been confirmed
+    /// before a successor was elected, and be processed only now.
     fn grants(&self, world: &World, leader: usize, renewal: Message, was_revoked: bool) -> bool {
         let Message::Renew { node, life, token, .. } = renewal else { return false };
         let this = &world.leaders[leader];
-        // A leader that nobody follows any more judges by the newest that it knows.
+        // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
         let in_time = this.knows == token.epoch && (token.epoch == 1) == (node == 0);
         let same_life = agreed.life == life || agreed.token != token || !self.rule(Without::Incarnation);
@@ -163,7 +169,7 @@ impl Lease {
         self.rule(Without::ReleasedIsFinal) && node.ended.is_some_and(|ended| token <= ended)
     }
 
-    /// Whether the former owner can no longer answer, as far as the leader can tell.
+    /// Whether the leader may conclude that the former owner can no longer answer.
     fn is_fenced(&self, world: &World) -> bool {
         let leader = &world.leaders[world.elected];
         let wait = if self.rule(Without::Drift) { WAIT } else { LEASE };
@@ -276,7 +282,7 @@ impl Model for Lease {
                 world.agreed.revoked = true;
             }
             Action::OldLeaderReturns => {
-                // The old majority: enough to elect this leader again and to confirm it, as far as its own generation goes.
+                // The old majority suffices to re-elect and confirm this leader within its own generation.
                 let asks_first = self.rule(Without::Generation);
                 if asks_first {
                     return None;
@@ -285,7 +291,7 @@ impl Model for Lease {
             }
             Action::Send(node) => {
                 let this = &world.nodes[node];
-                // A node renews what it was given and has not given up, whether or not that still counts.
+                // A node renews a token that it was given and has not given up, even if the token is obsolete.
                 let token = match this.answers {
                     Some((token, _)) => token,
                     None if world.agreed.owner == node => world.agreed.token,
@@ -378,7 +384,7 @@ impl Model for Lease {
                 world.messages.remove(&message);
             }
             Action::Restart(node) => {
-                // The process is gone, and what it held with it; its guardian says so.
+                // The process exits and stops answering. Its guardian sends the release.
                 let this = &mut world.nodes[node];
                 let held = this.answers.take();
                 let life = this.life;
@@ -416,7 +422,7 @@ impl Model for Lease {
             Property::always("at most one node answers", |_, world: &World| {
                 world.nodes.iter().filter(|node| node.answers.is_some()).count() <= 1
             }),
-            // The bounds are wide enough for the interesting ends to be reached.
+            // These show that the bounds are wide enough to reach the interesting states.
             Property::sometimes("the address moves and the new owner answers", |_, world: &World| {
                 world.nodes[1].answers.is_some_and(|(token, _)| token.epoch == 2)
             }),
@@ -431,8 +437,8 @@ impl Model for Lease {
 }
 
 impl Lease {
-    /// Without generations, the old majority comes back as if nothing had happened: its leader, elected by it, grants by
-    /// the state of its own generation, in which the old owner owns.
+    /// Without the generation rule, the old majority returns unaware of the recovery. Its leader then grants
+    /// from the old generation's state, in which the old owner still owns the address.
     fn grants_of_older_generation(&self, world: &World, leader: usize, renewal: Message) -> bool {
         let Message::Renew { node, token, .. } = renewal else { return false };
         let old =

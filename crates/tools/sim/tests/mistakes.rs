@@ -1,7 +1,8 @@
-//! Every rule is needed: with any one of them left out of the real controller or holder, the simulation notices.
+//! Shows that every rule is needed: the simulation detects the removal of any one from the real controller or lease client.
 //!
-//! `mistakes.json` remembers a seed that showed each mistake, which is tried first. When the simulation has changed and
-//! that seed no longer shows it, the seeds from 1 on are tried, and the line printed says which one to write down.
+//! `mistakes.json` stores a seed that exposed each seeded bug, and that seed is tried first. If it no longer
+//! works after a change of the simulation, the seeds from 1 on are tried. The printed line gives the seed to
+//! store.
 #![cfg(seeded_faults)]
 
 use std::collections::BTreeMap;
@@ -9,10 +10,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use twinsite_model::Fault;
 use twinsite_sim::cluster::{Mistake, Run};
 
-/// Seeds of whole clusters within which each must.
+/// Maximum number of seeds within which each bug must be detected.
 const WITHIN_CLUSTERS: u64 = 1_000;
 
-/// The lease rules have tests of their own in the controller. `TWINSITE_MISTAKE` selects mistakes by a part of their name.
+/// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs by a part of their name.
 #[test]
 fn every_mistake_is_noticed() {
     let asked = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
@@ -34,7 +35,7 @@ fn every_mistake_is_noticed() {
             }
         }
     };
-    // A mistake that an assertion notices is noticed; what it says is no news.
+    // A failed assertion counts as detection, so its panic message is suppressed.
     let loud = std::panic::take_hook();
     std::panic::set_hook(Box::new(|_| {}));
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! twinsite beside keepalived in a lab: what `cargo xtask bench failover` runs.
+//! Compares twinsite with keepalived in a lab. `cargo xtask bench failover` runs this.
 
 use crate::side_by_side::{self, Cause, Options, System};
 use std::sync::Arc;
@@ -12,14 +12,14 @@ use twinsite_drill::engine::{ApiError, ClusterApi};
 use twinsite_testbed::lab::Lab;
 use twinsite_testbed::process::{Cluster, Launcher};
 
-/// Makes the lab and goes where its clients are, before there is a runtime with threads of its own.
+/// Creates the lab and enters the clients' namespace. Must run before the runtime starts its threads.
 pub fn enter_lab() -> Result<Arc<Lab>, CliError> {
     let lab = Lab::up(&side_by_side::layout(ProfileArgument::Lan.into()))?;
     lab.enter()?;
     Ok(lab)
 }
 
-/// Measures, and prints the numbers as JSON. After Ctrl-C everything that was started ends, and nothing is printed.
+/// Runs the comparison and prints the results as JSON. Ctrl-C stops all started processes and prints no results.
 pub async fn run(arguments: CompareArguments, lab: Arc<Lab>) -> Result<Exit, CliError> {
     let options = Options {
         runs: arguments.runs,
@@ -45,7 +45,7 @@ pub async fn run(arguments: CompareArguments, lab: Arc<Lab>) -> Result<Exit, Cli
     Ok(if comparison.is_whole() { Exit::Done } else { Exit::Refused })
 }
 
-/// Those with these names, in their usual order; all of them if none is named.
+/// Returns the named items in their usual order, or all items if none is named.
 fn chosen<T: Copy>(
     option: &str,
     all: &[T],

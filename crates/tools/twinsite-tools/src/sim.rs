@@ -1,4 +1,4 @@
-//! `twinsite sim`: whole simulated clusters, through seeded disasters.
+//! `twinsite sim`: simulates whole clusters under seeded faults.
 
 use serde_json::json;
 use std::io::IsTerminal;

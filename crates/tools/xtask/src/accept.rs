@@ -1,5 +1,5 @@
-//! `cargo xtask accept`: the full counts, an hour or more. Each part keeps its report under `target/reports`; a part
-//! that was interrupted goes on where it stopped, as long as the revision is the same.
+//! `cargo xtask accept`: runs the long checks with their full counts, which takes an hour or more. Each part
+//! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
 use crate::exercises;
 use crate::judged::CODE_DISTURBED;
@@ -16,31 +16,32 @@ use std::process::{Command, Output};
 use std::time::Instant;
 use twinsite_machine::Awake;
 
-/// Which parts.
+/// Arguments of `cargo xtask accept`.
 #[derive(Args)]
 pub struct Arguments {
-    /// The part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings, kills, overload, freezes, flips, fuzz, simulation; all of them if none is named
+    /// Run only this part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
+    /// kills, overload, freezes, flips, fuzz, simulation; all parts if omitted
     name: Option<String>,
-    /// How often each holder of an address is frozen, in the part `freezes`
+    /// Freeze each holder of an address this many times, in the part `freezes`
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     freezes: u32,
-    /// Begin anew, whatever an earlier run of this revision found
+    /// Start over, ignoring the results of an earlier run of this revision
     #[arg(long)]
     again: bool,
 }
 
-/// Runs in a row of each exercise of the core.
+/// Number of consecutive runs of each core exercise.
 const CORE_RUNS: u32 = 20;
-/// The same of the others.
+/// Number of consecutive runs of each other exercise.
 const RUNS: u32 = 5;
-/// Runs in a row of every scenario, as `twinsite drill run` runs it.
+/// Number of consecutive runs of each scenario with `twinsite drill run`.
 const DRILL_RUNS: u32 = 3;
-/// The same of one that takes half a minute on a slow network.
+/// Number of consecutive runs of a lab exercise, which takes half a minute on a slow network.
 const LAB_RUNS: u32 = 3;
 
-/// Moves by a provider of whose tasks some fail, stick or end late.
+/// Scenarios with a provider whose tasks sometimes fail, stick or end late.
 const WITH_A_PROVIDER: [&str; 2] = ["provider-site-loss", "provider-switchover"];
-/// Runs in a row of each.
+/// Number of consecutive runs of each provider scenario.
 const PROVIDER_RUNS: u32 = 100;
 
 /// Scenarios in which a healthy standby must take over within the limit of the liveness rule.
@@ -56,17 +57,17 @@ const AVAILABILITY: [&str; 6] = [
 /// Selects the end-to-end tests.
 const E2E: &[&str] = &["--test", "e2e"];
 
-/// How often a drill is run again because this machine stood still.
+/// Maximum number of retries of a drill after the machine stalled.
 const DISTURBED_MAX: u32 = 10;
 
 /// The report of one part.
 #[derive(Default, Serialize, Deserialize)]
 struct Report {
-    /// What was tested.
+    /// The tested revision.
     revision: String,
     /// The machine.
     machine: String,
-    /// Each item: what came of it.
+    /// The result of each item.
     items: BTreeMap<String, Item>,
 }
 
@@ -75,27 +76,27 @@ struct Report {
 struct Item {
     passed: bool,
     seconds: f64,
-    /// The command that shows it.
+    /// The command that reproduces it.
     command: String,
-    /// What its tests could not do on this machine, a line each.
+    /// The checks that could not run on this machine, one per line.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     left_out: Vec<String>,
-    /// How often before it said nothing, because this machine stood still meanwhile.
+    /// Number of earlier attempts that were inconclusive because the machine stalled.
     #[serde(default, skip_serializing_if = "is_zero")]
     disturbed: u32,
-    /// What the item measured, if it measured anything.
+    /// The item's measurements, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     measured: Option<serde_json::Value>,
 }
 
 impl Item {
-    /// What was left out may be possible by now.
+    /// An item with skipped checks is not done, because they may be possible now.
     fn is_done(&self) -> bool {
         self.passed && self.left_out.is_empty()
     }
 }
 
-/// One thing to do.
+/// The command for one item.
 struct Job {
     item: String,
     command: Command,
@@ -150,7 +151,7 @@ fn run_part(part: &str, arguments: &Arguments) -> Result<usize, TaskError> {
         anstream::println!("{part}: {}: {} ...", job.item, crate::run::describe(&job.command));
         let began = Instant::now();
         let left_out = target().join("left-out.txt");
-        // What an earlier item left out is not of this one; that there is none is no error.
+        // Remove the previous item's list. A missing file is not an error.
         fs::remove_file(&left_out).ok();
         job.command.env("TWINSITE_LEFT_OUT", &left_out);
         let times = target().join("measured.jsonl");
@@ -189,8 +190,8 @@ fn run_part(part: &str, arguments: &Arguments) -> Result<usize, TaskError> {
     Ok(report.items.values().filter(|item| !item.passed).count())
 }
 
-/// Runs a drill, and again, from its first run on, if the machine stood still: then it says nothing of the cluster. How
-/// often that was is told too.
+/// Runs a drill, and restarts it from its first run if the machine stalled, because that result is
+/// inconclusive. Also returns the number of restarts.
 fn undisturbed(command: &mut Command) -> Result<(Output, u32), TaskError> {
     let mut disturbed = 0;
     loop {
@@ -210,7 +211,7 @@ fn is_zero(number: &u32) -> bool {
     *number == 0
 }
 
-/// What tests have measured by themselves: they write it to a file, a line of JSON each.
+/// Reads the measurements that tests wrote to a file, one line of JSON each.
 fn measured_by_tests(file: &Path) -> Option<serde_json::Value> {
     let text = fs::read_to_string(file).ok()?;
     let lines = text.lines().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
@@ -309,7 +310,7 @@ fn exercises() -> Result<Vec<Job>, TaskError> {
     Ok(jobs.collect())
 }
 
-/// Every scenario as an operator runs it: in a lab, if one can be made here.
+/// Builds a job for every scenario, run as an operator would: in a lab, if one can be created here.
 fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskError> {
     let redis = found("redis-server");
     let lab = lab();
@@ -328,7 +329,7 @@ fn scenarios(runs: u32, wanted: impl Fn(&str) -> bool) -> Result<Vec<Job>, TaskE
     Ok(jobs.collect())
 }
 
-/// What is kept of an exercise's report: its numbers, and the timelines only of what went wrong.
+/// Trims an exercise's report. Keeps its numbers, and keeps the timelines only if it failed.
 fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     if measured["verdict"] == "pass" {
         for run in measured["runs"].as_array_mut().into_iter().flatten().filter_map(|run| run.as_object_mut())
@@ -340,8 +341,8 @@ fn numbers(mut measured: serde_json::Value) -> serde_json::Value {
     measured
 }
 
-/// Tests with their full count instead of their sample. Of the whole workspace, because a package by itself would be built
-/// again, with the features that it alone asks for.
+/// Builds a job that runs tests with their full count instead of a sample. It selects the whole workspace,
+/// because a single package would be rebuilt with only its own features.
 fn tests(item: &str, targets: &[&str], filter: &str, (variable, count): (&str, &str)) -> Job {
     let mut command = if found("cargo-nextest") {
         let mut command =
@@ -384,8 +385,8 @@ impl Report {
     }
 }
 
-/// The sources that are tested: the tree of `crates`, `proto` and `scenarios`, so that a change of a document or
-/// of a report does not make a run worthless.
+/// Returns the revision of the tested sources: the trees of `crates`, `proto` and `scenarios`. A change of a
+/// document or report therefore does not invalidate a run.
 pub fn revision() -> String {
     let tree = |folder: &str| {
         output(Command::new("git").args(["rev-parse", &format!("HEAD:{folder}")]).current_dir(root()))
@@ -403,7 +404,7 @@ pub fn revision() -> String {
     )
 }
 
-/// What it is measured on.
+/// Describes this machine.
 pub fn machine() -> String {
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     let kernel = output(Command::new("uname").arg("-sr")).unwrap_or_default();

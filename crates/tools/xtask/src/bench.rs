@@ -1,4 +1,4 @@
-//! `cargo xtask bench`: twinsite beside others, in the same run on the same machine.
+//! `cargo xtask bench`: compares twinsite with other programs, in the same run on the same machine.
 
 use crate::accept::{machine, revision};
 use crate::dist::{build_program, build_tool};
@@ -9,21 +9,21 @@ use clap::{Args, Subcommand};
 use serde::{Deserialize, Serialize};
 use std::process::{Command, Stdio};
 
-/// What is measured.
+/// The available benchmarks.
 #[derive(Subcommand)]
 pub enum Benchmark {
-    /// How long clients wait when the owner of an address is lost, and how long two answer: beside keepalived, in a lab.
-    /// As root; every run of all takes about three minutes
+    /// Compare failover with keepalived in a lab: how long clients wait, and how long two hosts answer. Needs
+    /// root; each run of all systems takes about three minutes
     Failover(Failover),
-    /// What requests and messages cost the proxy: beside others, each alone on one processor
+    /// Compare the proxy's cost per request and message with other proxies, each alone on one processor
     Proxy {
-        /// What `twinsite-bench proxy --help` says
+        /// Options for `twinsite-bench proxy`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
-    /// What the Redis endpoint costs: beside a direct connection and HAProxy
+    /// Compare the Redis endpoint with a direct connection and HAProxy
     Redis {
-        /// What `twinsite-bench redis --help` says
+        /// Options for `twinsite-bench redis`; see its --help
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         options: Vec<String>,
     },
@@ -32,7 +32,7 @@ pub enum Benchmark {
 /// `bench failover`.
 #[derive(Args)]
 pub struct Failover {
-    /// How often each system meets each cause
+    /// Number of trials per system and cause
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=1000))]
     runs: u32,
     /// Only this system: keepalived-1s, keepalived-100ms, twinsite-wan, twinsite-lan; may be given several times
@@ -46,18 +46,18 @@ pub struct Failover {
     json: bool,
 }
 
-/// What is kept.
+/// The saved report.
 #[derive(Serialize)]
 struct Report<'a> {
     revision: String,
     machine: String,
     keepalived: String,
-    /// The command that shows it.
+    /// The command that reproduces it.
     command: String,
     measured: &'a serde_json::Value,
 }
 
-/// What is read of a comparison here.
+/// The fields of a comparison that this module reads.
 #[derive(Debug, Deserialize)]
 struct Comparison {
     runs: u32,
@@ -86,7 +86,7 @@ struct Numbers {
     max: u64,
 }
 
-/// Measures, keeps and prints.
+/// Runs a benchmark, and saves and prints the results.
 pub fn measure(benchmark: &Benchmark) -> Result<(), TaskError> {
     make_folder(&reports())?;
     match benchmark {
@@ -109,11 +109,11 @@ fn proxy(options: &[String]) -> Result<(), TaskError> {
             return Err(TaskError::Failed(format!("bench proxy needs {program}, which is missing")));
         }
     }
-    // The others come optimised from their packages, and so does this.
+    // Use the optimised build, because the other proxies' packages are optimised too.
     let twinsite = build_program(&[])?;
     let mut command = Command::new(build_tool("twinsite-bench")?);
     command.args(["proxy", "--twinsite"]).arg(twinsite).args(options);
-    // A part of it is for a look, and kept by nobody.
+    // A partial run is only printed, not saved.
     if options.iter().any(|option| ["--case", "--proxy"].iter().any(|part| option.starts_with(part))) {
         return run(&mut command).map(drop);
     }
@@ -184,7 +184,7 @@ fn failover(arguments: &Failover) -> Result<(), TaskError> {
 }
 
 fn keepalived_version() -> String {
-    // It says that on standard error.
+    // keepalived prints its version on stderr.
     let said = output(Command::new("sh").args(["-c", "keepalived --version 2>&1"])).unwrap_or_default();
     said.split_whitespace().nth(1).unwrap_or("of unknown version").to_owned()
 }
@@ -218,7 +218,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
             format!("{} ms", cell.return_gap_ms.median),
             format!("{} ms", cell.two_hosts_ms.median),
             format!("{} ms", cell.two_hosts_ms.max),
-            // Where something breaks without notice, clients fail; only of a planned move it is asked that none does.
+            // Clients always fail in an unplanned outage. Only a planned move must have no failed requests.
             if cell.cause == "planned" {
                 format!("{} ({} attempts)", cell.failed_requests, cell.failed_attempts)
             } else {
@@ -250,7 +250,7 @@ fn table(comparison: &Comparison, machine: &str, keepalived: &str) -> String {
     text
 }
 
-/// In which order causes come.
+/// Returns a cause's position in the table.
 fn place(cause: &str) -> usize {
     ["host-cut", "killed", "frozen", "planned"].iter().position(|known| *known == cause).unwrap_or(usize::MAX)
 }

@@ -49,7 +49,7 @@ impl Checks {
         self.left_out.extend(other.left_out);
     }
 
-    /// Tests that passed, but not the first time.
+    /// Records tests that passed only on a retry.
     pub fn note_again(&mut self, tests: impl Iterator<Item = String>) {
         self.slow.extend(tests.map(|test| (test, "failed at the first try".to_owned())));
     }
@@ -78,7 +78,7 @@ impl Checks {
         self.left_out.push((name.to_owned(), why.to_owned()));
     }
 
-    /// Notes what tests have left out by themselves: they write it to a file, a line each.
+    /// Records the checks that tests skipped. Tests write them to a file, one per line.
     pub fn leave_out_lines(&mut self, file: &Path) {
         for line in std::fs::read_to_string(file).unwrap_or_default().lines() {
             let (name, why) = line.split_once(": ").unwrap_or((line, "not possible here"));
@@ -86,7 +86,7 @@ impl Checks {
         }
     }
 
-    /// Prints what ran, and fails if anything did.
+    /// Prints the summary, and fails if any check failed.
     pub fn finish(self) -> Result<(), TaskError> {
         anstream::println!("\n== summary");
         for (name, took) in &self.passed {

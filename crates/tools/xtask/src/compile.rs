@@ -68,7 +68,8 @@ pub fn build_and_lint() -> Result<usize, TaskError> {
     let build = Build::run()?;
     let mut is_linted = true;
     for executable in &build.test_executables {
-        // A plain `cargo test` builds without clippy, and cargo cannot tell the difference. Clippy marks its dependency file.
+        // A plain `cargo test` builds without clippy, and cargo does not detect the difference. Clippy marks
+        // its dependency file.
         if !read(&executable.with_extension("d"))?.contains("CLIPPY_ARGS") {
             std::fs::remove_file(executable)
                 .map_err(|source| TaskError::File { path: executable.clone(), source })?;

@@ -1,11 +1,11 @@
-//! The exercises, as the files in `scenarios/` say.
+//! The exercises, read from the files in `scenarios/`.
 
 use crate::run::{TaskError, root, target};
 use serde::Deserialize;
 use std::process::Command;
 use std::{fmt, fs};
 
-/// Those that are about what most users have seen happen: run with every store, and most often.
+/// The core exercises, which cover the failures that most users have seen. They run with every store, and most often.
 const CORE: [&str; 14] = [
     "leader-lost",
     "majority-lost",
@@ -22,9 +22,9 @@ const CORE: [&str; 14] = [
     "upstream-down",
     "witness-lost",
 ];
-/// Of these, those that `cargo xtask test` runs with both stores; of the others with Redis alone.
+/// The core exercises that `cargo xtask test` runs with both stores. It runs the others with Redis only.
 const WITH_BOTH_STORES: [&str; 4] = ["owner-killed", "site-loss", "switchover", "upstream-down"];
-/// Those beside the core that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
+/// The non-core exercises that `cargo xtask test` runs: one of each kind. `cargo xtask accept` runs all.
 const ALSO_IN_SAMPLE: [&str; 16] = [
     "breaker-open",
     "firewall-flushed",
@@ -44,23 +44,23 @@ const ALSO_IN_SAMPLE: [&str; 16] = [
     "upstream-truncated",
 ];
 
-/// Runs of an exercise with one store.
+/// An exercise with one session store.
 pub struct Exercise {
-    /// Its name, which is also its file's.
+    /// The name of the exercise and of its file.
     pub name: String,
-    /// Where sessions are kept.
+    /// The session store.
     pub store: &'static str,
     /// Whether it has timings of its own.
     own_timings: bool,
     /// Whether it needs a lab.
     pub needs_lab: bool,
-    /// Whether it is one of those that are run most often.
+    /// Whether it is a core exercise.
     pub is_core: bool,
     /// Whether `cargo xtask test` runs it.
     pub is_in_sample: bool,
 }
 
-/// What is read of a scenario here.
+/// The fields of a scenario that this module reads.
 #[derive(Deserialize)]
 struct Scenario {
     name: String,
@@ -82,7 +82,7 @@ struct Guards {
 }
 
 impl Scenario {
-    /// What kills Redis needs one of its own.
+    /// A scenario that kills Redis needs its own server.
     fn needs_redis(&self) -> bool {
         self.guards.store.as_deref() == Some("own-redis")
     }
@@ -115,9 +115,9 @@ pub struct Drill {
     pub name: String,
     /// Whether it has timings of its own.
     own_timings: bool,
-    /// Whether it cannot do without a lab.
+    /// Whether it needs a lab.
     pub needs_lab: bool,
-    /// Whether it cannot do without a Redis.
+    /// Whether it needs a Redis.
     pub needs_redis: bool,
 }
 
@@ -133,7 +133,7 @@ pub fn drills() -> Result<Vec<Drill>, TaskError> {
 }
 
 impl Drill {
-    /// `twinsite drill run NAME`, with its reports where the build is.
+    /// Builds `twinsite drill run NAME`, with its reports in the target folder.
     pub fn command(&self, runs: u32) -> Command {
         let mut command = Command::new(target().join("release/twinsite"));
         command.args(["drill", "run", &self.name, "--runs", &runs.to_string()]);
@@ -145,8 +145,8 @@ impl Drill {
     }
 }
 
-/// Every exercise, those of the core with every store that they can run with, in the order of their names. Those named
-/// `rooms` belong to the end-to-end tests, which look at each room from outside.
+/// Returns every exercise in name order, and each core exercise with every store that it supports. Skips
+/// those named `rooms`, because the end-to-end tests run them and observe each room from outside.
 pub fn all() -> Result<Vec<Exercise>, TaskError> {
     let mut exercises = Vec::new();
     for scenario in read()? {
@@ -158,7 +158,7 @@ pub fn all() -> Result<Vec<Exercise>, TaskError> {
         let stores: &[&str] = match (needs_redis, is_core) {
             (true, _) => &["redis"],
             (false, true) => &["redis", "embedded"],
-            // What becomes of them is the same with either store.
+            // The other exercises behave the same with either store.
             (false, false) => &["embedded"],
         };
         let name = scenario.name.as_str();

@@ -1,32 +1,33 @@
-//! What an exercise's report says, as `cargo xtask test` takes it.
+//! Evaluates an exercise's report for `cargo xtask test`.
 //!
-//! A whole cluster with its clients on a machine of two processors, which may belong to others at times, is late now and
-//! then, and what depends on being in time comes out otherwise. What must never happen is not among it: two owners, a split
-//! room, a stale write fail at once. Everything else is tried again, and has failed if it is so each time. How long a gap is
-//! says the median of many runs with nothing beside them, which `cargo xtask accept` takes: a limit that is broken here, and
-//! by no more than [`SLOW_MAX`], is told and held against nobody.
+//! A whole cluster with its clients is sometimes late on a shared machine with two processors, which changes
+//! timing-dependent results. Safety does not depend on timing: two owners, a split room or a stale write fail
+//! immediately. Every other failure is retried, and counts only if it occurs each time.
+//!
+//! Gaps are judged by `cargo xtask accept`, from the median of many runs on an idle machine. A limit exceeded
+//! here by a factor of at most [`SLOW_MAX`] is reported but does not fail.
 
 use crate::run::{TaskError, describe};
 use serde::Deserialize;
 use std::process::{Command, Stdio};
 
-/// A limit that is broken by more than this factor is broken on a busy machine too.
+/// Exceeding a limit by more than this factor fails even on a busy machine.
 const SLOW_MAX: u64 = 3;
-/// The exit code of a drill on a machine that stood still meanwhile.
+/// The exit code of a drill during which the machine stalled.
 pub const CODE_DISTURBED: i32 = 5;
-/// How many lines about what was seen are quoted.
+/// Maximum number of evidence lines to quote.
 const EVIDENCE_MAX: usize = 12;
 
-/// How a run ended that is not held against anybody.
+/// The outcome of a run that counts as passed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Held {
     /// Within all limits.
     Whole,
-    /// Beyond some that are about time: which.
+    /// Some time limits were exceeded; the text lists them.
     Slowly(String),
 }
 
-/// What is read of the report of `twinsite demo --exercise NAME --json`.
+/// The fields that this module reads from the report of `twinsite demo --exercise NAME --json`.
 #[derive(Deserialize)]
 struct Report {
     broken: Vec<String>,
@@ -83,7 +84,7 @@ pub fn run_judging(command: &mut Command) -> Result<Held, TaskError> {
 }
 
 impl Audit {
-    /// Whether nothing happened that must not happen at any speed.
+    /// Whether all safety properties held. They do not depend on the machine's speed.
     fn is_safe(&self) -> bool {
         let none = |seen: Option<u64>| seen.unwrap_or(0) == 0;
         let is_written_in_order = self.stale_epoch_writes == 0 && self.epochs_monotonic;
@@ -93,13 +94,13 @@ impl Audit {
 }
 
 impl Report {
-    /// The limits that are broken, with what was measured.
+    /// Returns the exceeded limits, with the measured medians.
     fn late(&self) -> impl Iterator<Item = (&Limit, u64)> {
         let broken = |limit: &Limit| limit.median_ms.filter(|median| *median > limit.max_ms);
         self.limits.iter().filter_map(move |limit| Some((limit, broken(limit)?)))
     }
 
-    /// The broken limits, if there is nothing else, and none of them is out of all proportion.
+    /// Describes the exceeded limits, if they are the only failures and all are within `SLOW_MAX`.
     fn slowly(&self) -> Option<String> {
         let in_proportion = self.late().all(|(limit, median)| median <= limit.max_ms * SLOW_MAX);
         let words =

@@ -1,4 +1,4 @@
-//! `cargo xtask`: everything that checks this project, with one command for a sample and one for the full counts; and packs it.
+//! `cargo xtask`: checks and packages this project. One command runs a sample of the checks, and one the full counts.
 
 #![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
 
@@ -35,20 +35,20 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Task {
-    /// Format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
+    /// Run format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
     Test,
-    /// The full counts; goes on where an earlier run of the same revision stopped; reports in target/reports
+    /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
     Accept(accept::Arguments),
-    /// Side by side with others, in the same run; reports in target/reports
+    /// Compare with other programs, in the same run; reports in target/reports
     #[command(subcommand)]
     Bench(bench::Benchmark),
     /// Build the program as a release does, in target/dist
     Dist,
-    /// The Debian packages twinsite and twinsite-tools
+    /// Build the Debian packages twinsite and twinsite-tools
     Package(package::Arguments),
-    /// Packages, static program, bill of materials and checksums, in target/package
+    /// Build the packages, static program, bill of materials and checksums, in target/package
     Release,
-    /// The seeded simulation of whole clusters
+    /// Run the seeded simulation of whole clusters
     Sim(simulate::Arguments),
 }
 

@@ -17,7 +17,7 @@ const BINARIES: &str = "test-binaries.json";
 /// Maximum number of failed tests that a busy machine explains.
 const AGAIN_MAX: usize = 20;
 
-/// The words of an audit, in a test's failure, about what must never happen.
+/// Matches a safety violation from an audit in a test's failure output.
 const NEVER: &str = r"(dual_answer_ms|stale_epoch_writes|split_rooms|two_hosts_ms|dark_frames)\W{0,3}(quot;)?\W{1,3}[1-9]|epochs_monotonic\W{0,3}(quot;)?\W{1,3}false";
 
 /// A part of the tests. Its groups and its profile are in `.config/nextest.toml`.
@@ -38,7 +38,7 @@ impl Part {
         profile: "crates",
         filter: "all() - package(twinsite-tests) - group(logic)",
     };
-    /// Clusters with the timings `lan`, and other tests that bear no second cluster.
+    /// Clusters with the `lan` timings, and other tests that cannot share the machine with a second cluster.
     pub const LAN: Self = Self { name: "end-to-end tests, lan", profile: "serial", filter: "group(lan)" };
     /// Meeting tests that mostly wait, but have limits of a few seconds.
     pub const MEETINGS: Self =
@@ -120,7 +120,7 @@ impl Nextest {
 pub struct FailedTest {
     binary: String,
     name: String,
-    /// Whether it is about something that must hold at any speed.
+    /// Whether the failure is a safety violation, which is never retried.
     must_never: bool,
 }
 
@@ -136,7 +136,7 @@ impl fmt::Display for FailedTest {
     }
 }
 
-/// The tests that failed by the JUnit report of nextest.
+/// Parses the failed tests from nextest's JUnit report.
 fn failed_tests(report: &str) -> Vec<FailedTest> {
     let attribute = |tag: &str, name: &str| {
         let found = Regex::new(&format!(" {name}=\"([^\"]*)\"")).ok()?.captures(tag)?;

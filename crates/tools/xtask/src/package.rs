@@ -1,5 +1,5 @@
-//! `cargo xtask package`: the Debian package, from the program and what lies in `deploy`. debhelper packs it, as it does
-//! Debian's own packages.
+//! `cargo xtask package`: builds the Debian package from the program and the files in `deploy`. It uses
+//! debhelper, like Debian's own packages.
 
 use crate::dist::{build_program, build_tool};
 use crate::prerequisites::ensure;
@@ -9,19 +9,19 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Shells, and where their completions are found in what is packed.
+/// The shells, and the paths of their completion scripts in the package sources.
 const SHELLS: [(&str, &str); 3] =
     [("bash", "bash/twinsite"), ("zsh", "zsh/_twinsite"), ("fish", "fish/twinsite.fish")];
-/// What is packed beside the program.
+/// The files that are packaged with the program.
 const SOURCES: [&str; 4] = ["README.md", "HA_SETUP.md", "SECURITY.md", "deploy"];
 
-/// What `package` may be told.
+/// Arguments of `cargo xtask package`.
 #[derive(Args)]
 pub struct Arguments {
     /// Pack only this program, instead of building one with the profile `dist`
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Where the package goes [default: target/package]
+    /// Write the package to this folder [default: target/package]
     #[arg(long, value_name = "DIR")]
     to: Option<PathBuf>,
 }
@@ -59,7 +59,7 @@ fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError
         }
     }
     make_folder(to)?;
-    // dpkg leaves what it makes beside the folder in which it works.
+    // dpkg writes its output next to its working folder.
     let work = tempfile::tempdir_in(to).map_err(|source| TaskError::File { path: to.to_owned(), source })?;
     let source = work.path().join("twinsite");
     lay_out(&source, program)?;
@@ -70,7 +70,7 @@ fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError
     } else {
         pack.arg("--build-profiles=pkg.twinsite.notools");
     }
-    // The symbols of a build without debug information would fill a package of their own for nothing.
+    // Skip the debug symbol package, because the build has no debug information.
     run(pack.env("DEB_BUILD_OPTIONS", "noautodbgsym"))?;
     for package in find_packages(work.path())? {
         let kept = to.join(package.file_name().unwrap_or_default());
@@ -80,7 +80,8 @@ fn pack(program: &Path, tools: Option<&Path>, to: &Path) -> Result<(), TaskError
     Ok(())
 }
 
-/// What debhelper expects: the sources, `debian`, and under `built` what the program says of itself.
+/// Lays out the tree that debhelper expects: the sources, `debian`, and the program with its manual and
+/// completions under `built`.
 fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
     let built = source.join("built");
     let manual = built.join("manual");
@@ -105,8 +106,8 @@ fn lay_out(source: &Path, program: &Path) -> Result<(), TaskError> {
     Ok(())
 }
 
-/// The one entry that dpkg needs: the version, and a date, which all files in the package get. That of the last commit, so
-/// that the same sources give the same package.
+/// Returns the one changelog entry that dpkg needs, with the version and a date. All files in the package get
+/// that date. It is the date of the last commit, so that the same sources give the same package.
 fn changelog() -> String {
     let dated = output(Command::new("git").args(["log", "-1", "--format=%aD"]).current_dir(root()));
     let date = dated.or_else(|| output(Command::new("date").arg("--rfc-email"))).unwrap_or_default();

@@ -1,18 +1,19 @@
-//! What the tests need beside Rust: installed from Debian's packages where that is possible.
+//! The tests' prerequisites other than Rust, installed from Debian packages where possible.
 
 use crate::run::{TaskError, cargo_home, found, make_folder, output, root, run, target};
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-/// The Debian that the package is tried in.
+/// The Debian release in which the package is tested.
 const DEBIAN: &str = "bookworm";
-/// What it has beside the essential packages: a service manager, what shows and clears the rules of the kernel, and what
-/// Ansible needs.
+/// Packages beyond the essential ones: a service manager, the tool that lists and clears kernel rules, and
+/// Ansible's dependencies.
 const DEBIAN_PACKAGES: [&str; 6] =
     ["systemd", "systemd-sysv", "ca-certificates", "nftables", "python3", "python3-apt"];
 
-/// Makes sure that `program` is here; installs `package` if this is Debian and we are root. Says what happened.
+/// Returns whether `program` is available. Installs `package` if the program is missing and we are root on
+/// Debian, and prints the action.
 pub fn ensure(program: &str, package: &str) -> bool {
     ensure_all(&[(program, package)])
 }
@@ -46,7 +47,7 @@ pub fn ensure_all(wanted: &[(&str, &str)]) -> bool {
     installed && programs.into_iter().all(found)
 }
 
-/// What tests of whole clusters use. What is missing here, they say they leave out.
+/// Installs the programs that cluster tests use. A test that misses its program reports that it was left out.
 pub fn for_clusters() {
     ensure_all(&[
         ("redis-server", "redis-server"),
@@ -62,8 +63,8 @@ pub fn for_clusters() {
     }
 }
 
-/// Installs the packages of npm that the tests of real Socket.IO and Redis clients use, as their lock file says, into the folder of
-/// what is built. Says why not, where that is so.
+/// Installs the locked npm packages for the tests with real Socket.IO and Redis clients into the target
+/// folder. Returns the reason on failure.
 fn npm_packages() -> Result<(), String> {
     if !(ensure("node", "nodejs") && ensure("npm", "npm")) {
         return Err("node or npm is not installed".to_owned());
@@ -80,15 +81,15 @@ fn npm_packages() -> Result<(), String> {
         for file in [".npmrc", "package.json", "package-lock.json"] {
             fs::copy(source.join(file), folder.join(file)).map_err(failed)?;
         }
-        // None of them needs to run anything to be installed.
+        // None of the packages needs an install script.
         let arguments = ["ci", "--ignore-scripts", "--no-progress", "--prefix"];
         run(Command::new("npm").args(arguments).arg(&folder).current_dir(&folder)).map(drop)
     };
     install().map_err(|error| error.to_string())
 }
 
-/// Makes the root of a small Debian, in which the package is tried, in the folder of what is built; it is never written to
-/// afterwards. Says why not, where that is so.
+/// Creates a minimal Debian root in the target folder, for testing the package. The root is never modified
+/// afterwards. Returns the reason on failure.
 pub fn debian_root() -> Result<(), String> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
         return Err("trying the package needs root".to_owned());
@@ -110,7 +111,7 @@ pub fn debian_root() -> Result<(), String> {
     }
     anstream::println!("making the root of a small Debian, to try the package in; it is kept");
     let make = || -> Result<(), TaskError> {
-        // One that has other packages, or was interrupted.
+        // Remove an outdated or incomplete root.
         run(Command::new("rm").args(["--recursive", "--force"]).args([&done, &new]))?;
         make_folder(&new)?;
         let include = format!("--include={packages}");
@@ -122,7 +123,8 @@ pub fn debian_root() -> Result<(), String> {
     make().map_err(|error| error.to_string())
 }
 
-/// Whether a lab can be made here: network namespaces and TAPs, and who may make them. Else why not.
+/// Checks that a lab can be created here, which needs root, network namespaces and TAP devices. Returns the
+/// reason otherwise.
 pub fn lab() -> Result<(), &'static str> {
     if output(Command::new("id").arg("-u")).as_deref() != Some("0") {
         return Err("a lab needs root");
@@ -141,13 +143,12 @@ pub fn lab() -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Whether `cargo deny fetch db` was ever run here: tests ask nothing of the network.
+/// Whether `cargo deny fetch db` was ever run here. Tests do not use the network.
 pub fn advisories() -> bool {
     holds_advisories(&cargo_home().join("advisory-dbs"))
 }
 
-/// Whether there is a database in the folder where cargo-deny keeps them. Its lock lies there from the first time that it
-/// looked, even in vain.
+/// Whether cargo-deny's folder holds a database. Its lock file proves no database, because even a failed lookup creates it.
 fn holds_advisories(folder: &Path) -> bool {
     let inside = fs::read_dir(folder).into_iter().flatten().flatten();
     inside.into_iter().any(|database| database.path().join("crates").is_dir())

@@ -1,14 +1,14 @@
-//! Running other programs, and saying what happened.
+//! Helpers that run other programs and report their failures.
 
 use rustix::fs::StatVfsMountFlags;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How often is tried what a machine disturbs that stands still or is busy.
+/// Number of attempts for a check that a stalled or busy machine can disturb.
 pub const TRIES: u32 = 3;
 
-/// Why a task ended badly.
+/// Why a task failed.
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
     /// A program could not be started.
@@ -16,21 +16,21 @@ pub enum TaskError {
     Start {
         /// The program.
         program: String,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// A program said no.
+    /// A program exited with an error.
     #[error("`{program}` ended with {status}")]
     Ended {
         /// The program and its arguments.
         program: String,
-        /// How it ended.
+        /// The exit status.
         status: ExitStatus,
     },
-    /// What it measured says nothing, for this machine stood still meanwhile.
+    /// The result is inconclusive, because the machine stalled.
     #[error("{0}")]
     Disturbed(String),
-    /// Something was too late or came out otherwise, which a busy machine may explain, and nothing happened that must not.
+    /// A timing-dependent check failed, which a busy machine may explain. No safety property was violated.
     #[error("{0}")]
     Late(String),
     /// Some checks failed.
@@ -41,7 +41,7 @@ pub enum TaskError {
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
 }
@@ -88,7 +88,7 @@ pub fn write(path: &Path, text: &str) -> Result<(), TaskError> {
     std::fs::write(path, text).map_err(|source| TaskError::File { path: path.to_owned(), source })
 }
 
-/// `cargo`, the one that runs this.
+/// Builds a command for the `cargo` that runs this program.
 pub fn cargo(arguments: &[&str]) -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -97,8 +97,8 @@ pub fn cargo(arguments: &[&str]) -> Command {
     if let Ok(flags) = std::env::var("RUSTFLAGS") {
         command.env("RUSTFLAGS", flags + " --cfg tokio_unstable --cfg seeded_faults");
     }
-    // `cargo run` tells a program which package it is of. Build scripts that look at these names would run again, and
-    // everything above them be built again, each time somebody calls cargo by hand in between.
+    // Remove the package variables that `cargo run` sets. Otherwise, build scripts that track them would
+    // rerun after each manual cargo call, and all their dependents would be rebuilt.
     for name in std::env::vars_os().map(|(name, _)| name) {
         let told = name.to_str().is_some_and(|name| {
             name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "CARGO_BIN_NAME"
@@ -110,7 +110,7 @@ pub fn cargo(arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a program to its end, its output going where ours goes.
+/// Runs a program to completion, with inherited output.
 pub fn run(command: &mut Command) -> Result<Duration, TaskError> {
     let began = Instant::now();
     let program = describe(command);
@@ -121,20 +121,19 @@ pub fn run(command: &mut Command) -> Result<Duration, TaskError> {
     if status.success() { Ok(began.elapsed()) } else { Err(TaskError::Ended { program, status }) }
 }
 
-/// Waits until what was written so far, by builds above all, is on the disk: it would slow the disk under those who
-/// are measured next.
+/// Flushes pending writes to disk, mainly those of builds, because they would slow the next measurement.
 pub fn settle_disk() -> Result<(), TaskError> {
     run(&mut Command::new("sync")).map(drop)
 }
 
-/// Runs a program and returns what it printed, or nothing if it is missing or said no.
+/// Runs a program and returns its output, or `None` if it is missing or fails.
 pub fn output(command: &mut Command) -> Option<String> {
     let output = command.stdin(Stdio::null()).stderr(Stdio::null()).output().ok()?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Builds everything that runs, with the profile that users run. One package by itself would have other features of what
-/// it stands on, and build that again.
+/// Builds the whole workspace with the release profile. A single package would select other features of its
+/// dependencies and rebuild them.
 pub fn build() -> Command {
     cargo(&["build", "--workspace", "--release"])
 }
@@ -155,7 +154,7 @@ pub fn found(program: &str) -> bool {
     std::env::split_paths(&path).any(|folder| folder.join(program).is_file())
 }
 
-/// A command as a person would type it, in the folder of the project.
+/// Formats a command as a person would type it in the project's folder.
 pub fn describe(command: &Command) -> String {
     let program = Path::new(command.get_program());
     let name = program.file_name().unwrap_or(command.get_program()).to_string_lossy().into_owned();
@@ -171,8 +170,8 @@ mod tests {
     use super::*;
     use std::collections::BTreeSet;
 
-    /// Everything above a package is built again when somebody asks for another feature of it. That took half as long again
-    /// as everything else before anybody noticed.
+    /// Different features of a package cause a rebuild of all its dependents. That once added half to the
+    /// total time, unnoticed.
     #[test]
     fn the_program_and_its_tests_ask_for_the_same_features() {
         let packages = |arguments: &[&str]| -> BTreeSet<String> {

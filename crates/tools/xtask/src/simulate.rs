@@ -5,32 +5,32 @@ use clap::Args;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::process::Command;
 
-/// What to simulate.
+/// Arguments of `cargo xtask sim`.
 #[derive(Args)]
 pub struct Arguments {
     /// Run this many seeds
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
-    /// Begin with this seed; one that was never used, if not given
+    /// Begin with this seed; a random unused one if omitted
     #[arg(long)]
     first: Option<u64>,
     /// Run only this seed
     #[arg(long, conflicts_with_all = ["seeds", "first"])]
     seed: Option<u64>,
-    /// Print what happened, step by step (with --seed)
+    /// Print the timeline of events (with --seed)
     #[arg(long, requires = "seed")]
     trace: bool,
 }
 
-/// Seeds are drawn below this: short enough to be typed, and too many to come twice.
+/// Upper bound of random seeds: short enough to type, and large enough to avoid repeats.
 const SEEDS: u64 = 1_000_000_000_000;
 
-/// A seed from which on none was ever used.
+/// Returns a random first seed, so that the range is almost certainly unused.
 pub fn unused_seed() -> u64 {
     RandomState::new().build_hasher().finish() % SEEDS
 }
 
-/// A simulation of this many seeds. Its own arguments say which, so that whoever prints it tells how to repeat it.
+/// Builds the command for a range of seeds. The range is in its arguments, so that the printed command repeats the run.
 pub fn sweep(seeds: u64, first: u64) -> Command {
     let mut command = Command::new(target().join("release/twinsite"));
     command.args(["sim", "--seeds", &seeds.to_string(), "--first", &first.to_string()]);

@@ -1,4 +1,4 @@
-//! `cargo xtask test`: what every change must pass, on a fresh machine with Rust and nothing else.
+//! `cargo xtask test`: the checks that every change must pass, on a fresh machine with only Rust installed.
 
 use crate::checks::Checks;
 use crate::compile::build_and_lint;
@@ -64,7 +64,7 @@ pub fn run_all() -> Result<(), TaskError> {
     checks.finish()
 }
 
-/// Runs two series of checks at once, the second one with this nice value.
+/// Runs two series of checks concurrently, the second one with this nice value.
 fn side_by_side<A, B: Send>(
     checks: &mut Checks,
     first: impl FnOnce(&mut Checks) -> A,
@@ -198,7 +198,7 @@ fn run_drill(drill: &Exercise) -> Result<Held, TaskError> {
 }
 
 fn tests_without_nextest(checks: &mut Checks, left_out: &Path) {
-    // What .config/nextest.toml says of whole clusters, `cargo test` must be told: one after the other.
+    // Run cluster tests one at a time. `.config/nextest.toml` sets that for nextest, but `cargo test` needs a flag.
     let mut units = cargo_for_tests(&["test", "--workspace", "--release", "--no-fail-fast"]);
     let mut clusters = cargo_for_tests(&["test", "--release", "--no-fail-fast"]);
     for package in WITH_CLUSTERS {

@@ -1,4 +1,4 @@
-//! Who answers for the addresses, looked at whenever anything has happened anywhere.
+//! Checks which node answers for each address, after every step of the simulation.
 
 use super::node::Node;
 use super::oracle::Oracle;
@@ -8,12 +8,12 @@ use crate::violation::Rule;
 use std::collections::BTreeMap;
 use twinsite_model::{FloatingIpName, NodeId, Token};
 
-/// The memory of who answered.
+/// History of the nodes that answered for each address.
 #[derive(Default)]
 pub(super) struct Addresses {
     answering: BTreeMap<FloatingIpName, Option<(NodeId, Token)>>,
     newest: BTreeMap<FloatingIpName, Token>,
-    /// How often somebody began to answer.
+    /// Number of times that a node began to answer.
     pub(super) taken_over: u64,
 }
 
@@ -22,8 +22,8 @@ impl Addresses {
         Self { answering: ips.into_iter().map(|ip| (ip, None)).collect(), ..Self::default() }
     }
 
-    /// At most one node answers for an address at any instant, and none under an older token than one before it. Nobody
-    /// begins to answer between two instants at which something happens.
+    /// Checks that at most one node answers for an address, and that tokens never decrease. Checking at each
+    /// step suffices, because no node begins to answer between steps.
     pub(super) fn look(&mut self, nodes: &[Node], now: TrueTime, trace: &mut Trace, oracle: &mut Oracle) {
         for (ip, known) in &mut self.answering {
             let mut answering = None;
@@ -57,7 +57,7 @@ impl Addresses {
         }
     }
 
-    /// Who answers for an address.
+    /// Returns the node that answers for an address, with its token.
     pub(super) fn answers(&self, ip: &FloatingIpName) -> Option<(NodeId, Token)> {
         self.answering.get(ip).copied().flatten()
     }

@@ -1,5 +1,8 @@
-//! What meeting instances may announce: a floating address only where it was really answered for, as freshly as was
-//! agreed; nothing older after something newer; and in the end what follows from the agreed owners.
+//! Checks the announcements of meeting instances:
+//!
+//! * A floating address is announced only at a site that answered for it, under a token as new as the agreed one.
+//! * An older announcement never follows a newer one.
+//! * The final announcements match the agreed owners.
 
 use super::instances::{Files, Written};
 use super::oracle::Oracle;
@@ -13,7 +16,7 @@ use std::time::Duration;
 use twinsite_model::spec::AnnounceMode;
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId, SiteName, State, Timing};
 
-/// Greatest age of the routing that an announcement follows: its validity at the observer, and its way through the leader.
+/// Maximum age of the routing behind an announcement: its validity at the observer, plus its delivery through the leader.
 fn routing_age_max(timing: &Timing) -> TrueTime {
     nanos(4 * timing.provider_call + 2 * timing.lease + Duration::from_secs(3))
 }
@@ -55,7 +58,7 @@ pub(super) fn look(
     }
 }
 
-/// The first instance of these sites that does not announce what it should, or is not agreed to.
+/// Describes the first instance of these sites whose announced or agreed address is wrong.
 pub(super) fn misannounced(files: &Files, state: &State, sites: &BTreeSet<SiteName>) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut tended = files.announced().into_iter().filter(|(_, site, _)| sites.contains(site));

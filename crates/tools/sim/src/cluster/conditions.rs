@@ -1,4 +1,4 @@
-//! Condition of a simulated cluster's parts, as the liveness rule asks for it.
+//! Collects the condition of a simulated cluster for the liveness rule.
 
 use super::life::Life;
 use super::liveness::{Condition, Places};
@@ -8,13 +8,13 @@ use crate::clock::nanos;
 use crate::runtime::Executor;
 use twinsite_model::Format;
 
-/// Set of the places whose value is true.
+/// Returns the set of node indexes whose value is true.
 fn places(holds: impl IntoIterator<Item = bool>) -> Places {
     holds.into_iter().enumerate().fold(0, |places, (place, holds)| places | Places::from(holds) << place)
 }
 
 impl Life {
-    /// Tells the liveness rule the condition of everything, and has it look at every address.
+    /// Updates the liveness checker with the cluster's condition, and checks every address.
     pub(super) fn look_at_liveness(&mut self) {
         let now = Executor::now();
         self.liveness.note(self.condition(), now);
@@ -46,7 +46,7 @@ impl Life {
         };
         let running = places(self.nodes.iter().map(|node| node.raft().is_some()));
         Condition {
-            // A cluster whose members change has another majority soon.
+            // No voters count during a membership change, because the majority is about to change.
             voters: if self.is_itself() { places(ids.iter().map(|_| true)) } else { 0 },
             running,
             crashed: places(self.nodes.iter().map(super::node::Node::has_crashed)),
@@ -59,7 +59,7 @@ impl Life {
         }
     }
 
-    /// Whether the cluster has all its members, and a format in which it keeps what this needs.
+    /// Whether the cluster has all its members, and a log format that supports the liveness rule.
     fn is_itself(&self) -> bool {
         let mut states = self.nodes.iter().filter_map(|node| node.peek(|raft| raft.state().format));
         let is_whole = self.replacement.is_none()
@@ -68,7 +68,7 @@ impl Life {
         is_whole && states.all(|format| format >= Format::AVAILABILITY) && self.is_fair()
     }
 
-    /// Whether messages and disks are as the timings ask.
+    /// Whether the network and the disks meet the timing assumptions.
     fn is_fair(&self) -> bool {
         let (weather, disk) = (self.net.weather(), self.plan.disk);
         let there_and_back = 2 * weather.delay_max + nanos(disk.sync_max);

@@ -1,5 +1,5 @@
-//! All machines but one are lost for good, and a person has the survivor go on alone. One of the lost comes back after
-//! all, with its disk, and must not take part any more.
+//! Disaster recovery: all machines but one are lost, and an operator recovers the cluster from the survivor.
+//! One lost machine later returns with its disk and must not rejoin.
 
 use super::life::Life;
 use super::pending::{Disaster, Heard, RESTART_MAX, Undo};
@@ -12,12 +12,13 @@ use twinsite_agents::{LostNode, RecoveryNote};
 use twinsite_consensus::{AsyncRuntime, recover_disk};
 use twinsite_model::Generation;
 
-/// How long a person needs to decide, at most.
+/// Maximum time that the operator takes to decide.
 const DECIDED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Life {
-    /// The survivor is a node that could hold an address, and has been a member. Once in a life, and only of a cluster
-    /// that nobody is changing: an operator who has just replaced a machine knows which of the two is the member.
+    /// Starts a disaster. The survivor is a member that may own an address. This happens at most once per
+    /// run, and never during a membership change. An operator who has just replaced a machine would know
+    /// which of the two is the member.
     pub(super) fn disaster(&mut self) {
         let survivors: Vec<_> = (0..self.nodes.len()).filter(|node| self.could_survive(*node)).collect();
         let damaged = self.nodes.iter().any(|node| node.disk.is_damaged());
@@ -38,7 +39,7 @@ impl Life {
         let back = lost.iter().copied().nth(self.random.usize(..lost.len()));
         self.disaster = Disaster { lost, returns: None, recovering: Some(survivor), note: None };
         self.undo_later(survivor, Undo::StartRedis, RESTART_MAX);
-        // Whoever recovers a node first makes room on its disk.
+        // The operator frees disk space before recovering a node.
         let health = self.plan.disk;
         self.nodes[survivor].disk.set_health(|present| *present = health);
         let decided = Duration::from_nanos(self.around(DECIDED_WITHIN / 2));
@@ -64,7 +65,7 @@ impl Life {
             })
     }
 
-    /// The survivor's disk is rewritten.
+    /// Restarts the survivor after its disk was rewritten.
     pub(super) fn recovered(&mut self, (survivor, note, back): (usize, RecoveryNote, Option<usize>)) {
         let id = self.nodes[survivor].id;
         self.note(|| format!("{id} goes on alone in generation {}", note.generation));
@@ -72,7 +73,7 @@ impl Life {
         self.disaster.note = Some((survivor, note));
         self.disaster.returns = back;
         self.start(survivor);
-        // Nobody started anything there while its disk was worked on.
+        // The host's services stayed down during the disk recovery.
         self.managed.iter_mut().for_each(|managed| managed.start(survivor));
         if let Some(back) = back {
             self.start_within(back, 6_000 * MS);
@@ -80,7 +81,7 @@ impl Life {
         }
     }
 
-    /// Nodes that are to be well in the end.
+    /// Returns the nodes that must be healthy at the end.
     pub(super) fn kept(&self) -> impl Iterator<Item = &super::node::Node> {
         let kept = self.nodes.iter().enumerate().filter(|(place, _)| !self.disaster.lost.contains(place));
         kept.map(|(_, node)| node)

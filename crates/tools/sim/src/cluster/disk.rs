@@ -1,27 +1,27 @@
-//! A disk that keeps what was synced, and of the rest what chance lets it keep.
+//! A simulated disk. A crash keeps synced data and a random prefix of the rest.
 
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use twinsite_consensus::{AsyncRuntime, Contents, Disk, DiskError, Done, MemoryDisk, Urgency, Write};
 
-/// How long a batch that nobody waits for may stay where a crash loses it.
+/// Maximum time that a non-urgent batch stays unsynced.
 const EVENTUALLY: Duration = Duration::from_millis(100);
 
-/// How a disk behaves.
+/// The behaviour of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Health {
-    /// How long a sync takes at least.
+    /// Minimum duration of a sync.
     pub(super) sync_min: Duration,
-    /// And at most.
+    /// Maximum duration of a sync.
     pub(super) sync_max: Duration,
-    /// Nothing more fits.
+    /// The disk is full.
     pub(super) is_full: bool,
-    /// What it says is synced it may lose all the same: a mistake, to see that it is noticed.
+    /// Seeded bug: acknowledges writes before they are synced.
     pub(super) lies: bool,
-    /// It forgets votes: another mistake.
+    /// Seeded bug: does not persist votes.
     pub(super) loses_votes: bool,
-    /// What is damaged is cut off, and the rest is used: another one.
+    /// Seeded bug: truncates the log at the damage and uses the rest.
     pub(super) guesses: bool,
 }
 
@@ -36,15 +36,15 @@ struct State {
     waiting: Vec<Batch>,
     health: Health,
     syncing: bool,
-    /// Which process it serves; what an earlier one left behind is nobody's any more.
+    /// Incarnation of the process that uses the disk. Pending work of earlier incarnations is ignored.
     life: u64,
     random: fastrand::Rng,
     closed: Option<DiskError>,
-    /// A bit of what it kept has flipped.
+    /// A stored bit has flipped.
     is_damaged: bool,
 }
 
-/// A machine's disk, across the lives of its node.
+/// A machine's disk, which persists across restarts of its node.
 #[derive(Clone)]
 pub(super) struct SimDisk(Arc<Mutex<State>>);
 
@@ -69,12 +69,12 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes how it behaves.
+    /// Changes the disk's behaviour.
     pub(super) fn set_health(&self, change: impl FnOnce(&mut Health)) {
         change(&mut self.state().health);
     }
 
-    /// A bit of what it keeps flips. (That every such bit is noticed is shown where the real file is written.)
+    /// Flips a stored bit. The tests of the real storage show that every flipped bit is detected.
     pub(super) fn damage(&self) {
         let mut state = self.state();
         let Ok(contents) = state.synced.load() else { return };
@@ -84,13 +84,13 @@ impl SimDisk {
         }
     }
 
-    /// Whether a bit of it has flipped.
+    /// Whether a stored bit has flipped.
     pub(super) fn is_damaged(&self) -> bool {
         self.state().is_damaged
     }
 
-    /// The node's process ends without a word. Batches are kept or lost from some point on, each as a whole; what
-    /// was synced is kept. Says how many were lost.
+    /// Simulates a crash of the node. Keeps synced data and a random prefix of whole unsynced batches.
+    /// Returns the number of batches lost.
     pub(super) fn crash(&self) -> usize {
         let mut state = self.state();
         let waiting = std::mem::take(&mut state.waiting);
@@ -105,7 +105,7 @@ impl SimDisk {
         lost
     }
 
-    /// Syncs what waits now; what comes meanwhile goes with the next sync.
+    /// Syncs the batches that are waiting now. Later batches go into the next sync.
     fn begin_sync(&self, state: &mut State) {
         if state.syncing || state.waiting.is_empty() {
             return;
@@ -132,7 +132,7 @@ impl SimDisk {
             state.closed = Some(DiskError::Full { path: "simulated".to_owned() });
         }
         let failure = state.closed.clone();
-        // After one that failed none may be kept: it would leave a gap.
+        // After a failed batch, later batches must fail too, or the log would have a gap.
         let over = if failure.is_some() { state.waiting.len() } else { count };
         let batches: Vec<_> = state.waiting.drain(..over).collect();
         let mut done = Vec::new();

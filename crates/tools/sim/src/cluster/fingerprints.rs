@@ -13,7 +13,7 @@ const RECENT_MAX: usize = 16;
 pub(super) struct Fingerprints(VecDeque<(Arc<State>, u64)>);
 
 impl Fingerprints {
-    /// Hash of a state without its wall clock, which commands advance even if they change nothing else.
+    /// Hashes a state without its wall clock, which even no-op commands advance.
     pub(super) fn of(&mut self, state: &Arc<State>) -> u64 {
         if let Some((_, hash)) = self.0.iter().find(|(recent, _)| recent == state) {
             return *hash;

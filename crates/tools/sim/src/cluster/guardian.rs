@@ -1,5 +1,5 @@
-//! The guardian of one machine's node, reduced to what the others see of it: it ends a node that hangs, takes what was
-//! held off the kernel when the node's process has ended, and has the real `tell` say so.
+//! A model of a node's guardian. It kills a hung node and removes the node's addresses from the kernel after
+//! the process exits. It then broadcasts the release with the real `tell`.
 
 use super::kernel::Kernel;
 use super::net::End;
@@ -18,18 +18,18 @@ use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 struct Entry {
     token: Token,
     incarnation: Incarnation,
-    /// When a node that has not said more by then is ended.
+    /// The deadline by which the node must renew, or be killed.
     overdue: BootTime,
 }
 
 #[derive(Default)]
 struct Watched {
     entries: BTreeMap<FloatingIpName, Entry>,
-    /// The node's process is to be ended.
+    /// The node's process must be killed.
     hangs: bool,
 }
 
-/// A guardian, as long as its machine has power.
+/// A guardian. It runs as long as its machine has power.
 #[derive(Clone)]
 pub(super) struct Guardian {
     process: ProcessId,
@@ -41,7 +41,7 @@ pub(super) struct Guardian {
 }
 
 impl Guardian {
-    /// Watches from now on, in a process of its own.
+    /// Starts the guardian in its own process.
     pub(super) fn start(process: ProcessId, kernel: Kernel, end: End, speaks_too_soon: bool) -> Self {
         let this =
             Self { process, kernel, end, speaks_too_soon, watched: Arc::default(), again: Arc::default() };
@@ -53,7 +53,7 @@ impl Guardian {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Finds out that the node hangs.
+    /// Detects a hung node.
     async fn watch(self) {
         loop {
             let next = self.watched().entries.values().map(|entry| entry.overdue).min();
@@ -71,12 +71,12 @@ impl Guardian {
         }
     }
 
-    /// Whether the node is to be ended now.
+    /// Whether the node must be killed now.
     pub(super) fn takes_it_to_hang(&self) -> bool {
         std::mem::take(&mut self.watched().hangs)
     }
 
-    /// The process of the node has ended, and it notices after a moment.
+    /// Handles the exit of the node's process, after a detection delay.
     pub(super) fn node_ended(&self, incarnation: Incarnation, after: Duration) {
         let this = self.clone();
         drop(spawn(self.process, async move {
@@ -85,8 +85,8 @@ impl Guardian {
         }));
     }
 
-    /// Takes everything off the kernel that a life of the node held, and tells the cluster. Before the next life at the
-    /// latest.
+    /// Removes all addresses of an incarnation from the kernel and notifies the cluster. Runs before the next
+    /// incarnation starts, at the latest.
     pub(super) fn clear(&self, ended: Incarnation) {
         let entries: Vec<_> =
             self.watched().entries.extract_if(.., |_, entry| entry.incarnation <= ended).collect();
@@ -105,18 +105,18 @@ impl Guardian {
         }
     }
 
-    /// Whether this token is watched over.
+    /// Whether the guardian watches this token.
     pub(super) fn knows(&self, ip: &FloatingIpName, token: Token) -> bool {
         self.watched().entries.get(ip).is_some_and(|entry| entry.token == token)
     }
 
-    /// The line that one life of the node has to it.
+    /// Returns the connection of one node incarnation to this guardian.
     pub(super) fn line(&self, incarnation: Incarnation) -> Line {
         Line { guardian: self.clone(), incarnation }
     }
 }
 
-/// What a life of the node tells its guardian.
+/// The connection of one node incarnation to its guardian.
 pub(super) struct Line {
     guardian: Guardian,
     incarnation: Incarnation,

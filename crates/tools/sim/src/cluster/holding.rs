@@ -1,4 +1,4 @@
-//! With what a simulated node holds an address: its machine's kernel, which takes a moment for everything.
+//! The floating IP driver of a simulated node. It uses the machine's kernel, with a delay for every operation.
 
 use super::Mistake;
 use super::guardian::Guardian;
@@ -13,16 +13,16 @@ use twinsite_controller::StopReason;
 use twinsite_floating_ip::{Fencing, Observation, Provider, ProviderError, Work};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
-/// How long the kernel and the data plane take for things.
+/// Latencies of the kernel and the data plane.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Pace {
-    /// For a rule, at most.
+    /// Maximum time to change a rule.
     pub(super) rule_max: Duration,
-    /// For the end of the connections, at most; less if there is less time.
+    /// Maximum time to close the connections. A shorter timeout reduces it.
     pub(super) goodbye_max: Duration,
 }
 
-/// The tools of one life of a node for one address.
+/// Builds the driver's dependencies for one node incarnation and one address.
 pub(super) fn tools(
     ip: &FloatingIpName,
     kernel: &Kernel,
@@ -114,7 +114,7 @@ impl Provider for Address {
     }
 }
 
-/// Connections that take their time to end.
+/// A data plane that takes time to close its connections.
 struct Connections {
     pace: Pace,
     random: Mutex<fastrand::Rng>,

@@ -1,5 +1,5 @@
-//! The meeting instances, as far as they are told what to announce: a file for each, and the token beside it. They
-//! outlive the nodes that write them, and every node of a site writes those of its site.
+//! The announcement files of the meeting instances: one address file and one token per instance. The files
+//! outlive the nodes, and every node writes the files of its site.
 
 use super::sight::Sight;
 use crate::clock::TrueTime;
@@ -15,17 +15,17 @@ use twinsite_announce::{AnnounceError, Announcement, Missing, Reconciled, There,
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{ClusterSpec, NodeId, SiteName, Token, UpstreamName};
 
-/// How long another process is let write first.
+/// Maximum wait for another process's lock.
 const LOCK_PATIENCE: Duration = Duration::from_secs(1);
-/// How long a file takes to be on the disk, at most.
+/// Maximum time to write a file to disk.
 const WRITTEN_WITHIN: Duration = Duration::from_millis(8);
-/// How long an instance takes to say what it announces, at most.
+/// Maximum time for an instance to report its announced address.
 const SAID_WITHIN: Duration = Duration::from_millis(10);
-/// After something was delivered, instances are asked so many times as often, so many times.
+/// After a delivery, read-back speeds up by `HURRY_FACTOR` for `HURRIED` rounds.
 const HURRY_FACTOR: u32 = 5;
 const HURRIED: u32 = 10;
 
-/// What a node wrote.
+/// Record of one write by a node.
 #[derive(Debug)]
 pub(super) struct Written {
     pub(super) upstream: UpstreamName,
@@ -34,7 +34,7 @@ pub(super) struct Written {
     pub(super) wanted: Announcement,
     /// Start of the delivery. A node can be frozen between its decision and the write.
     pub(super) decided: TrueTime,
-    /// The newest token that was ever beside the file, since somebody had a hand in it.
+    /// The newest token stored with the file since it was last edited manually.
     pub(super) newest: Option<Token>,
     /// The newest token under which a node of the site had answered for the address before.
     pub(super) answered: Option<Token>,
@@ -60,7 +60,7 @@ struct Shelf {
 pub(super) struct Files(Arc<Mutex<Shelf>>);
 
 impl Files {
-    /// Nobody has been told anything.
+    /// Creates an empty file for every instance.
     pub(super) fn new(spec: &ClusterSpec) -> Self {
         let file = |site: &SiteName| File {
             site: site.clone(),
@@ -76,14 +76,14 @@ impl Files {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What every instance announces, with its site.
+    /// Returns every instance's site and announced address.
     pub(super) fn announced(&self) -> Vec<(UpstreamName, SiteName, Option<IpAddr>)> {
         let shelf = self.shelf();
         let files = shelf.files.iter();
         files.map(|(upstream, file)| (upstream.clone(), file.site.clone(), file.there.address)).collect()
     }
 
-    /// Somebody has a hand in one of the files.
+    /// Simulates a manual edit of one file.
     pub(super) fn touch(&self, place: usize, change: impl FnOnce(&mut There)) -> Option<UpstreamName> {
         let mut shelf = self.shelf();
         let (upstream, file) = shelf.files.iter_mut().nth(place)?;
@@ -92,12 +92,12 @@ impl Files {
         Some(upstream.clone())
     }
 
-    /// How many there are.
+    /// Returns the number of files.
     pub(super) fn count(&self) -> usize {
         self.shelf().files.len()
     }
 
-    /// What was written since the last time, and how often something was refused because it came too late.
+    /// Takes the writes since the last call, and the number of writes rejected as stale.
     pub(super) fn take_written(&self) -> (Vec<Written>, u64) {
         let mut shelf = self.shelf();
         (std::mem::take(&mut shelf.written), std::mem::take(&mut shelf.late))
@@ -109,7 +109,7 @@ impl Files {
         files.map(|(upstream, file)| (upstream.clone(), file.there.address)).collect()
     }
 
-    /// Has a node read back what the instances of its site announce, until its process ends.
+    /// Starts a node's read-back of its site's announcements. It runs until the node's process ends.
     pub(super) fn read_back(
         &self,
         site: SiteName,
@@ -148,14 +148,14 @@ fn up_to(random: &mut fastrand::Rng, max: Duration) -> Duration {
     Duration::from_nanos(random.u64(..=max.as_nanos() as u64))
 }
 
-/// One life of a node, at the files of its site.
+/// The writer of one node incarnation for the files of its site.
 pub(super) struct Writer {
     pub(super) me: NodeId,
     pub(super) site: SiteName,
     pub(super) files: Files,
-    /// For who has answered.
+    /// Source of the tokens under which each site has answered.
     pub(super) sight: Sight,
-    /// Told when it is worth reading back.
+    /// Notified when a read-back is worthwhile.
     pub(super) soon: Arc<Notify>,
     pub(super) random: fastrand::Rng,
 }
@@ -176,7 +176,7 @@ impl Instances for Writer {
 }
 
 impl Writer {
-    /// As it is done with real files: under a lock, but not for ever, the token first.
+    /// Writes as the real implementation does: token first, under a lock with a timeout.
     async fn write(
         &mut self,
         upstream: &UpstreamName,
@@ -228,7 +228,7 @@ impl Writer {
         let mut shelf = self.files.shelf();
         let Some(file) = shelf.files.get_mut(upstream) else { return };
         file.there.address = Some(wanted.address);
-        // Whoever stood still meanwhile may write beside a newer token, which the next comparison puts right.
+        // A node that was paused meanwhile may write next to a newer token. The next comparison repairs that.
         let (site, by) = (file.site.clone(), self.me);
         let answered = self.sight.has_answered(&site, wanted.address);
         let upstream = upstream.clone();

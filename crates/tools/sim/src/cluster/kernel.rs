@@ -1,4 +1,4 @@
-//! The kernels of the machines: who answers for an address, until which deadline, whatever becomes of the processes.
+//! The machines' kernels. A kernel answers for an address until a deadline, independently of the processes.
 
 use super::obstacles::Obstacle;
 use crate::clock::{TrueTime, nanos};
@@ -20,8 +20,9 @@ struct Rules {
     held: BTreeMap<FloatingIpName, (Token, BootTime)>,
     /// The newest token under which each address was ever answered for.
     answered: BTreeMap<FloatingIpName, Token>,
-    /// Until when nothing here is held against anybody: the machine stood still together with its clock, which nothing
-    /// on it can know (what a hypervisor may do, design section 5).
+    /// End of the period in which this machine is exempt from the checks. It was paused together with its
+    /// clock, which a hypervisor can do and the guest cannot detect. See the lease's clock assumptions in
+    /// `docs/how-it-works.md`.
     excused: TrueTime,
     /// Obstacle between clients and this host.
     obstacle: Option<Obstacle>,
@@ -32,7 +33,7 @@ impl Kernel {
         Self { machine, rules: Arc::default() }
     }
 
-    /// The machine below it.
+    /// Returns the machine that runs this kernel.
     pub(super) const fn machine(&self) -> MachineId {
         self.machine
     }
@@ -41,7 +42,7 @@ impl Kernel {
         self.rules.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers under this token until then; a deadline only moves later.
+    /// Answers for the address under this token until the deadline. A deadline can only be extended.
     pub(super) fn hold(&self, ip: &FloatingIpName, token: Token, until: BootTime) {
         let mut rules = self.rules();
         let known = rules.held.get(ip).filter(|(known, _)| *known == token).map(|(_, until)| *until);
@@ -57,7 +58,7 @@ impl Kernel {
         self.rules().answered.get(ip).copied()
     }
 
-    /// Says nothing more under this token, or under any.
+    /// Stops answering under this token, or under any token if `None`.
     pub(super) fn silence(&self, ip: &FloatingIpName, token: Option<Token>) {
         let mut rules = self.rules();
         if token.is_none_or(|token| rules.held.get(ip).is_some_and(|(held, _)| *held == token)) {
@@ -80,18 +81,18 @@ impl Kernel {
         self.rules().held.clear();
     }
 
-    /// Its clock stopped for a while, and the leases of this length that it knows of are longer than they should be.
+    /// Exempts this machine from the checks after a clock pause, which made its leases last too long.
     pub(super) fn excuse(&self, lease: Duration) {
         self.rules().excused = Executor::now() + 3 * nanos(lease);
     }
 
-    /// Under which token it answers now, and until when.
+    /// Returns the token and deadline under which the kernel answers now.
     pub(super) fn answers(&self, ip: &FloatingIpName) -> Option<(Token, BootTime)> {
         let now = Executor::boot(self.machine)?;
         self.rules().held.get(ip).copied().filter(|(_, until)| now < *until)
     }
 
-    /// Whether what it answers is held against anybody.
+    /// Whether this machine is currently exempt from the checks.
     pub(super) fn is_excused(&self) -> bool {
         Executor::now() < self.rules().excused
     }

@@ -1,4 +1,4 @@
-//! One seed: disasters, then everything is healed and must become well.
+//! The run of one seed: faults are injected, then all are healed, and the cluster must converge.
 
 use super::addresses::Addresses;
 use super::disk::SimDisk;
@@ -31,13 +31,13 @@ use twinsite_consensus::{ElectionBias, Options, StopReason};
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{ErrandEnd, Format, NodeId};
 
-/// How long misfortunes happen.
+/// Duration of the fault phase.
 const STORMY: TrueTime = 20_000 * MS;
 
 pub(super) struct Life {
     executor: Executor,
     pub(super) random: fastrand::Rng,
-    /// Chance of its own, so that the other seeds are what they were before there were drills.
+    /// A separate random generator for drills, so that drills do not change the other draws of a seed.
     pub(super) drilling: fastrand::Rng,
     pub(super) plan: Plan,
     pub(super) mistake: Option<Mistake>,
@@ -57,17 +57,17 @@ pub(super) struct Life {
     pub(super) heard: Arc<Mutex<Vec<Heard>>>,
     counts: BTreeMap<&'static str, u64>,
     pub(super) requests: u64,
-    /// What is undone later: at a time, on a node.
+    /// Scheduled fault repairs, by time, with the affected node.
     pub(super) later: BTreeMap<(TrueTime, u64), (usize, Undo)>,
     pub(super) numbers: u64,
     /// Longest time for which the clock of a machine was stopped.
     pub(super) clock_gap: TrueTime,
     pub(super) disaster: Disaster,
     pub(super) replacement: Option<Replacement>,
-    /// Whether somebody has been asked to go on with it, and has not answered.
+    /// Whether a request for the replacement's next step is pending.
     pub(super) replacing: bool,
     pub(super) ids: u64,
-    /// Misfortunes and wishes so far, and which of them come to pass.
+    /// Number of faults and operator requests so far, and the subset that is enabled.
     events: u64,
     only: Option<BTreeSet<u64>>,
 }
@@ -182,7 +182,7 @@ impl Life {
             let detail = format!("not well in time: {wrong};{}", self.describe());
             self.oracle.report(Rule::Recovers, Executor::now(), detail);
         }
-        // Nothing is broken in quiet times either.
+        // The rules must also hold in the quiet phase.
         self.go_by(well_by);
         if let Some(detail) = self.watches.verdict() {
             self.oracle.report(Rule::WatchIsComplete, Executor::now(), detail);
@@ -222,7 +222,7 @@ impl Life {
         }
     }
 
-    /// One misfortune, without repair until the time limit of the liveness rule is over.
+    /// Injects one fault and leaves it unrepaired until the time limit of the liveness rule has passed.
     fn storm_once(&mut self, misfortune: Misfortune) {
         let settled = self.liveness.takeover() + 3_000 * MS;
         self.go_by(settled);
@@ -233,7 +233,7 @@ impl Life {
         self.plan.lasting = None;
     }
 
-    /// People ask for things until then.
+    /// Advances time to `until` while operators send requests.
     fn go_by(&mut self, until: TrueTime) {
         while Executor::now() < until && self.oracle.is_content() {
             self.ask();
@@ -243,7 +243,7 @@ impl Life {
         }
     }
 
-    /// Lets time go by, and looks at everything that happens meanwhile.
+    /// Advances time and runs the checks after every step.
     fn pass(&mut self, pause: TrueTime) {
         let until = Executor::now() + pause;
         while Executor::now() < until {
@@ -316,8 +316,8 @@ impl Life {
         self.count("announcements that came too late", late);
     }
 
-    /// A misfortune or a wish, unless it is left out. It has chance of its own, so that leaving it out changes nothing
-    /// about the others.
+    /// Runs a fault or an operator request, unless it is disabled. Each event has its own random generator,
+    /// so that disabling it does not affect the others.
     pub(super) fn event(&mut self, happens: impl FnOnce(&mut Self, u64)) {
         self.events += 1;
         let number = self.events;
@@ -394,7 +394,7 @@ impl Life {
         self.pass(500 * MS);
     }
 
-    /// Guardians end nodes that hang.
+    /// Lets the guardians kill hung nodes.
     fn guardians(&mut self) {
         for node in 0..self.nodes.len() {
             if self.nodes[node].hangs() && self.nodes[node].process.is_some() {
@@ -406,7 +406,7 @@ impl Life {
         }
     }
 
-    /// Whoever has stopped, as on a full disk, ends and is started again.
+    /// Restarts nodes that have stopped, for example because of a full disk.
     fn supervise(&mut self) {
         for node in 0..self.nodes.len() {
             if let Some(why) = self.nodes[node].broken() {
@@ -417,7 +417,7 @@ impl Life {
                 self.count("nodes that ended in good order", 1);
                 self.crash(node);
             } else if self.nodes[node].is_damaged() {
-                // Nothing is repaired by guessing: a person gives it a new disk.
+                // Damage is never repaired by guessing: an operator replaces the disk.
                 self.replace_disk(node);
             } else if self.has_stopped(node) {
                 self.check_stop(node);
@@ -427,7 +427,7 @@ impl Life {
         }
     }
 
-    /// Whatever stops a node, it is not that it cannot read what others wrote.
+    /// Checks that a node did not stop because it cannot decode a log entry.
     fn check_stop(&mut self, node: usize) {
         let (id, node) = (self.nodes[node].id, &self.nodes[node]);
         let stopped = node.peek(|raft| raft.status().borrow().stopped.clone()).flatten();
@@ -477,7 +477,7 @@ impl Life {
         }
     }
 
-    /// Whether a move of an address is under way, as this node knows it.
+    /// Whether an address is moving, according to this node's state.
     pub(super) fn is_moving(&self, node: usize) -> bool {
         let state = self.nodes[node].raft().map(|raft| raft.state());
         state.is_some_and(|state| state.floating_ips.values().any(|entry| entry.operation.is_some()))

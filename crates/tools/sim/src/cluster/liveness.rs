@@ -1,8 +1,8 @@
-//! The liveness rule, beside the safety rules: if one majority of the voters and one node that could serve an address were well for a
-//! stated time without a break, strangers are answered there.
+//! The liveness rule. If one majority of the voters and one node that can serve an address stay healthy for a
+//! given time, external clients are served at that address.
 //!
-//! The majority is the same one all the time. "Some majority at each moment" would blame the nodes for elections that a changing
-//! network does not let them finish.
+//! The majority must be the same throughout. "Some majority at each moment" would blame the nodes for
+//! elections that a changing network does not let them finish.
 
 use super::oracle::Oracle;
 use super::plan::Plan;
@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, Timing};
 
-/// Nodes by their place in the specification, one bit each.
+/// A set of nodes, with one bit per index in the specification.
 pub(super) type Places = u8;
 
-/// Most nodes that a simulated cluster has.
+/// Maximum number of nodes in a simulated cluster.
 pub(super) const PLACES_MAX: usize = 5;
 
 /// Condition of all nodes between two moments at which it may change.
@@ -29,19 +29,19 @@ pub(super) struct Condition {
     pub(super) crashed: Places,
     /// Nodes that run within the timings.
     pub(super) well: Places,
-    /// Hosts that could serve strangers, if they held the address.
+    /// Hosts that could serve external clients if they held the address.
     pub(super) able: Places,
-    /// Hosts that serve strangers where they hold the address.
+    /// Hosts that serve external clients on the addresses that they hold.
     pub(super) serving: Places,
     /// For each node, the nodes with which it exchanges messages in both directions.
     pub(super) hears: [Places; PLACES_MAX],
     /// For each node, the nodes from and to which every message is lost.
     pub(super) apart: [Places; PLACES_MAX],
-    /// Whether the provider of routed addresses does what it is told.
+    /// Whether the provider of routed addresses executes calls.
     pub(super) provider: bool,
 }
 
-/// Time for which a routed address waits for the next life of its owner after a crash.
+/// Time for which a routed address waits for its crashed owner to restart.
 const RESTART: Duration = Duration::from_secs(10);
 
 fn members(places: Places) -> impl Iterator<Item = usize> {
@@ -49,7 +49,7 @@ fn members(places: Places) -> impl Iterator<Item = usize> {
 }
 
 impl Condition {
-    /// Whether the majority and the candidate are well, and no other node disturbs their elections.
+    /// Whether the majority and the candidate are healthy, and no other node disrupts their elections.
     fn is_well(&self, quorum: Places, candidate: usize) -> bool {
         let all = quorum | 1 << candidate;
         let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
@@ -58,23 +58,23 @@ impl Condition {
             && all & self.well == all
             && self.able >> candidate & 1 == 1
             && members(all).all(hear_all)
-            // One that hears some of them can disturb their elections again and again.
+            // A node that reaches only some of them can disrupt their elections repeatedly.
             && members(self.running & !all).all(|other| hear_all(other) || hear_none(other))
     }
 }
 
-/// Times within which strangers are answered again.
+/// Time limits for restoring service to external clients.
 #[derive(Debug, Clone, Copy)]
 struct Limits {
-    /// After the owner is gone: its fence, and the elections of a leader.
+    /// The base limit after the owner is lost: its fencing, and leader elections.
     takeover: TrueTime,
-    /// More, if the owner lives and strangers do not reach it.
+    /// Extra time if the owner runs but clients cannot reach it.
     detection: TrueTime,
-    /// The same for an address that a provider routes.
+    /// The same extra time for a provider-routed address.
     routed_detection: TrueTime,
-    /// More, for each node that is given the address first and cannot serve it.
+    /// Extra time for each node that gets the address first and cannot serve it.
     attempt: TrueTime,
-    /// More, for an address that a provider routes.
+    /// Extra time for a provider-routed address.
     provider: TrueTime,
 }
 
@@ -88,20 +88,20 @@ impl Limits {
             detection: limit(timing.detection_time()),
             routed_detection: limit(Duration::from_mins(1)),
             attempt: limit(timing.attempt_limit()),
-            // The next life of the owner is waited for. Then a call of the last owner is waited out, and another node looks, calls,
-            // and sees what came of it.
+            // The cluster waits for the owner to restart, then waits out the last owner's call. Another node
+            // then reads the routing, calls the provider and verifies the result.
             provider: limit(RESTART + 4 * timing.outlast(timing.provider_call)),
         }
     }
 }
 
-/// A majority and a node that could serve.
+/// A majority and a candidate owner.
 #[derive(Debug, Clone, Copy)]
 struct Group {
     quorum: Places,
     candidate: usize,
     is_well: bool,
-    /// When it was last not well.
+    /// When the group was last unhealthy.
     since: TrueTime,
 }
 
@@ -111,7 +111,7 @@ struct Address {
     /// Nodes that may own it.
     candidates: Places,
     is_routed: bool,
-    /// When a stranger was last answered.
+    /// When an external client was last served.
     answered: TrueTime,
     /// The node that held it last, and since when.
     holder: Option<(usize, TrueTime)>,
@@ -123,26 +123,26 @@ struct Address {
 /// Time for which an address waits for all voters after the program of two owners in a row ended.
 const VOTERS_WAIT: TrueTime = 30_000_000_000;
 
-/// The memory of the rule.
+/// State of the liveness checker.
 pub(super) struct Liveness {
     limits: Limits,
     condition: Condition,
     groups: Vec<Group>,
     addresses: BTreeMap<FloatingIpName, Address>,
-    /// When each host last could not serve strangers although it ran.
+    /// When each host last ran but could not serve external clients.
     unable: [TrueTime; PLACES_MAX],
-    /// When the program of each was last seen to have ended.
+    /// When each node's process was last seen crashed.
     crashed: [TrueTime; PLACES_MAX],
-    /// When the provider last did not do what it was told.
+    /// When the provider last failed to execute calls.
     provider_failed: TrueTime,
-    /// Darkness before this time does not count: an operator moved or paused something.
+    /// Downtime before this time is ignored, because an operator requested a move or a pause.
     excused: TrueTime,
-    /// Addresses that were dark for longer than a takeover takes, and the rule applied.
+    /// Number of checks that found an address unserved for longer than the takeover limit.
     pub(super) judged: u64,
 }
 
 impl Liveness {
-    /// For all addresses of a life but those whose provider fails by chance.
+    /// Creates a checker for all addresses of a run, except those whose provider fails at random.
     pub(super) fn of(plan: &Plan) -> Self {
         let spec = &plan.spec;
         let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.habits.is_calm());
@@ -181,12 +181,12 @@ impl Liveness {
         }
     }
 
-    /// How long an address may be dark after its owner is gone.
+    /// Returns the time for which an address may be unserved after its owner is lost.
     pub(super) const fn takeover(&self) -> TrueTime {
         self.limits.takeover
     }
 
-    /// Longest time for which the rule lets an address be dark. `lives`: the owner runs, and clients do not reach it.
+    /// Returns the longest downtime that the rule allows. `lives` means that the owner runs but clients cannot reach it.
     pub(super) fn longest(&self, lives: bool) -> TrueTime {
         let Limits { takeover, detection, routed_detection, attempt, provider } = self.limits;
         let routed = self.addresses.values().any(|address| address.is_routed);
@@ -195,12 +195,12 @@ impl Liveness {
         takeover + more + if routed { provider } else { 0 }
     }
 
-    /// Ignores darkness before this time.
+    /// Ignores downtime before this time.
     pub(super) fn excuse(&mut self, until: TrueTime) {
         self.excused = self.excused.max(until);
     }
 
-    /// Notes the condition of all nodes. The former one held until now.
+    /// Records the condition of all nodes. The previous condition held until now.
     pub(super) fn note(&mut self, condition: Condition, now: TrueTime) {
         for group in &mut self.groups {
             let is_well = condition.is_well(group.quorum, group.candidate);
@@ -221,7 +221,7 @@ impl Liveness {
         }
     }
 
-    /// Looks at one address. `holders`: the nodes that answer for it, and to which it is routed.
+    /// Checks one address. `holders` are the nodes that answer for it and to which it is routed.
     pub(super) fn look(
         &mut self,
         ip: &FloatingIpName,
@@ -274,7 +274,8 @@ impl Liveness {
         oracle.report(Rule::Served, now, detail);
     }
 
-    /// Additional time for an owner that runs without being reached, and for each failed attempt. `None`: the rule promises nothing.
+    /// Returns the extra time for an unreachable owner and for each failed attempt. `None` means that the
+    /// rule does not apply.
     fn more_time(&self, address: &Address, candidate: usize, since: TrueTime) -> Option<TrueTime> {
         let was_unable = |place: &usize| self.unable[*place] >= since;
         let holder = address.holder.map(|(holder, _)| holder);
@@ -282,7 +283,7 @@ impl Liveness {
             .filter(|place| *place != candidate && Some(*place) != holder)
             .filter(was_unable)
             .count() as u64;
-        // The next candidate of a routed address has its turn an hour later.
+        // A routed address tries its next candidate only an hour later.
         if address.is_routed && tried > 0 {
             return None;
         }
@@ -309,7 +310,7 @@ mod tests {
         "public".parse().unwrap()
     }
 
-    /// All five nodes are well, the last one is a witness.
+    /// Five healthy nodes; the last is a witness.
     fn well() -> Condition {
         Condition {
             voters: WHOLE,
@@ -328,7 +329,7 @@ mod tests {
         Liveness::new(&Timing::of(Profile::Lan), 5, [(ip(), 0b01111, false)])
     }
 
-    /// How long the address was dark under this condition when the rule was broken.
+    /// Returns how long the address was unserved under this condition before the rule was violated.
     fn broken_after(liveness: &mut Liveness, condition: Condition, holders: Places) -> Option<TrueTime> {
         let mut oracle = Oracle::default();
         let began = 10_000 * MS;
@@ -349,12 +350,12 @@ mod tests {
         let after = broken_after(&mut liveness(), well(), 0).unwrap();
         assert!(after.abs_diff(limits.takeover) <= MS, "{after}");
 
-        // Half of the nodes are no majority.
+        // Two of five nodes are not a majority.
         let two = Condition { running: 0b00011, well: 0b00011, ..well() };
         assert_eq!(broken_after(&mut liveness(), two, 0), None);
         let three = Condition { running: 0b10011, well: 0b10011, ..well() };
         assert!(broken_after(&mut liveness(), three, 0).is_some());
-        // The witness and unreachable hosts are no candidates.
+        // The witness and unreachable hosts are not candidates.
         let none = Condition { able: 0, serving: 0, ..well() };
         assert_eq!(broken_after(&mut liveness(), none, 0b00001), None);
     }

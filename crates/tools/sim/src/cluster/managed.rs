@@ -1,4 +1,4 @@
-//! The managed Redis: servers beside some nodes, an endpoint beside each that serves, and what becomes of them.
+//! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their faults.
 
 use super::managed_check::Kept;
 use super::managed_endpoints::{Endpoint, Story};
@@ -18,27 +18,27 @@ use twinsite_agents::{Peers, Permits};
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
 
-/// How its servers and clients are.
+/// Parameters of the servers and clients.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ManagedPlan {
-    /// How far a replica may be behind.
+    /// Maximum replication lag.
     pub(super) lag_max: Duration,
-    /// How often somebody writes through each endpoint, on average.
+    /// Mean interval between writes through each endpoint.
     pub(super) write_every: Duration,
 }
 
-/// What can happen to it alone.
+/// A fault that affects only the managed Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// The process of a server ends, and is started again.
+    /// A server is killed and restarted.
     ServerKilled,
-    /// A server stands still.
+    /// A server hangs.
     ServerHangs,
-    /// The process of an endpoint ends, and is started again.
+    /// An endpoint is killed and restarted.
     EndpointKilled,
-    /// An endpoint stands still.
+    /// An endpoint hangs.
     EndpointHangs,
-    /// A person wants another server to be primary.
+    /// An operator requests a switchover of the primary.
     Switched,
 }
 
@@ -64,11 +64,11 @@ pub(super) struct Host {
     pub(super) server: Option<SocketAddr>,
     pub(super) endpoint: Option<ProcessId>,
     pub(super) line: watch::Sender<Option<Permits>>,
-    /// Until when its answers are not held against anybody: it stood still together with its clock.
+    /// End of the period in which this host is exempt from the checks, because it was paused together with its clock.
     pub(super) excused: TrueTime,
 }
 
-/// All of it.
+/// All servers and endpoints, with their checker.
 pub(super) struct Managed {
     pub(super) servers: Servers,
     pub(super) story: Arc<Mutex<Story>>,
@@ -78,14 +78,14 @@ pub(super) struct Managed {
     pub(super) permit: Duration,
     pub(super) plan: ManagedPlan,
     pub(super) looks_too_early: bool,
-    /// By the place of the machine in the list of nodes; none for a witness.
+    /// The hosts by node index; `None` for a witness.
     pub(super) hosts: Vec<Option<Host>>,
     pub(super) kept: Kept,
-    /// Answers that came after a permit, and did not count.
+    /// Number of responses dropped because they arrived after the permit expired.
     pub(super) late: u64,
 }
 
-/// Servers beside two nodes, one at each site.
+/// Adds Redis servers for two nodes to the specification, one per site.
 pub(super) fn specify(spec: &mut ClusterSpec) {
     let beside = [0, spec.nodes.len() / 2].map(|place| &spec.nodes[place]);
     let servers = beside.map(|node| RedisServerSpec {
@@ -128,13 +128,13 @@ impl Managed {
         self.start(self.hosts.len() - 1);
     }
 
-    /// What the node there finds.
+    /// Returns the Redis resources that the node on this host uses.
     pub(super) fn on_host(&self, place: usize) -> Option<OnHost> {
         let host = self.hosts[place].as_ref()?;
         Some(OnHost { servers: self.servers.clone(), line: host.line.clone() })
     }
 
-    /// Starts what does not run there.
+    /// Starts the host's server and endpoint, unless they are running.
     pub(super) fn start(&mut self, place: usize) {
         let Some(host) = &mut self.hosts[place] else { return };
         if let Some(at) = host.server {
@@ -162,7 +162,7 @@ impl Managed {
         }
     }
 
-    /// The machine has lost its disk, and its node has another name from now on.
+    /// Handles a lost disk: the host's node has a new ID from now on.
     pub(super) fn replace(&mut self, place: usize, node: NodeId) {
         self.power_off(place);
         self.introduce(node);
@@ -173,7 +173,7 @@ impl Managed {
         }
     }
 
-    /// The machine stood still together with its clock: what is permitted there for so long lasts longer than it should.
+    /// Exempts the host from the checks after a clock pause, which made its permits last too long.
     pub(super) fn excuse(&mut self, place: usize, permit: Duration) {
         if let Some(host) = &mut self.hosts[place] {
             host.excused = Executor::now() + 3 * nanos(permit);
@@ -188,13 +188,13 @@ impl Managed {
         }
     }
 
-    /// Whatever stands still goes on.
+    /// Resumes the host's hung server and endpoint.
     pub(super) fn thaw(&self, place: usize) {
         self.freeze(place, Trouble::ServerHangs, false);
         self.freeze(place, Trouble::EndpointHangs, false);
     }
 
-    /// Looks at what was answered, and agreed.
+    /// Checks the acknowledged writes against the agreed state.
     pub(super) fn look<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a Node>,
@@ -223,18 +223,19 @@ impl Managed {
         }
     }
 
-    /// What is not as it should be, when these nodes are well: a primary, its replica, and answers at every endpoint.
+    /// Describes the first unmet expectation for these healthy nodes: a primary, its replica, and successful
+    /// writes at every endpoint.
     pub(super) fn what_is_wrong(&self, state: &State, kept: &BTreeSet<NodeId>) -> Option<String> {
         let hosts = || self.hosts.iter().flatten().filter(|host| kept.contains(&host.node));
         let servers = hosts().filter(|host| host.server.is_some()).count();
         if servers == 0 {
-            return None; // nothing is left of it
+            return None; // no server survives
         }
         let Some(primary) = state.redis.usable() else {
             return Some(format!("there is no primary Redis: {:?}", state.redis.switch));
         };
         let mode = if servers > 1 { RedisMode::Paired } else { RedisMode::Solo };
-        // A server beside a node that does not take part any more may still follow.
+        // The server of a removed node may still be replicating.
         let all = self.hosts.iter().flatten().filter(|host| host.server.is_some()).count();
         if primary.mode != mode && all == servers {
             return Some(format!(

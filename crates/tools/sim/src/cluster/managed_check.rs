@@ -1,5 +1,5 @@
-//! What must hold for whoever writes to the managed Redis: nobody is answered under an agreement that is over, and what was answered
-//! is kept, but for what is said to be lost.
+//! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token. Acknowledged
+//! writes are kept, except for the loss that the cluster reports.
 
 use super::managed_endpoints::Acknowledged;
 use super::managed_servers::{Servers, WRITE_BYTES};
@@ -10,28 +10,29 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use twinsite_model::{NodeId, RedisLife, RedisLoss, State, Token};
 
-/// What was agreed and acknowledged so far.
+/// History of the agreed primaries and acknowledged writes.
 pub(super) struct Kept {
-    /// Nobody uses a primary up to this one any more.
+    /// Primaries up to this token must no longer be used.
     over: Option<Token>,
     over_since: TrueTime,
     /// The newest primary.
     newest: Option<Token>,
-    /// The life of its server.
+    /// The incarnation of the newest primary's server.
     last: Option<RedisLife>,
-    /// The agreed life of the server under each token.
+    /// The agreed server incarnation for each token.
     lives: BTreeMap<Token, RedisLife>,
-    /// Since when writes may be lost by what was said, and how many bytes before, as long as nobody has looked.
+    /// Reported loss that is not checked yet: the time since which writes may be lost, and the number of
+    /// bytes before that time.
     said: (TrueTime, u64),
-    /// What meeting servers rely on, and when it was written.
+    /// Acknowledged writes, with the time of each.
     writes: BTreeMap<u64, TrueTime>,
-    /// Under which agreement each endpoint was answered last.
+    /// The token of each endpoint's last acknowledged write.
     answered: BTreeMap<NodeId, Token>,
-    /// How many of them were lost, and said to be.
+    /// Number of acknowledged writes that were lost and reported as lost.
     pub(super) lost: u64,
     /// Longest time for which a clock was stopped. A leader cannot count it into a loss.
     pub(super) clock_gap: TrueTime,
-    /// Changes of the primary.
+    /// Number of primary changes.
     pub(super) appointed: u64,
 }
 
@@ -54,7 +55,7 @@ impl Default for Kept {
 }
 
 impl Kept {
-    /// Takes in what was answered to meeting servers.
+    /// Checks and records a write that was acknowledged to a meeting server.
     pub(super) fn acknowledge(&mut self, done: &Acknowledged, now: TrueTime, oracle: &mut Oracle) {
         let Acknowledged { write, written, by, under, life } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
@@ -74,12 +75,12 @@ impl Kept {
         self.answered.insert(by, under);
     }
 
-    /// Under which agreement the endpoint of a node was answered last.
+    /// Returns the token of the last write acknowledged through a node's endpoint.
     pub(super) fn answered_under(&self, node: NodeId) -> Option<Token> {
         self.answered.get(&node).copied()
     }
 
-    /// Takes in what a node knows to be agreed.
+    /// Checks and records a node's view of the agreed state.
     pub(super) fn look(
         &mut self,
         state: &State,
@@ -105,7 +106,8 @@ impl Kept {
         let there = address(state, primary.node).and_then(|at| {
             servers.with(at, |server| server.lives(primary.life).then(|| server.lacks(&self.writes)))
         });
-        // One that has ended, or another life of it, is not this primary, and will not be used: what it lacks is looked at when the next one is named.
+        // If the server has exited or restarted, it is not this primary and will not be used. The missing
+        // writes are then checked for the next primary.
         let Some(Some(missing)) = there else { return };
         let (since, bytes) = std::mem::replace(&mut self.said, (TrueTime::MAX, 0));
         let unsaid = missing.values().filter(|written| **written < since).count();
@@ -124,7 +126,7 @@ impl Kept {
         }
     }
 
-    /// Since when writes may be lost, by a node's word, and how many bytes before.
+    /// Converts a reported loss into the time since which writes may be lost, and the number of bytes before that time.
     fn said(
         &self,
         loss: Option<RedisLoss>,
@@ -136,7 +138,7 @@ impl Kept {
         let Some(last) = last else { return (0, 0) };
         // Measured by a clock that may be slow.
         let last = nanos(last) / u64::from(1_000_000 - drift_ppm) * 1_000_000;
-        // Nobody wrote to it when its process had ended, or when it was over.
+        // No write reached the former primary after its exit or its revocation.
         let ended = former.and_then(|life| servers.ended(life)).unwrap_or(TrueTime::MAX);
         (ended.min(self.over_since).saturating_sub(last + self.clock_gap), bytes)
     }

@@ -1,5 +1,5 @@
-//! Endpoints of the managed Redis, each a process of its own beside its node, and meeting servers that write through them without a
-//! pause. What a meeting server was answered is put down, for it must not get lost unsaid.
+//! Simulated endpoints of the managed Redis, each in its own process, and meeting servers that write through
+//! them continuously. Acknowledged writes are recorded, because they must not be lost unreported.
 
 use super::managed_servers::Servers;
 use super::net::End;
@@ -14,20 +14,20 @@ use twinsite_agents::{
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RedisLife, Token};
 
-/// How long a line of the node, or to it, is on its way.
+/// Maximum latency of a message between node and endpoint.
 const LINE_MAX: Duration = Duration::from_millis(10);
-/// How long it takes an endpoint to find the line of its node's next life.
+/// Maximum time for an endpoint to reconnect to its restarted node.
 const FOUND_WITHIN: Duration = Duration::from_millis(150);
 
-/// A write that a meeting server knows to be done.
+/// A write that was acknowledged to a meeting server.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Acknowledged {
     pub(super) write: u64,
-    /// When the server had it.
+    /// When the server applied it.
     pub(super) written: TrueTime,
     pub(super) by: NodeId,
     pub(super) under: Token,
-    /// The life of the server that did it.
+    /// The incarnation of the server that applied it.
     pub(super) life: RedisLife,
 }
 
@@ -41,12 +41,12 @@ pub(super) struct Story {
     pub(super) sent_after_stop: Vec<(NodeId, Token)>,
 }
 
-/// An endpoint. Clones are the same one.
+/// An endpoint. Clones share its state.
 #[derive(Clone)]
 pub(super) struct Endpoint {
     peers: End,
     servers: Servers,
-    /// Where the node says what to do; each of its lives has one of its own.
+    /// The node's instructions. Each node incarnation has its own channel.
     line: watch::Receiver<Option<Permits>>,
     holder: Arc<Mutex<PermitHolder>>,
     /// The newest token that the endpoint has confirmed as stopped. Only the check reads it.
@@ -54,12 +54,12 @@ pub(super) struct Endpoint {
     permit_duration: Duration,
     story: Arc<Mutex<Story>>,
     write_every: Duration,
-    /// A mistake: the end of the permit is looked at when a command goes, not when its answer comes.
+    /// Seeded bug: checks the permit when a command is sent, not when its response arrives.
     looks_too_early: bool,
 }
 
 impl Endpoint {
-    /// Starts one on a machine, with somebody who writes.
+    /// Starts an endpoint on a machine, together with a writing client.
     pub(super) fn start(
         machine: MachineId,
         peers: End,
@@ -95,7 +95,7 @@ impl Endpoint {
         self.story.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Does what the node says. When that ends, what was permitted is so to its end.
+    /// Applies the node's instructions. If the node exits, the current permit stays valid until it expires.
     async fn obey(mut self, mut random: fastrand::Rng) {
         let mut pause = async move |most: Duration| {
             SimRuntime::sleep(Duration::from_nanos(random.u64(..=most.as_nanos() as u64))).await;

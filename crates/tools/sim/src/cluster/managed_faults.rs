@@ -10,7 +10,7 @@ use std::sync::{Arc, PoisonError};
 use twinsite_controller::OperatorAction;
 
 impl Life {
-    /// Something happens to the managed Redis, where there is one.
+    /// Injects a fault into the managed Redis, if the run has one.
     pub(super) fn trouble_managed(&mut self, which: Trouble) {
         let place = self.random.usize(..self.nodes.len());
         let Some(managed) = &mut self.managed else { return };

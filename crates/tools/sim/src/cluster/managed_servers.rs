@@ -1,5 +1,5 @@
-//! Managed Redis servers: what each has, whom it follows, and what becomes of its process. A replica has a write some time after the
-//! client has its answer, as with Redis.
+//! Simulated servers of the managed Redis: their data, replication and process faults. Replication is
+//! asynchronous, as in Redis.
 
 use super::net::Net;
 use crate::clock::{TrueTime, nanos};
@@ -15,26 +15,26 @@ use twinsite_controller::{RedisPart, RedisServerView};
 use twinsite_model::{NodeId, RedisLife};
 
 const MS: TrueTime = 1_000_000;
-/// Bytes of a server's history for a write.
+/// Number of bytes that one write adds to the replication offset.
 pub(super) const WRITE_BYTES: u64 = 100;
-/// A replica that was not heard for longer does not count (`min-replicas-max-lag`).
+/// A replica that is silent for longer does not count (`min-replicas-max-lag`).
 const LAG_COUNTS: TrueTime = 3_000 * MS;
-/// What a disk does not have yet when the power is cut, at most (`appendfsync everysec`).
+/// Maximum age of the writes that a power loss destroys (`appendfsync everysec`).
 const UNSYNCED_MAX: TrueTime = 1_000 * MS;
-/// How long a replica takes to get everything anew, at most.
+/// Maximum duration of a full resync.
 const SYNC_MAX: TrueTime = 300 * MS;
-/// How long a primary waits for its replica to have everything before it gives up the change.
+/// Time that a primary waits for its replica to catch up before it aborts a hand-over.
 const HAND_OVER_WITHIN: TrueTime = 2_000 * MS;
-/// After how long something that got lost is sent again, and how often.
+/// Retransmission interval, and maximum number of attempts.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const SENT_AGAIN_MAX: u32 = 15;
 
-/// A write, by its number, and when the first server had it.
+/// A write's number, and the time at which the first server applied it.
 pub(super) type Written = (u64, TrueTime);
 
-/// A server, as far as its clients and the others can see.
+/// The observable state of a server.
 pub(super) struct Server {
-    /// The node beside which it runs.
+    /// The node on the same host.
     pub(super) node: NodeId,
     machine: MachineId,
     process: Option<ProcessId>,
@@ -42,18 +42,18 @@ pub(super) struct Server {
     leads: bool,
     follows: Option<SocketAddr>,
     linked: bool,
-    /// Whether it is getting everything anew.
+    /// Whether a full resync is in progress.
     partial: bool,
-    /// Whether it takes writes only with a replica.
+    /// Whether writes require a replica.
     paired: bool,
-    /// Whom it is making primary: it takes no writes, and no other orders.
+    /// Target of the hand-over in progress. The server then accepts neither writes nor role changes.
     hands_over: Option<SocketAddr>,
-    /// Everything that it has, in order.
+    /// All of the server's writes, in order.
     has: Vec<Written>,
     offset: u64,
-    /// When it last heard of whom it follows.
+    /// Time of the last contact with its primary.
     heard: Option<TrueTime>,
-    /// When each replica said last how far it is.
+    /// Time of each replica's last acknowledgement.
     replicas: BTreeMap<SocketAddr, TrueTime>,
 }
 
@@ -77,7 +77,7 @@ impl Server {
         }
     }
 
-    /// Whether this life of it goes on.
+    /// Whether this incarnation is still running.
     pub(super) fn lives(&self, life: RedisLife) -> bool {
         self.life == life && self.process.is_some()
     }
@@ -87,7 +87,7 @@ impl Server {
         self.replicas.values().filter(|heard| now - **heard < LAG_COUNTS).count()
     }
 
-    /// Takes a write, and says when, and in which life.
+    /// Applies a write, and returns the time and the incarnation.
     pub(super) fn write(&mut self, write: u64) -> Option<(TrueTime, RedisLife)> {
         let refuses = !self.leads || self.hands_over.is_some() || self.paired && self.good_replicas() == 0;
         (!refuses).then(|| {
@@ -98,7 +98,7 @@ impl Server {
         })
     }
 
-    /// What of these writes it does not have.
+    /// Returns those of `writes` that the server lacks.
     pub(super) fn lacks(&self, writes: &BTreeMap<u64, TrueTime>) -> BTreeMap<u64, TrueTime> {
         let mut missing = writes.clone();
         for (write, _) in &self.has {
@@ -113,7 +113,7 @@ impl Server {
         } else {
             RedisPart::Replica { linked: self.linked }
         };
-        // Redis says it in whole seconds.
+        // Redis reports whole seconds.
         let silence = |heard| Duration::from_secs((Executor::now() - heard) / (1_000 * MS) + 1);
         let server = RedisServerView {
             life: self.life,
@@ -126,7 +126,7 @@ impl Server {
         (!self.partial).then_some(Seen { server, follows: self.follows, paired: self.paired })
     }
 
-    /// What follows after this, for a replica that has it; else everything.
+    /// Returns the writes after `last` if the replica's history matches, and all writes otherwise.
     fn history(&self, last: Option<Written>, known: usize) -> (usize, Vec<Written>) {
         let is_ours = known.checked_sub(1).and_then(|place| self.has.get(place).copied()) == last;
         let from = if is_ours { known } else { 0 };
@@ -134,14 +134,14 @@ impl Server {
     }
 }
 
-/// All of them, by their addresses. Clones share them.
+/// All servers, by address. Clones share them.
 #[derive(Clone)]
 pub(super) struct Servers {
     known: Arc<Mutex<BTreeMap<SocketAddr, Server>>>,
-    /// When each life ended that is over.
+    /// The exit time of each past incarnation.
     ended: Arc<Mutex<BTreeMap<RedisLife, TrueTime>>>,
     net: Net,
-    /// How far a replica may be behind.
+    /// Maximum replication lag.
     lag_max: TrueTime,
 }
 
@@ -154,19 +154,19 @@ impl Servers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Looks at one, or changes it, from outside of the simulated world.
+    /// Accesses a server directly, bypassing the simulated network.
     pub(super) fn with<T>(&self, at: SocketAddr, work: impl FnOnce(&mut Server) -> T) -> Option<T> {
         self.known().get_mut(&at).map(work)
     }
 
-    /// Puts an empty one beside a node.
+    /// Adds an empty server on a node's host.
     pub(super) fn add(&self, at: SocketAddr, node: NodeId, machine: MachineId) {
         let mut known = self.known();
         let life = known.get(&at).map_or(RedisLife(0), |former| former.life);
         known.insert(at, Server { life, ..Server::new(node, machine) });
     }
 
-    /// Begins with what the disk has, as the replica of nobody, if it does not run.
+    /// Starts a stopped server as an unlinked replica, with the data on its disk.
     pub(super) fn start(&self, at: SocketAddr) {
         let process = self.with(at, |server| {
             if server.process.is_some() {
@@ -184,7 +184,7 @@ impl Servers {
         }
     }
 
-    /// Its process ends. Without power the disk lacks what was written last.
+    /// Kills a server. A power loss also destroys the most recent writes.
     pub(super) fn kill(&self, at: SocketAddr, loses_power: bool) {
         let process = self.with(at, |server| {
             if loses_power {
@@ -198,20 +198,20 @@ impl Servers {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).insert(life, Executor::now());
     }
 
-    /// When a life ended, if it has.
+    /// Returns the exit time of an incarnation, if it has exited.
     pub(super) fn ended(&self, life: RedisLife) -> Option<TrueTime> {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).get(&life).copied()
     }
 
-    /// It stands still, or goes on.
+    /// Freezes or resumes a server.
     pub(super) fn freeze(&self, at: SocketAddr, frozen: bool) {
         if let Some(process) = self.with(at, |server| server.process).flatten() {
             Executor::freeze(process, frozen);
         }
     }
 
-    /// Has a server do something, if it is reached and lives, over a connection: what is lost is sent again, also when whoever asked
-    /// has given up, and nothing reaches a later life.
+    /// Runs a command on a reachable, running server, with TCP semantics. Lost messages are retransmitted
+    /// even after the caller has timed out, and never reach a later incarnation.
     pub(super) async fn ask<T: Send + 'static>(
         &self,
         from: NodeId,
@@ -249,7 +249,7 @@ impl Servers {
         None
     }
 
-    /// What a server does for as long as it lives: gets what the one has whom it follows.
+    /// The replication loop: copies data from the server that this one follows.
     async fn replicate(self, at: SocketAddr, mut random: fastrand::Rng) {
         loop {
             SimRuntime::sleep(Duration::from_nanos(random.u64(MS..=self.lag_max))).await;
@@ -259,7 +259,7 @@ impl Servers {
             });
             let Some((from, me, last, known)) = following.flatten() else { continue };
             let copy = self.ask(me, from, move |other| {
-                // A replica that has lost its own primary gives nothing.
+                // A replica that has lost its own primary serves no data.
                 (other.leads || other.linked).then(|| {
                     other.replicas.insert(at, Executor::now());
                     (other.history(last, known), other.offset)
@@ -285,7 +285,7 @@ impl Servers {
         }
     }
 
-    /// What `FAILOVER TO` does: waits until the replica has everything, becomes its replica, and then has it lead.
+    /// Models `FAILOVER TO`: waits until the replica has caught up, becomes its replica, and then promotes it.
     async fn hand_over(self, at: SocketAddr, to: SocketAddr) {
         let limit = Executor::now() + HAND_OVER_WITHIN;
         let began = self.with(at, |server| {
@@ -309,7 +309,7 @@ impl Servers {
         let goes_on = |server: &Server| server.hands_over == Some(to);
         let became = self.with(at, |server| {
             if !goes_on(server) {
-                return false; // it was called off
+                return false; // the hand-over was aborted
             }
             if is_ready {
                 (server.leads, server.follows, server.linked) = (false, Some(to), false);
@@ -321,7 +321,7 @@ impl Servers {
         if became != Some(true) {
             return;
         }
-        // It asks until it is answered: meanwhile it does nothing else.
+        // The server retries until it gets a response, and is blocked meanwhile.
         while self.with(at, |server| goes_on(server)) == Some(true) {
             let leads = self.ask(me, to, move |other| {
                 let is_meant = other.follows == Some(at);
@@ -336,7 +336,7 @@ impl Servers {
                     return;
                 }
                 Some(false) => {
-                    // Refused: it leads again.
+                    // The target refused, so this server is primary again.
                     self.with(at, |server| {
                         (server.leads, server.follows, server.hands_over) = (true, None, None);
                     });
@@ -348,7 +348,7 @@ impl Servers {
     }
 }
 
-/// The way of a node to the server beside it.
+/// A node's control connection to its local server.
 pub(super) struct Beside {
     pub(super) servers: Servers,
     pub(super) node: NodeId,
@@ -368,7 +368,7 @@ impl RedisControl for Beside {
             return;
         }
         let change = move |server: &mut Server| {
-            // Whoever is making another one primary is told to leave that first.
+            // A role change first aborts any hand-over in progress.
             server.hands_over = None;
             (server.linked, server.heard) = (false, None);
             (server.leads, server.follows, server.paired) = match order {
@@ -381,10 +381,10 @@ impl RedisControl for Beside {
     }
 }
 
-/// What a node finds of it on its own host.
+/// The managed Redis resources of a node's host.
 #[derive(Clone)]
 pub(super) struct OnHost {
     pub(super) servers: Servers,
-    /// Where its endpoint hears of permits.
+    /// The channel on which the host's endpoint receives permits.
     pub(super) line: watch::Sender<Option<Permits>>,
 }

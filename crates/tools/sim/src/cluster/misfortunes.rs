@@ -1,4 +1,4 @@
-//! What happens to the nodes, and how it is undone.
+//! Injection and repair of faults.
 
 use super::Mistake;
 use super::disk::SimDisk;
@@ -17,7 +17,7 @@ use twinsite_model::spec::SiteSpec;
 use twinsite_model::{Format, NodeId};
 use twinsite_sessions::Why;
 
-/// What a slow disk takes for a sync: longer than the voters' lease.
+/// Maximum sync time of a slow disk. It exceeds the voters' lease.
 const SLOW_SYNC: Duration = Duration::from_millis(400);
 
 impl Life {
@@ -84,14 +84,14 @@ impl Life {
                 self.nodes[node].disk.set_health(|health| health.sync_max = SLOW_SYNC);
                 self.undo_later(node, Undo::FastDisk, 4_000 * MS);
             }
-            // A person looks after that one.
+            // An operator is recovering that disk.
             Misfortune::FullDisk if self.disaster.recovering == Some(node) => {}
             Misfortune::FullDisk => {
                 self.nodes[node].disk.set_health(|health| health.is_full = true);
                 self.undo_later(node, Undo::FastDisk, 2_000 * MS);
             }
             Misfortune::LostDisk => self.lose_disk(node),
-            // Rarely: there is not much to see afterwards.
+            // Keep disasters rare, because little is left to test afterwards.
             Misfortune::Disaster if self.random.u32(..8) == 0 => self.disaster(),
             Misfortune::Disaster => {}
             Misfortune::Upstreams => self.upstreams(),
@@ -117,13 +117,13 @@ impl Life {
         sites[self.random.usize(..sites.len())].clone()
     }
 
-    /// The machines of a site, by the name that a node keeps when it joins again.
+    /// Returns the indexes of a site's machines. A node keeps its index when it rejoins.
     fn nodes_of(&self, site: &SiteSpec) -> Vec<usize> {
         let nodes = self.plan.spec.nodes.iter().enumerate();
         nodes.filter(|(_, node)| node.site == site.name).map(|(place, _)| place).collect()
     }
 
-    /// Counts what is lost with a process just now.
+    /// Counts the loss of a leader or owner during a move.
     fn count_loss(&mut self, node: usize) {
         if !self.is_moving(node) {
             return;
@@ -171,7 +171,7 @@ impl Life {
         self.replacement.is_none() && self.requests > 0 && self.disaster.lost.is_empty() && !damaged
     }
 
-    /// Not before the last one is replaced: two of three would be a loss of the quorum for good.
+    /// Destroys a disk, unless a replacement is pending. Losing two of three would lose the quorum permanently.
     fn lose_disk(&mut self, node: usize) {
         if self.can_lose_a_disk(node) {
             self.replace_disk(node);
@@ -183,7 +183,7 @@ impl Life {
         let old = self.nodes[node].id;
         self.nodes[node].power_off();
         if self.mistake == Some(Mistake::ReuseNodeId) {
-            // Copied from the old one, so that not even the number of its directory tells.
+            // Reuse the old directory number, so that not even that reveals the replacement.
             self.nodes[node].disk = SimDisk::new(1_000 + old.0, self.plan.disk);
             return self.undo_later(node, Undo::Start, RESTART_MAX);
         }
@@ -191,7 +191,7 @@ impl Life {
         let new = NodeId(self.ids);
         let disk = SimDisk::new(1_000 + self.ids, self.plan.disk);
         let known = self.plan.spec.nodes.iter().map(|node| node.id).chain([new]).collect();
-        // Whoever sets a machine up takes the newest program: an older one may not read what was agreed meanwhile.
+        // A new machine gets the newest binary, because an older one may not read what was committed meanwhile.
         self.nodes[node] = Node::new(new, self.nodes[node].machine, disk, &self.net, known);
         self.sight.take(old);
         if let Some(redis) = &self.meetings.redis {
@@ -207,7 +207,7 @@ impl Life {
         self.undo_later(node, Undo::Start, RESTART_MAX);
     }
 
-    /// The machine loses its power, and what its disk kept is not what it was.
+    /// Cuts the machine's power and corrupts its disk.
     fn flip_a_bit(&mut self, node: usize) {
         if !self.can_lose_a_disk(node) {
             return;
@@ -250,7 +250,7 @@ impl Life {
         });
     }
 
-    /// Strangers are kept from a host, or from all of a site.
+    /// Blocks external clients from a host, or from all hosts of a site.
     fn obstruct(&mut self, node: usize, obstacle: Obstacle) {
         let hosts = if obstacle == Obstacle::Unreached {
             let site = self.some_site();
@@ -292,7 +292,7 @@ impl Life {
         }
     }
 
-    /// Two parts do not hear each other; `bridge` hears both.
+    /// Partitions the network in two. `bridge` stays connected to both sides.
     fn split(&mut self, part: &[NodeId], bridge: Option<NodeId>) {
         let ids: Vec<_> = self.nodes.iter().map(|node| node.id).collect();
         for from in &ids {
@@ -394,7 +394,7 @@ const fn name(misfortune: Misfortune) -> Option<&'static str> {
         Misfortune::Disaster => "disasters that were near",
         Misfortune::Upstreams => "upstreams that changed",
         Misfortune::ProviderAway => "providers that nobody reached",
-        Misfortune::MovedByHand => return None, // people do so in other ways, too, and all are counted
+        Misfortune::MovedByHand => return None, // counted in `moved_by_hand`, which has other callers too
         Misfortune::Upgrade => "upgrades",
         Misfortune::FlippedBit => "flipped bits",
         Misfortune::TouchedFile => "announced files that were touched",

@@ -1,4 +1,4 @@
-//! Whole clusters of the real consensus, with openraft in it, through seeded disasters.
+//! Simulation of whole clusters with the real consensus (openraft), under seeded faults.
 
 #![allow(clippy::expect_used, reason = "a simulation that contradicts itself ends, and its seed is told")]
 
@@ -49,45 +49,45 @@ pub use shrink::shrink;
 pub use sweep::{Found, sweep};
 use twinsite_model::{Fault, Faults};
 
-/// A mistake that is built in to see that it is noticed.
+/// A deliberate bug that shows whether the checks detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mistake {
-    /// The disk says that it has synced before it has.
+    /// The disk acknowledges a write before syncing it.
     AcknowledgeBeforeSync,
-    /// A vote is not on the disk when it is given.
+    /// A vote is granted without being persisted.
     VoteNotKept,
-    /// A read does not wait until its node has applied what the quorum round stood for.
+    /// A read does not wait until its node has applied the read index.
     ReadBeforeApplied,
-    /// A read is answered by the node that believes to lead, without a quorum round.
+    /// A node that believes it is the leader answers reads without a quorum round.
     TrustTheFlag,
-    /// A read is answered by a leader that a quorum confirmed a moment ago, by its own clock.
+    /// A leader answers reads if a quorum confirmed it recently, by its own clock.
     LeaseRead,
     /// A machine that has lost its disk joins again under its old id.
     ReuseNodeId,
-    /// The kernel does not end what a holder answers when its lease ends.
+    /// The kernel keeps answering after the holder's lease expires.
     NoKernelDeadline,
-    /// An address is said to be let go, and is still there.
+    /// An address is reported as released but stays on the host.
     ReleasedAndStillThere,
-    /// The guardian says that a token has ended before it has taken the address off the kernel.
+    /// The guardian broadcasts a release before removing the address from the kernel.
     GuardianSpeaksTooSoon,
-    /// A damaged log is cut off where it is damaged, and used.
+    /// A damaged log is truncated at the damage and then used.
     DamageIsGuessedAt,
-    /// Somebody who watches misses a change, and is not told.
+    /// A watcher silently misses a change.
     WatchMisses,
     /// The script of a session store does not compare the writer's token with the newest.
     ScriptForgetsTokenCheck,
     /// The script of a session store keeps the first token that it has seen.
     ScriptForgetsMaximum,
-    /// A session store that was emptied a moment ago gives places before anybody was asked.
+    /// A recently emptied session store places rooms before the peers were asked.
     YoungStoreAsksNobody,
-    /// An endpoint of the managed Redis looks at its permit when a command goes, not when the answer comes.
+    /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
     AnswerAfterPermit,
-    /// One rule less in the product's own code; only in builds with `--cfg seeded_faults`.
+    /// Disables one safety rule in the product's code. Requires a build with `--cfg seeded_faults`.
     Rule(Fault),
 }
 
 impl Mistake {
-    /// Whether it can only show where the cluster manages a Redis.
+    /// Whether the bug can only appear with a managed Redis.
     const fn is_about_managed_redis(self) -> bool {
         matches!(
             self,
@@ -102,12 +102,12 @@ impl Mistake {
         )
     }
 
-    /// Whether it can only show where a provider is called.
+    /// Whether the bug can only appear with provider calls.
     const fn is_about_errands(self) -> bool {
         matches!(self, Self::Rule(Fault::ErrandWithoutRecheck | Fault::ErrandWithoutEnd))
     }
 
-    /// Whether it can only show where strangers do not reach an owner that lives.
+    /// Whether the bug can only appear when external clients cannot reach a running owner.
     const fn is_about_hidden_owners(self) -> bool {
         matches!(
             self,
@@ -115,7 +115,7 @@ impl Mistake {
         )
     }
 
-    /// All that this build can make.
+    /// Returns all seeded bugs available in this build.
     pub fn all() -> Vec<Self> {
         let own = [
             Self::AcknowledgeBeforeSync,

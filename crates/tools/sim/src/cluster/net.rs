@@ -1,4 +1,4 @@
-//! The network between the nodes: every message has its own fate.
+//! The simulated network. Delay, loss and duplication are drawn per message.
 
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
@@ -15,23 +15,23 @@ use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::{Applied, NodeId, Proposal};
 use twinsite_sessions::Sessions;
 
-/// How much later than the quickest the slowest message comes in a network that is well, in nanoseconds.
+/// Maximum jitter of a healthy network, in nanoseconds.
 const HEALTHY_SPREAD: TrueTime = 2_000_000;
 
-/// What may happen to messages.
+/// Delay, loss and duplication of messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Weather {
-    /// The shortest way, in nanoseconds.
+    /// Minimum one-way delay, in nanoseconds.
     pub(super) delay_min: TrueTime,
-    /// The longest.
+    /// Maximum one-way delay, in nanoseconds.
     pub(super) delay_max: TrueTime,
-    /// Of a thousand, how many are lost.
+    /// Lost messages per thousand.
     pub(super) lost: u32,
-    /// Of a thousand, how many arrive twice.
+    /// Duplicated messages per thousand.
     pub(super) doubled: u32,
 }
 
-/// Where a node's process takes messages.
+/// The message handlers of a node's process.
 #[derive(Clone)]
 pub(super) struct Door {
     pub(super) inbound: Inbound<SimRuntime>,
@@ -41,7 +41,7 @@ pub(super) struct Door {
 
 struct Links {
     weather: Weather,
-    /// From whom nothing reaches whom.
+    /// The cut links, as (sender, receiver) pairs.
     cut: BTreeSet<(NodeId, NodeId)>,
     nodes: BTreeMap<NodeId, (ProcessId, Arc<Door>)>,
     random: fastrand::Rng,
@@ -50,7 +50,7 @@ struct Links {
 }
 
 impl Links {
-    /// How long each copy of a message takes; none if it is lost.
+    /// Draws the delay of each copy of a message. The result is empty if the message is lost.
     fn ways(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
         if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.weather.lost {
             return Vec::new();
@@ -61,7 +61,7 @@ impl Links {
     }
 }
 
-/// Who waits for an answer, until it has one.
+/// The caller's response channel, consumed by the first response.
 type Waiting<A> = Arc<Mutex<Option<oneshot::Sender<Result<A, TransportError>>>>>;
 
 /// The network. Cheap to clone.
@@ -79,31 +79,31 @@ impl Net {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Says later whether the network is still in memory.
+    /// Returns a function that reports whether the network is still allocated.
     #[cfg(test)]
     pub(super) fn watch_memory(&self) -> impl Fn() -> bool + use<> {
         let links = Arc::downgrade(&self.0);
         move || links.strong_count() > 0
     }
 
-    /// A node answers from now on.
+    /// Connects a node's process to the network.
     pub(super) fn attach(&self, node: NodeId, process: ProcessId, door: Door) {
         self.links().nodes.insert(node, (process, Arc::new(door)));
     }
 
-    /// A node's process is gone: whoever calls hears so at once.
+    /// Disconnects a node's process. Calls to it are refused immediately.
     pub(super) fn detach(&self, node: NodeId) {
         self.links().nodes.remove(&node);
     }
 
-    /// Nobody answers any more. What answers holds the network itself, and would keep it, and all that hangs on it, in
-    /// memory for ever.
+    /// Disconnects all nodes. Their handlers reference the network, and that cycle would leak it and
+    /// everything that it owns.
     pub(super) fn close(&self) {
         let nodes = std::mem::take(&mut self.links().nodes);
         drop(nodes);
     }
 
-    /// Nothing reaches `to` from `from` any more, or it does again.
+    /// Cuts or restores the link from `from` to `to`.
     pub(super) fn cut(&self, from: NodeId, to: NodeId, cut: bool) {
         let cuts = &mut self.links().cut;
         if cut {
@@ -113,13 +113,13 @@ impl Net {
         }
     }
 
-    /// Whether a question reaches a node, and its answer comes back.
+    /// Whether the link between two nodes works in both directions.
     pub(super) fn is_open(&self, from: NodeId, to: NodeId) -> bool {
         let links = self.links();
         !links.cut.contains(&(from, to)) && !links.cut.contains(&(to, from))
     }
 
-    /// Present delays and losses.
+    /// Returns the current network conditions.
     pub(super) fn weather(&self) -> Weather {
         self.links().weather
     }
@@ -136,7 +136,7 @@ impl Net {
         links.healed.notify_waiters();
     }
 
-    /// Everything passes again, as quickly as the timings ask of a network.
+    /// Removes all cuts and restores a network that meets the timing assumptions.
     pub(super) fn heal(&self) {
         let mut links = self.links();
         links.cut.clear();
@@ -146,12 +146,12 @@ impl Net {
         links.healed.notify_waiters();
     }
 
-    /// How long something takes that is sent once; none if it is lost.
+    /// Draws the delay of a single message; `None` if it is lost.
     pub(super) fn way(&self, from: NodeId, to: NodeId) -> Option<Duration> {
         self.links().ways(from, to).first().copied()
     }
 
-    /// Takes a question to a node and its answer back.
+    /// Delivers a request to a node and returns its response.
     async fn carry<A, F>(
         &self,
         from: NodeId,
@@ -163,7 +163,7 @@ impl Net {
         F: Future<Output = Result<A, TransportError>> + Send + 'static,
     {
         let (answer, answered) = oneshot::channel();
-        // Of two copies the first answer counts.
+        // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
         for way in self.links().ways(from, to) {
             let (net, ask, answer) = (self.clone(), ask.clone(), Arc::clone(&answer));
@@ -182,7 +182,7 @@ impl Net {
         drop(answer);
         match answered.await {
             Ok(result) => result,
-            // Lost: nobody says so for as long as the network is not well. The caller's own time runs out.
+            // The message was lost. No error appears until the network heals, so the caller times out.
             Err(_) => {
                 let healed = Arc::clone(&self.links().healed);
                 healed.notified().await;
@@ -213,7 +213,7 @@ fn refused() -> TransportError {
     TransportError::Unreachable("connection refused".to_owned())
 }
 
-/// One node's end of the network, and whom it takes for a node of the cluster. Clones share it.
+/// One node's network handle, with its list of cluster nodes. Clones share the list.
 #[derive(Clone)]
 pub(super) struct End {
     pub(super) net: Net,
@@ -226,17 +226,17 @@ impl End {
         Self { net, node, known: Arc::new(Mutex::new(known)) }
     }
 
-    /// The end of another process that shares this list of nodes.
+    /// Returns a handle for another process that shares this list of nodes.
     pub(super) fn for_node(&self, node: NodeId) -> Self {
         Self { node, ..self.clone() }
     }
 
-    /// The nodes are these from now on.
+    /// Replaces the list of nodes.
     pub(super) fn know(&self, nodes: BTreeSet<NodeId>) {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
     }
 
-    /// Asks a node's desk; nothing is answered to one that was removed for good.
+    /// Sends a request to a node's peer request handler. A retired node gets no answer.
     async fn ask<A, F>(
         &self,
         to: NodeId,
@@ -254,7 +254,7 @@ impl End {
         SimRuntime::timeout(within, answer).await.unwrap_or_else(|_| Err(silent()))
     }
 
-    /// Asks a node's sessions.
+    /// Sends a request to a node's session service.
     pub(super) async fn ask_rooms<A: Send + 'static>(
         &self,
         to: NodeId,
@@ -271,7 +271,7 @@ impl End {
         self.ask(to, timeout, move |desk| async move { desk.redis_permit(from).await }).await.ok()
     }
 
-    /// Has another node propose something.
+    /// Forwards a proposal to another node.
     pub(super) async fn propose(
         &self,
         to: NodeId,

@@ -1,4 +1,4 @@
-//! A machine with a node on it: real consensus, controller and agents, simulated everything below.
+//! A machine with its node. Consensus, controller and agents are real; everything below them is simulated.
 
 use super::Mistake;
 use super::disk::SimDisk;
@@ -13,18 +13,18 @@ use std::time::Duration;
 use twinsite_consensus::{Disk, DiskError, StartError};
 use twinsite_model::{Format, Incarnation, NodeId};
 
-/// What a process has come to.
+/// The state of a node's process.
 #[derive(Clone)]
 pub(super) enum Life {
-    /// It reads its disk.
+    /// The node is reading its disk.
     Starting,
-    /// It takes part, or is about to.
+    /// The node participates in the cluster, or is about to.
     Running(Running),
-    /// It refused to start.
+    /// The node refused to start.
     Refused(StartError),
-    /// Something of it has ended that must not: a panic, as a rule.
+    /// A supervised task ended unexpectedly, usually by a panic.
     Broken(String),
-    /// It has ended in good order.
+    /// The node shut down gracefully.
     Ended,
 }
 
@@ -36,11 +36,11 @@ pub(super) struct Node {
     pub(super) kernel: Kernel,
     pub(super) end: End,
     pub(super) process: Option<ProcessId>,
-    /// The newest format that the program reads that is installed.
+    /// The newest log format that the installed binary reads.
     pub(super) format: Format,
-    /// The same of the program that was started last: an upgrade counts from the next start.
+    /// The newest log format that the running binary reads. An upgrade takes effect at the next start.
     pub(super) runs_format: Format,
-    /// How often it was started.
+    /// Number of starts.
     pub(super) lives: u64,
     guardian: Option<(ProcessId, Guardian)>,
     life: Arc<Mutex<Life>>,
@@ -69,17 +69,17 @@ impl Node {
         }
     }
 
-    /// With a program of this age.
+    /// Sets the newest log format of the installed binary.
     pub(super) fn reading(self, format: Format) -> Self {
         Self { format, ..self }
     }
 
-    /// This life.
+    /// Returns the current incarnation.
     pub(super) fn incarnation(&self) -> Incarnation {
         Incarnation(self.lives)
     }
 
-    /// The guardian; one is started if the machine has none.
+    /// Returns the machine's guardian, starting one if needed.
     pub(super) fn guardian(&mut self, speaks_too_soon: bool) -> Guardian {
         let (machine, kernel, end) = (self.machine, self.kernel.clone(), self.end.clone());
         let (_, guardian) = self.guardian.get_or_insert_with(|| {
@@ -89,7 +89,7 @@ impl Node {
         guardian.clone()
     }
 
-    /// Starts a process on what the disk holds. `birth` is what is said to it.
+    /// Starts a process on the existing disk. `birth` builds its inputs.
     pub(super) fn start(
         &mut self,
         mistake: Option<Mistake>,
@@ -119,7 +119,7 @@ impl Node {
         }));
     }
 
-    /// Asks the process to end in good order.
+    /// Starts a graceful shutdown.
     pub(super) fn end(&self) {
         let (Some(process), Life::Running(running)) = (self.process, self.life().clone()) else { return };
         let (life, me) = (Arc::clone(&self.life), self.id);
@@ -129,7 +129,7 @@ impl Node {
         }));
     }
 
-    /// The process ends where it stands, and the guardian notices after a moment. Says how many batches the disk lost.
+    /// Kills the process; the guardian notices after a delay. Returns the number of batches that the disk lost.
     pub(super) fn kill(&mut self, noticed_after: Duration) -> usize {
         let Some(process) = self.process.take() else { return 0 };
         self.end.net.detach(self.id);
@@ -141,7 +141,7 @@ impl Node {
         self.disk.crash()
     }
 
-    /// The power of the machine is cut. Says how many batches the disk lost.
+    /// Cuts the machine's power. Returns the number of batches that the disk lost.
     pub(super) fn power_off(&mut self) -> usize {
         if let Some((guardian, _)) = self.guardian.take() {
             Executor::kill(guardian);
@@ -160,7 +160,7 @@ impl Node {
         self.life.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What runs, if the process is that far.
+    /// Returns the node's handles, if it has finished starting.
     pub(super) fn running(&self) -> Option<Running> {
         match &*self.life() {
             Life::Running(running) => Some(running.clone()),
@@ -173,7 +173,7 @@ impl Node {
         self.peek(Raft::clone)
     }
 
-    /// Looks at the consensus, if the process has one, without a handle of its own.
+    /// Reads from the consensus, if it is running, without cloning its handle.
     pub(super) fn peek<T>(&self, look: impl FnOnce(&Raft) -> T) -> Option<T> {
         match &*self.life() {
             Life::Running(running) => Some(look(&running.raft)),
@@ -181,7 +181,7 @@ impl Node {
         }
     }
 
-    /// Why it would not start.
+    /// Returns the reason why the node refused to start.
     pub(super) fn refusal(&self) -> Option<String> {
         match &*self.life() {
             Life::Refused(error) => Some(error.to_string()),
@@ -189,12 +189,12 @@ impl Node {
         }
     }
 
-    /// Whether it would not start because its disk is damaged.
+    /// Whether the node refused to start because its disk is damaged.
     pub(super) fn is_damaged(&self) -> bool {
         matches!(&*self.life(), Life::Refused(StartError::Disk(DiskError::Damaged { .. })))
     }
 
-    /// What has broken in it.
+    /// Returns the failure of a supervised task, if any.
     pub(super) fn broken(&self) -> Option<String> {
         match &*self.life() {
             Life::Broken(why) => Some(why.clone()),
@@ -202,22 +202,22 @@ impl Node {
         }
     }
 
-    /// Whether its process has ended, and its machine runs.
+    /// Whether the process has exited while the machine still runs.
     pub(super) const fn has_crashed(&self) -> bool {
         self.process.is_none() && self.guardian.is_some()
     }
 
-    /// Whether it is ending in good order.
+    /// Whether a graceful shutdown is in progress.
     pub(super) fn is_ending(&self) -> bool {
         matches!(&*self.life(), Life::Running(running) if running.is_ending())
     }
 
-    /// Whether it has ended in good order.
+    /// Whether a graceful shutdown has finished.
     pub(super) fn has_ended(&self) -> bool {
         matches!(&*self.life(), Life::Ended)
     }
 
-    /// Whether the guardian takes it to hang.
+    /// Whether the guardian considers the node hung.
     pub(super) fn hangs(&self) -> bool {
         self.guardian.as_ref().is_some_and(|(_, guardian)| guardian.takes_it_to_hang())
     }

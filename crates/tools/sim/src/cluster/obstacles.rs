@@ -1,16 +1,16 @@
-//! What keeps a host that is otherwise well from serving strangers. They come over a network of their own, not over that between the
-//! nodes.
+//! Faults that keep an otherwise healthy host from serving external clients. Those clients use a separate
+//! network from the nodes.
 
 use twinsite_floating_ip::ProviderError;
 
-/// A fault of a host that concerns strangers only.
+/// A host fault that affects only external clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Obstacle {
-    /// The strangers' network does not reach the site of the host.
+    /// The clients' network does not reach the host's site.
     Unreached,
-    /// The host's firewall drops what comes to a service port.
+    /// The host's firewall drops packets to a service port.
     PortDropped,
-    /// The certificate for a TLS port has ended.
+    /// The certificate of a TLS port has expired.
     CertificateEnded,
     /// Another program listens at a service port.
     PortInUse,
@@ -29,17 +29,17 @@ impl Obstacle {
         }
     }
 
-    /// Whether strangers get no answer from a host that holds the address.
+    /// Whether external clients get no response from a host that holds the address.
     pub(super) const fn silences(self) -> bool {
         matches!(self, Self::Unreached | Self::PortDropped | Self::CertificateEnded)
     }
 
-    /// Whether no connection to a service port comes about. With an ended certificate one does.
+    /// Whether TCP connections to a service port fail. With an expired certificate they succeed.
     pub(super) const fn refuses_connections(self) -> bool {
         matches!(self, Self::Unreached | Self::PortDropped)
     }
 
-    /// Why the host cannot begin to hold an address.
+    /// Returns the error that keeps the host from acquiring an address.
     pub(super) fn holding_error(self) -> Option<ProviderError> {
         let address = ([203, 0, 113, 10], 443).into();
         match self {
@@ -53,7 +53,8 @@ impl Obstacle {
         }
     }
 
-    /// What the node finds by looking. While it holds the address, ports and interface are its own.
+    /// Returns the problem that the node's own checks detect. While the node holds the address, it owns the
+    /// ports and the interface.
     pub(super) fn found(self, holds: bool) -> Option<String> {
         let is_found = match self {
             Self::CertificateEnded => true,

@@ -1,5 +1,5 @@
-//! What is true, as seen from outside every node: one log, one leader per term, nothing acknowledged is lost, no read
-//! is older than what was acknowledged before it began.
+//! Checks the consensus from outside the nodes: one log, one leader per term, no lost acknowledged write, and
+//! no stale read.
 
 use super::fingerprints::Fingerprints;
 use super::node::Node;
@@ -12,39 +12,39 @@ use std::sync::Arc;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{FloatingIpName, Generation, NodeId, Pin, RequestId, Revision, RoomKey, State, Token};
 
-/// What a node was last seen to be.
+/// The last observed state of a node.
 struct Seen {
-    /// In which of its lives: after a crash it may show an older state for a moment, until a leader is heard.
+    /// The node's incarnation. After a crash, a node may show an older state until a leader contacts it.
     life: u64,
     state: Arc<State>,
     leads: Option<u64>,
 }
 
-/// One generation: a forced recovery begins another, with whatever the survivor knew.
+/// The history of one generation. A forced recovery starts a new one from the survivor's state.
 #[derive(Default)]
 struct Era {
     leaders: BTreeMap<u64, NodeId>,
-    /// What the state was at each revision, as a number, and the request that led to it.
+    /// The state's hash at each revision, and the request that produced it.
     history: BTreeMap<Revision, (u64, Option<RequestId>)>,
     acknowledged: BTreeMap<Revision, RequestId>,
 }
 
-/// The memory of one simulation.
+/// The history and the first rule violation of one run.
 #[derive(Default)]
 pub(super) struct Oracle {
     seen: BTreeMap<NodeId, Seen>,
     eras: BTreeMap<Generation, Era>,
-    /// When somebody first had each of the newest revisions.
+    /// When a node first reached each of the newest revisions.
     reached: BTreeMap<(Generation, Revision), TrueTime>,
     violation: Option<Violation>,
     fingerprints: Fingerprints,
-    /// Who owned what, move by move.
+    /// The owners after each move.
     pub(super) agreed: Agreed,
     /// Whether the first specification has been committed.
     pub(super) is_founded: bool,
     /// Terms that had a leader.
     pub(super) elections: u64,
-    /// Owners that changed while a call under their predecessor's token was under way.
+    /// Number of owner changes while a provider call under the previous token was in flight.
     pub(super) changed_during_a_call: u64,
 }
 
@@ -53,7 +53,7 @@ impl Oracle {
         self.violation.take()
     }
 
-    /// Whether nothing was broken so far.
+    /// Whether no rule was violated so far.
     pub(super) fn is_content(&self) -> bool {
         self.violation.is_none()
     }
@@ -66,7 +66,7 @@ impl Oracle {
         self.violation.get_or_insert(Violation { rule, at_seconds: now as f64 / 1e9, detail });
     }
 
-    /// The newest revision that anybody was told of.
+    /// Returns the newest revision that was acknowledged to a client.
     pub(super) fn acknowledged(&self) -> (Generation, Revision) {
         let newest = self.eras.iter().rev().find_map(|(generation, era)| {
             era.acknowledged.last_key_value().map(|(revision, _)| (*generation, *revision))
@@ -74,7 +74,8 @@ impl Oracle {
         newest.unwrap_or_default()
     }
 
-    /// The newest revision that anybody had by then. Earlier moments are not asked for any more.
+    /// Returns the newest revision that any node had by then. Discards older records, because callers never
+    /// ask for earlier times.
     pub(super) fn reached_by(&mut self, then: TrueTime) -> (Generation, Revision) {
         let newest = self.reached.iter().rev().find(|(_, at)| **at <= then).map(|(revision, _)| *revision);
         let newest = newest.unwrap_or_default();
@@ -175,7 +176,7 @@ impl Oracle {
         }
     }
 
-    /// Somebody was told that a request led to a revision.
+    /// Records that a request was acknowledged at a revision.
     pub(super) fn acknowledge(
         &mut self,
         generation: Generation,
@@ -194,7 +195,7 @@ impl Oracle {
         }
     }
 
-    /// A read that began when `floor` had been acknowledged saw `revision`.
+    /// Checks a read that saw `revision` and began after `floor` was acknowledged.
     pub(super) fn read(
         &mut self,
         node: NodeId,
@@ -209,23 +210,23 @@ impl Oracle {
     }
 }
 
-/// Whether the owner that this very revision brought finds a call under an older token.
+/// Whether the new owner of this revision finds a pending provider call under an older token.
 fn overtaken(ip: &FloatingIpState) -> bool {
     let (Some(owner), Some(errand)) = (&ip.owner, &ip.errand) else { return false };
     errand.token < owner.token && !errand.recalled
 }
 
-/// Whether a node leads, in which term it is, and its state.
+/// Returns a node's generation, whether it leads, its term and its state.
 fn seen(raft: &Raft) -> (Generation, bool, u64, Arc<State>) {
     let status = raft.status();
     let status = status.borrow();
     (raft.generation(), status.is_leader, status.term, raft.state())
 }
 
-/// A room that was placed under an older token than had been reached before.
+/// Describes a room that was placed under a stale token, if there is one.
 fn stale_pin(before: &State, after: &State) -> Option<String> {
     let reached = before.session_token();
-    // A room that is merely confirmed keeps the token under which it was placed.
+    // A room that is only refreshed keeps the token under which it was placed.
     let stays = |room: &RoomKey, pin: &Pin| {
         let known = before.sessions.pins.get(room);
         known.is_some_and(|known| (&known.upstream, known.token) == (&pin.upstream, pin.token))
@@ -252,19 +253,20 @@ fn trace_moves(before: &State, after: &State, now: TrueTime, trace: &mut Trace) 
     }
 }
 
-/// What the present data set of the Redis has seen, by what it answered and by nothing that it keeps.
+/// The tokens that the current Redis data set has seen. They are derived from its responses, independently of
+/// its stored token.
 #[derive(Debug, Default)]
 pub(super) struct Fence {
     pub(super) newest: Option<Token>,
     pub(super) kept: Option<Token>,
 }
 
-/// Under which token every address was owned, by the token that counts all moves.
+/// The token of every address's owner, indexed by the token that counts all moves.
 #[derive(Default)]
 pub(super) struct Agreed(pub(super) BTreeMap<Token, BTreeMap<FloatingIpName, Token>>);
 
 impl Agreed {
-    /// A node has this state.
+    /// Records a state that a node has reached.
     pub(super) fn note(&mut self, state: &State) {
         self.0.entry(state.session_token()).or_insert_with(|| {
             let entries = state.floating_ips.iter();
@@ -272,7 +274,7 @@ impl Agreed {
         });
     }
 
-    /// The token of an address when that was the count. A count that nobody was seen with is taken for the one before.
+    /// Returns an address's token at this move count. A count that was never observed uses the previous one.
     pub(super) fn at(&self, count: Token, ip: &FloatingIpName) -> Option<Token> {
         self.0.range(..=count).next_back()?.1.get(ip).copied()
     }

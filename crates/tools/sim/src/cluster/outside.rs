@@ -1,5 +1,4 @@
-//! The addresses as nodes see them from outside: a question and an answer have their way, and nothing comes from where
-//! a node is cut off.
+//! Simulated external probes of the addresses. Probes have network delay, and get no response across a partition.
 
 use super::net::Net;
 use super::sight::{Answers, Sight};
@@ -12,12 +11,12 @@ use twinsite_consensus::AsyncRuntime;
 use twinsite_controller::OutsideView;
 use twinsite_model::{ClusterName, NodeId};
 
-/// How long a question, or an answer, is on its way, at most.
+/// Maximum one-way delay of a probe.
 const WAY_MAX: Duration = Duration::from_millis(20);
-/// While an address is silent, probes come so many times as often.
+/// Factor by which probing speeds up while an address is silent.
 const SILENCE_FACTOR: u32 = 4;
 
-/// Probes until the node's process ends; at once when told so.
+/// Probes periodically until the node's process ends, and immediately when `soon` is notified.
 pub(super) fn probe(
     me: NodeId,
     sight: Sight,
@@ -62,7 +61,7 @@ pub(super) fn probe(
     answers
 }
 
-/// What these probes found.
+/// The results of the external probes.
 pub(super) struct Probed(pub(super) watch::Receiver<Answers>);
 
 impl Outside for Probed {
@@ -72,7 +71,7 @@ impl Outside for Probed {
 
     async fn changed(&mut self) {
         if self.0.changed().await.is_err() {
-            std::future::pending::<()>().await; // it ends with its process
+            std::future::pending::<()>().await; // the task ends with its process
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Unfinished work of a simulated life: repairs, answers to operators, replacements and recoveries.
+//! Unfinished work of a run: repairs, responses to operators, replacements and recoveries.
 
 use crate::clock::{MS, TrueTime};
 use std::collections::BTreeSet;
@@ -6,7 +6,7 @@ use twinsite_agents::RecoveryNote;
 use twinsite_consensus::TransferError;
 use twinsite_model::{Generation, NodeId, RequestId, Revision};
 
-/// How long a stopped node lies there before its supervisor starts it again, at most.
+/// Maximum delay before the service manager restarts a stopped node.
 pub(super) const RESTART_MAX: TrueTime = 2_000 * MS;
 
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +23,7 @@ pub(super) enum Undo {
     Serve,
 }
 
-/// What people hear, put down by their tasks and read by the simulation.
+/// The result of a client or operator request, queued by its task for the simulation loop.
 pub(super) enum Heard {
     Acknowledged(Generation, RequestId, Revision),
     Late,
@@ -40,23 +40,23 @@ pub(super) enum Heard {
     Recovered(Result<(usize, RecoveryNote, Option<usize>), String>),
 }
 
-/// A replacement under way. At most one at a time, as for a careful operator.
+/// A node replacement in progress. A careful operator runs at most one at a time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Replacement {
     pub(super) old: NodeId,
     pub(super) new: NodeId,
 }
 
-/// What became of the cluster.
+/// The state of a disaster and its recovery.
 #[derive(Debug, Default)]
 pub(super) struct Disaster {
     /// The machines that are gone.
     pub(super) lost: BTreeSet<usize>,
-    /// One of them that comes back.
+    /// The lost machine that returns.
     pub(super) returns: Option<usize>,
-    /// Whose disk a person is working on.
+    /// The machine whose disk an operator is recovering.
     pub(super) recovering: Option<usize>,
-    /// What the survivor's next starts find.
+    /// The survivor, and the recovery note that it finds at every start.
     pub(super) note: Option<(usize, RecoveryNote)>,
 }
 

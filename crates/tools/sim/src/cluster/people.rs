@@ -1,4 +1,4 @@
-//! Who asks for what: clients that place rooms and read, operators, and whoever replaces a machine that is lost.
+//! Simulated clients and operators: placing rooms, reading, moving addresses, and replacing lost machines.
 
 use super::Mistake;
 use super::life::Life;
@@ -18,17 +18,17 @@ use twinsite_model::{
     RequestId, Revision, RoomKey, SafetyRule,
 };
 
-/// Rooms that are placed again and again.
+/// Number of rooms that are placed repeatedly.
 const ROOMS: u8 = 12;
 
-/// The longest pause that a person asks for.
+/// Maximum pause that an operator requests.
 const PAUSE_MAX: TrueTime = 2_000 * MS;
 
-/// How long a mistaken leader trusts the last word of its quorum.
+/// Time for which a leader with the lease-read bug trusts its last quorum acknowledgement.
 const LEASE_READ_WITHIN: Duration = Duration::from_millis(75);
 
 impl Life {
-    /// Somebody asks a node for something.
+    /// Sends one random client or operator request.
     pub(super) fn ask(&mut self) {
         self.replace();
         if self.drilling.u32(..100) < self.plan.drills {
@@ -38,7 +38,7 @@ impl Life {
         let id = self.nodes[node].id;
         let (Some(raft), Some(process)) = (self.nodes[node].raft(), self.nodes[node].process) else { return };
         if self.random.u32(..100) < self.plan.wishes {
-            // A person may pause moves, or move an address to a node of their choice.
+            // An operator may pause moves, or move an address to any node.
             self.liveness.excuse(Executor::now() + PAUSE_MAX);
             return self.event(Self::wish);
         }
@@ -65,7 +65,7 @@ impl Life {
         }
     }
 
-    /// A person at whoever believes to lead.
+    /// Sends a random operator request to a node that believes it leads.
     fn wish(&mut self, number: u64) {
         let Some((raft, brain, process)) = self.some_leader() else { return };
         if self.random.u32(..8) == 0 {
@@ -100,7 +100,7 @@ impl Life {
         }));
     }
 
-    /// A drill is begun, stopped or ended by whoever believes to lead. Whatever fails meanwhile fails for real.
+    /// Begins, stops or ends a drill at a node that believes it leads. Faults during the drill are real ones.
     fn drill(&mut self) {
         let Some((raft, brain, process)) = self.some_leader() else { return };
         let (heard, chance) = (Arc::clone(&self.heard), &mut self.drilling);
@@ -132,7 +132,7 @@ impl Life {
         }));
     }
 
-    /// Leadership is to be handed over, whatever that does.
+    /// Requests a leadership transfer to a random node, regardless of the consequences.
     fn transfer(&mut self, number: u64, raft: Raft, process: ProcessId) {
         let to = self.nodes[self.random.usize(..self.nodes.len())].id;
         self.note(|| format!("#{number} a person wants {to} to lead"));
@@ -150,8 +150,8 @@ impl Life {
         Some((running.raft, running.brain, leader.process?))
     }
 
-    /// Whoever believes to lead is asked to take the old node out for good and to put the new one in its place; the rest is
-    /// the keeper's.
+    /// Asks a node that believes it leads to retire the old node and add the new one. The membership
+    /// reconciler does the rest.
     fn replace(&mut self) {
         let Some(Replacement { old, new }) = self.replacement.filter(|_| !self.replacing) else { return };
         let Some((raft, brain, process)) = self.some_leader() else { return };
@@ -257,7 +257,7 @@ async fn propose(raft: &Raft, request: RequestId, command: Command) -> Heard {
         command,
     };
     match raft.propose(&proposal).await {
-        // The room may have found another place meanwhile, and the state stays as it is.
+        // The room may have moved meanwhile, which leaves the state unchanged.
         Ok(applied) if applied.events.is_empty() => Heard::Late,
         Ok(applied) => Heard::Acknowledged(raft.generation(), request, applied.revision),
         Err(ProposeError::OutcomeUnknown) => Heard::Unknown,

@@ -1,4 +1,4 @@
-//! What one seed is about: which cluster, which misfortunes, how often, and in what weather.
+//! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
 use super::Mistake;
 use super::disk::Health;
@@ -17,83 +17,83 @@ use twinsite_model::spec::{
 use twinsite_model::{ClusterSpec, Fault, Format, Profile};
 
 const MS: TrueTime = 1_000_000;
-/// The longest way of the quickest message between sites that are far apart. There and back it must fit into the round
-/// trip that the `wan` timings allow (0.35 s), with what a healthy network spreads.
+/// Maximum base delay between distant sites. Twice this, plus a healthy network's jitter, must fit into the
+/// round trip that the `wan` timings allow (0.35 s).
 const WIDE_DELAY_MAX: TrueTime = 160 * MS;
-/// How much later the slowest message comes there.
+/// Maximum jitter between distant sites.
 const WIDE_MORE_MAX: TrueTime = 60 * MS;
 
-/// What can happen to a cluster.
+/// A fault that can be injected into a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Misfortune {
-    /// A process ends without a word, and is started again. Its guardian says so.
+    /// A process crashes and is restarted. Its guardian reports the crash.
     Crash,
-    /// All of them do.
+    /// All processes crash.
     CrashOfAll,
-    /// The power of a machine is cut: nobody says anything.
+    /// A machine loses power, so no release is sent.
     PowerLoss,
-    /// The power of a whole site is cut.
+    /// A whole site loses power.
     SiteLoss,
-    /// A process is stopped in good order, and started again.
+    /// A process is shut down gracefully and restarted.
     Restart,
     /// SIGSTOP and SIGCONT.
     Freeze,
-    /// A machine stands still; its boot clock goes on.
+    /// A machine is suspended; its boot clock keeps counting.
     Suspend,
-    /// A machine stands still with its clock.
+    /// A machine is paused together with its clock.
     GuestPause,
     /// A clock changes its rate.
     Drift,
-    /// A wall clock is set wrong, or right.
+    /// A wall clock is set wrong, or corrected.
     WallClock,
-    /// Nothing passes between two nodes, in one direction.
+    /// The link between two nodes is cut in one direction.
     OneWayCut,
     /// One node is cut off from all the others.
     Isolation,
     /// A site is cut off from everything else.
     SiteIsolation,
-    /// Two parts do not hear each other.
+    /// The network is partitioned in two.
     Split,
-    /// Two parts do not hear each other, but one node hears both.
+    /// The network is partitioned in two, but one node reaches both sides.
     Bridge,
-    /// Each node hears its two neighbours only.
+    /// Each node reaches only its two neighbours.
     Ring,
-    /// A disk takes longer than the voters' lease.
+    /// A disk sync takes longer than the voters' lease.
     SlowDisk,
     /// A disk is full.
     FullDisk,
     /// A disk is gone with everything on it, and the machine joins again under a new id.
     LostDisk,
-    /// All machines but one are lost for good, and a person has that one go on alone.
+    /// All machines but one are lost, and an operator recovers the cluster from the survivor.
     Disaster,
     /// Upstreams fail: one, or all of a site.
     Upstreams,
-    /// Nobody at a site, or anywhere, gets through to the provider.
+    /// The provider is unreachable from one site, or from all.
     ProviderAway,
-    /// Somebody moves an address at the provider's console.
+    /// An operator moves an address in the provider's console.
     MovedByHand,
-    /// A node ends in good order and comes back as a newer program.
+    /// A node shuts down gracefully and restarts with a newer binary.
     Upgrade,
     /// A bit of a disk has flipped, and the machine joins again under a new id.
     FlippedBit,
-    /// Somebody edits or deletes what an instance is told to announce.
+    /// An instance's announcement file is edited or deleted manually.
     TouchedFile,
-    /// Strangers get no answer from a host that is otherwise well.
+    /// External clients get no response from an otherwise healthy host.
     Obstacle(Obstacle),
-    /// The Redis is started again and has lost everything.
+    /// The Redis restarts without its data.
     RedisEmptied,
     /// The Redis is killed, and its replica takes its place without the last writes.
     RedisPromoted,
-    /// The Redis stands still.
+    /// The Redis hangs.
     RedisHangs,
-    /// The Redis takes no writes.
+    /// The Redis rejects writes.
     RedisRefuses,
-    /// Something happens to the managed Redis.
+    /// A fault of the managed Redis.
     Managed(Trouble),
 }
 
 impl Misfortune {
-    /// Whether clients must be served although it is never repaired.
+    /// Whether clients must be served even if the fault is never repaired.
     const fn may_last(self) -> bool {
         !self.is_of_redis()
             && !matches!(
@@ -114,10 +114,10 @@ impl Misfortune {
     }
 }
 
-/// How rooms are kept, and how many people come.
+/// The session store, its timings, and the rate of client visits.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RoomsPlan {
-    /// In a Redis, or in the replicated state.
+    /// Whether rooms are stored in Redis instead of the replicated state.
     pub(super) redis: bool,
     pub(super) settle: Duration,
     pub(super) keep_interval: Duration,
@@ -162,45 +162,45 @@ const ALL: [Misfortune; 35] = [
     Misfortune::RedisRefuses,
 ];
 
-/// One seed's mixture.
+/// The parameters drawn for one seed.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) spec: Arc<ClusterSpec>,
     pub(super) misfortunes: Vec<Misfortune>,
-    /// The only misfortune of this life, which nothing heals.
+    /// The run's only fault, if it has a single unrepaired one.
     pub(super) lasting: Option<Misfortune>,
-    /// The time between two of them, on average.
+    /// Mean time between two faults.
     pub(super) every: Duration,
     pub(super) weather: Weather,
     pub(super) disk: Health,
     pub(super) pace: Pace,
-    /// The clocks are off by at most so many parts per million.
+    /// Maximum clock drift, in parts per million.
     pub(super) drift_ppm: i32,
-    /// Whether each is as wrong as it may be, and not somewhere in between.
+    /// Whether every clock has the maximum drift, fast or slow.
     pub(super) extreme_clocks: bool,
     /// Entries after which a snapshot is taken.
     pub(super) snapshot_after: u64,
-    /// How often somebody asks for something.
+    /// Mean time between two requests.
     pub(super) ask_every: Duration,
-    /// Of a hundred questions, how many are a person's wish.
+    /// Percentage of requests that are operator requests.
     pub(super) wishes: u32,
-    /// Of a hundred questions, how many are followed by a wish about drills.
+    /// Percentage of requests that are accompanied by a drill request.
     pub(super) drills: u32,
-    /// How the provider behaves, where an address has one.
+    /// The provider's behaviour, for routed addresses.
     pub(super) habits: Habits,
     /// The newest format that the nodes read at first.
     pub(super) format: Format,
-    /// How long a guardian needs to notice the end of a process, at most.
+    /// Maximum time for a guardian to notice a process exit.
     pub(super) noticed_within: Duration,
     pub(super) rooms: RoomsPlan,
-    /// How the managed Redis is, where there is one.
+    /// Parameters of the managed Redis, if the run has one.
     pub(super) managed: Option<ManagedPlan>,
 }
 
 impl Plan {
-    /// `manages`: whether the cluster may manage a Redis.
+    /// Draws a plan. `manages` allows a managed Redis.
     pub(super) fn draw(random: &mut fastrand::Rng, manages: bool) -> Self {
-        // Chance of its own, so that the other seeds are what they were before there were such distances.
+        // Use a separate random generator, so that these draws do not change the other draws of a seed.
         let mut apart = fastrand::Rng::with_seed(!random.get_seed());
         let few = random.u32(1..=3);
         let misfortunes = ALL.into_iter().filter(|_| random.u32(..4) < few);
@@ -219,7 +219,7 @@ impl Plan {
         let routed = spec.nodes.iter().any(|node| node.server.is_some());
         let (delay_min, delay_more) = if apart.u32(..5) == 0 {
             spec.profile = Profile::Wan;
-            // A leader whose clock runs fast gives an answer less time.
+            // A leader with a fast clock waits less long for a response.
             let delay_max = WIDE_DELAY_MAX * 1_000_000 / (1_000_000 + u64::from(drift_ppm.unsigned_abs()));
             (apart.u64(MS..=WIDE_DELAY_MAX).min(delay_max), apart.u64(..=WIDE_MORE_MAX))
         } else {
@@ -273,7 +273,7 @@ impl Plan {
             drills,
             noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
             habits: habits(random),
-            // Older programs know no servers, so they can be told of no routed address.
+            // Older binaries do not know provider servers, so they cannot read a specification with a routed address.
             format: if random.u32(..3) == 0 && !routed && managed.is_none() {
                 Format::FIRST
             } else {
@@ -285,7 +285,7 @@ impl Plan {
         if plan.lasting.is_some() { plan.without_chance() } else { plan }
     }
 
-    /// Nothing goes wrong by itself, so that what follows from one misfortune is seen.
+    /// Disables all random failures, so that the effect of a single fault is visible.
     fn without_chance(mut self) -> Self {
         let heartbeat = nanos(self.spec.timing().heartbeat);
         let Weather { delay_min, delay_max, .. } = self.weather;
@@ -297,7 +297,7 @@ impl Plan {
 }
 
 impl Plan {
-    /// A plan in which a mistake can show. Most do without a managed Redis, in quicker lives.
+    /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes their runs quicker.
     pub(super) fn draw_for(mistake: Option<Mistake>, random: &mut fastrand::Rng) -> Self {
         let Some(mistake) = mistake else { return Self::draw(random, true) };
         let managed = mistake.is_about_managed_redis();
@@ -314,7 +314,7 @@ impl Plan {
             }
         };
         if mistake.is_about_errands() {
-            // Providers are called all the time, by nodes that stand still or hear late what is agreed.
+            // Cause frequent provider calls by nodes that are paused or lag behind the log.
             plan.misfortunes = vec![
                 Misfortune::Freeze,
                 Misfortune::Suspend,
@@ -346,7 +346,7 @@ impl Plan {
         self.spec.floating_ips.iter().any(|ip| ip.provider.is_routed())
     }
 
-    /// How wrong a clock is.
+    /// Draws a clock's drift.
     pub(super) fn rate(&self, random: &mut fastrand::Rng) -> i32 {
         let most = self.drift_ppm;
         match (self.extreme_clocks, random.bool()) {
@@ -356,7 +356,7 @@ impl Plan {
         }
     }
 
-    /// How soon everything must be well when nothing is wrong any more: a few leases, and what people and probes take.
+    /// Returns the time within which the cluster must converge after healing: a few leases, plus operator and probe delays.
     pub(super) fn well_within(&self) -> TrueTime {
         match self.spec.profile {
             Profile::Lan => 10_000 * MS,
@@ -364,7 +364,7 @@ impl Plan {
         }
     }
 
-    /// For people.
+    /// Describes the plan for the trace.
     pub(super) fn describe(&self) -> String {
         let Self { spec, every, weather, disk, pace, drift_ppm, rooms, managed, .. } = self;
         let misfortunes = self.lasting.map_or_else(|| self.misfortunes.clone(), |only| vec![only]);
@@ -439,7 +439,7 @@ fn spec(random: &mut fastrand::Rng, drift_ppm: i32, redis: bool) -> ClusterSpec 
     spec
 }
 
-/// The text above, as a specification.
+/// Returns the specification in `cluster.json`.
 fn base() -> ClusterSpec {
     static BASE: OnceLock<ClusterSpec> = OnceLock::new();
     let parsed = BASE.get_or_init(|| {

@@ -1,5 +1,4 @@
-//! One life of a node: the real consensus, controller and agents, put together as the program does it, with a
-//! simulated machine below.
+//! One incarnation of a node: the real consensus, controller and agents, wired as in production, on a simulated machine.
 
 use super::Mistake;
 use super::guardian::Guardian;
@@ -33,15 +32,15 @@ use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, No
 /// How long a drain takes at most.
 const DRAIN_MAX: Duration = Duration::from_millis(200);
 
-/// What a life begins with.
+/// The inputs of a process start.
 #[derive(Clone)]
 pub(super) struct Birth {
     pub(super) process: ProcessId,
     pub(super) incarnation: Incarnation,
     pub(super) options: Options,
-    /// What a forced recovery left.
+    /// The note left by a forced recovery.
     pub(super) recovery: Option<RecoveryNote>,
-    /// What the node's file says.
+    /// The specification in the node's file.
     pub(super) spec: Arc<ClusterSpec>,
     pub(super) end: End,
     pub(super) kernel: Kernel,
@@ -51,15 +50,15 @@ pub(super) struct Birth {
     pub(super) provider: SimProvider,
     pub(super) mistake: Option<Mistake>,
     pub(super) watches: Watches,
-    /// Where the node is, and the files of the instances there.
+    /// The node's site, and the announcement files.
     pub(super) site: SiteName,
     pub(super) files: Files,
     pub(super) meetings: Meetings,
-    /// What it finds of the managed Redis on its host.
+    /// The managed Redis resources of the host.
     pub(super) redis: Option<OnHost>,
 }
 
-/// A node that runs.
+/// The handles of a running node.
 #[derive(Clone)]
 pub(super) struct Running {
     pub(super) raft: Raft,
@@ -72,7 +71,7 @@ pub(super) struct Running {
     following: Arc<Mutex<Option<JoinHandle<()>>>>,
 }
 
-/// Starts everything.
+/// Starts all tasks of a node.
 pub(super) async fn begin(birth: Birth, disk: Arc<dyn Disk>) -> Result<Running, StartError> {
     let me = birth.end.node;
     let raft = Raft::prepare(birth.options.clone(), disk, birth.end.clone()).await?;
@@ -175,7 +174,7 @@ pub(super) async fn begin(birth: Birth, disk: Arc<dyn Disk>) -> Result<Running, 
     Ok(Running { raft, brain, supervisor, rooms, draining, changed, letting_go, following })
 }
 
-/// Makes the server beside the node what it should be, and lets the endpoint of its host use the primary.
+/// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
 fn tend_redis(
     birth: &Birth,
     raft: &Raft,
@@ -200,7 +199,7 @@ fn tend_redis(
     (Some(permits), beside)
 }
 
-/// Looks at the provider of every address that it routes, and calls it when the leader says so.
+/// Starts a provider call runner for every routed address. It polls the routing and makes the calls that the leader orders.
 fn go_on_errands(
     birth: &Birth,
     raft: &Raft,
@@ -230,12 +229,12 @@ fn name(node: NodeId) -> NodeName {
 }
 
 impl Running {
-    /// Whether it is ending in good order.
+    /// Whether a graceful shutdown is in progress.
     pub(super) fn is_ending(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
     }
 
-    /// Ends in good order: leadership, floating IPs, the log.
+    /// Shuts down gracefully: transfers leadership, releases the floating IPs, and closes the log.
     pub(super) async fn end(self, me: NodeId) {
         self.draining.store(true, Ordering::Relaxed);
         self.changed.notify_one();
@@ -250,7 +249,7 @@ impl Running {
     }
 }
 
-/// What follows the state on a simulated machine.
+/// The hooks through which a simulated machine follows the committed state.
 struct Here {
     birth: Birth,
     rooms: Rooms,

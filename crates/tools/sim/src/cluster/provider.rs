@@ -1,6 +1,6 @@
-//! A provider that routes addresses, as the public contracts describe them: a call is taken and becomes a task, the
-//! task works for a while, and whoever called last wins. And as their users describe them: tasks that fail, hang, or
-//! come to pass a second time, answers that are lost, people who move an address at the console.
+//! A simulated provider that routes addresses. As the public contracts describe, a call becomes a task that
+//! runs for a while, and the last call wins. As users report, tasks can fail, hang or take effect twice,
+//! responses get lost, and operators move addresses in the console.
 
 use super::kernel::Kernel;
 use crate::clock::{TrueTime, nanos};
@@ -17,32 +17,31 @@ use twinsite_floating_ip::Work;
 use twinsite_floating_ip::routed::{RoutedApi, RoutedError, Routing};
 use twinsite_model::{BootTime, Errand, ErrandId, FloatingIpName, NodeId, Token};
 
-/// How a provider behaves. Chances are out of a hundred.
+/// A provider's behaviour. Probabilities are percentages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Habits {
-    /// How long the way there, or back, takes at most.
+    /// Maximum one-way network delay.
     pub(super) way_max: Duration,
-    /// How long it takes to be let in at most; a call that is given up meanwhile is none.
+    /// Maximum time to connect. A call that is abandoned while connecting has no effect.
     pub(super) connect_max: Duration,
-    /// How long a task works at most.
+    /// Maximum duration of a task.
     pub(super) task_max: Duration,
-    /// Answers that are lost.
+    /// Probability that a response is lost.
     pub(super) lost: u32,
-    /// Calls that are refused for no reason.
+    /// Probability that a call is rejected without a reason.
     pub(super) refused: u32,
-    /// Tasks that end without having done anything.
+    /// Probability that a task ends without effect.
     pub(super) fail: u32,
-    /// Tasks that hang until the provider's people end them.
+    /// Probability that a task hangs until the provider's staff end it.
     pub(super) hang: u32,
-    /// How restless people are at its console: of a hundred moments at which something could be asked of a node, how many
-    /// see an address moved there.
+    /// Probability, per request slot, that an operator moves an address in the console.
     pub(super) restless: u32,
-    /// Tasks that come to pass once more, later, without being shown.
+    /// Probability that a task takes effect again later, invisibly.
     pub(super) twice: u32,
 }
 
 impl Habits {
-    /// Every call is taken and comes to pass soon.
+    /// A provider that accepts every call and completes it quickly.
     pub(super) const CALM: Self = Self {
         way_max: Duration::from_millis(20),
         connect_max: Duration::from_millis(20),
@@ -55,33 +54,32 @@ impl Habits {
         twice: 0,
     };
 
-    /// Whether nothing goes wrong by itself.
+    /// Whether the provider has no random failures.
     pub(super) const fn is_calm(&self) -> bool {
         self.lost + self.refused + self.fail + self.hang + self.restless + self.twice == 0
     }
 }
 
-/// How long people of the provider need to end a task that hangs, at most.
+/// Maximum time for the provider's staff to end a hung task.
 const ENDED_BY_PEOPLE: Duration = Duration::from_secs(3);
 
-/// How long what was done at the console takes, at most.
+/// Maximum duration of a console move.
 const BY_HAND_MAX: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
 struct Address {
     to: Option<NodeId>,
-    /// Where it was routed before, and until when.
+    /// Previous destinations, each with its end time.
     before: Vec<(TrueTime, NodeId)>,
     /// Tasks that are not finished.
     tasks: u32,
-    /// The newest errand that was sent here, by its token and number.
+    /// Token and ID of the newest call that was sent.
     newest: Option<(Token, ErrandId)>,
-    /// Calls that were sent and have neither an answer nor been given up, with the clock and the time by which they
-    /// are over.
+    /// Calls in flight, each with the caller's kernel and its deadline on that clock.
     under_way: BTreeMap<ErrandId, (Kernel, BootTime)>,
 }
 
-/// What a task has done.
+/// The effect of a finished task.
 #[derive(Debug, Clone, Copy)]
 enum Done {
     RoutedTo(NodeId),
@@ -96,7 +94,7 @@ impl Address {
     }
 }
 
-/// What came up.
+/// Event counters of the provider.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Counts {
     pub(super) calls: u64,
@@ -110,7 +108,7 @@ pub(super) struct Counts {
 struct Inside {
     habits: Habits,
     addresses: BTreeMap<FloatingIpName, Address>,
-    /// The nodes from which nobody gets through.
+    /// The nodes that cannot reach the provider.
     away_from: BTreeSet<NodeId>,
     well: bool,
     random: fastrand::Rng,
@@ -119,7 +117,7 @@ struct Inside {
     told: Vec<String>,
 }
 
-/// The provider. Clones are the same one.
+/// The simulated provider. Clones share its state.
 #[derive(Clone)]
 pub(super) struct SimProvider(Arc<Mutex<Inside>>);
 
@@ -152,7 +150,7 @@ impl SimProvider {
         self.inside().addresses.contains_key(ip)
     }
 
-    /// Where it routes an address, and whether that is about to change.
+    /// Returns an address's destination, and whether a task is about to change it.
     pub(super) fn routing(&self, ip: &FloatingIpName) -> Option<Routing> {
         let inside = self.inside();
         let address = inside.addresses.get(ip)?;
@@ -172,12 +170,12 @@ impl SimProvider {
         address.to.is_some_and(&is_one) || before.any(|(_, node)| is_one(*node))
     }
 
-    /// Nobody gets through from these nodes, or everybody does.
+    /// Sets the nodes that cannot reach the provider.
     pub(super) fn set_away_from(&self, nodes: BTreeSet<NodeId>) {
         self.inside().away_from = nodes;
     }
 
-    /// Somebody moves an address at the console.
+    /// Moves the addresses in the console, as an operator would.
     pub(super) fn moved_by_hand(&self, to: Option<NodeId>) {
         let mut inside = self.inside();
         let ips: Vec<_> = inside.addresses.keys().cloned().collect();
@@ -194,19 +192,19 @@ impl SimProvider {
         }
     }
 
-    /// Whether every node gets through.
+    /// Whether every node can reach the provider.
     pub(super) fn is_reached(&self) -> bool {
         self.inside().away_from.is_empty()
     }
 
-    /// From here on everything works, and what was begun ends.
+    /// Stops all faults. Running tasks still finish.
     pub(super) fn heal(&self) {
         let mut inside = self.inside();
         inside.well = true;
         inside.away_from.clear();
     }
 
-    /// What must not have happened, what came up, and what is to be put down.
+    /// Writes the pending lines to the trace, and returns the first rule violation, if any.
     pub(super) fn look(&self, now: TrueTime, trace: &mut Trace) -> Option<Violation> {
         let mut inside = self.inside();
         for line in std::mem::take(&mut inside.told) {
@@ -219,12 +217,12 @@ impl SimProvider {
         self.inside().counts
     }
 
-    /// The way to it from a node on this machine, for an address.
+    /// Returns a node's API client for an address.
     pub(super) fn api(&self, ip: FloatingIpName, from: NodeId, kernel: Kernel) -> Arc<dyn RoutedApi> {
         Arc::new(Api { provider: self.clone(), ip, from, kernel })
     }
 
-    /// A call arrives. Tasks work in nobody's process.
+    /// Handles an arriving call. Its task runs outside all node processes.
     fn arrives(&self, ip: &FloatingIpName, errand: &Errand) -> Result<(), RoutedError> {
         let mut inside = self.inside();
         let well = inside.well;
@@ -281,7 +279,7 @@ impl SimProvider {
         inside.told.push(told);
     }
 
-    /// A call is sent. No older one is sent after it, and no other one is under way.
+    /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
     fn is_sent(&self, ip: &FloatingIpName, errand: &Errand, kernel: &Kernel, until: BootTime) {
         let mut inside = self.inside();
         inside.counts.calls += 1;
@@ -327,7 +325,7 @@ impl SimProvider {
     }
 }
 
-/// The way to the provider from one node.
+/// One node's client for the provider.
 struct Api {
     provider: SimProvider,
     ip: FloatingIpName,
@@ -336,7 +334,7 @@ struct Api {
 }
 
 impl Api {
-    /// Until it is let in. Who gives up until then has not called.
+    /// Waits until the connection is established. A caller that gives up before then has made no call.
     async fn connect(&self) {
         SimRuntime::sleep(self.provider.time(|habits| habits.connect_max)).await;
         if self.provider.inside().away_from.contains(&self.from) {
@@ -345,7 +343,7 @@ impl Api {
     }
 }
 
-/// A call, for as long as its node waits for the answer.
+/// Marks a call as in flight while its node waits for the response.
 struct UnderWay<'a>(&'a Api, ErrandId);
 
 impl Drop for UnderWay<'_> {
@@ -373,7 +371,7 @@ impl RoutedApi for Api {
             }
             self.provider.is_sent(&self.ip, errand, &self.kernel, until);
             let _under_way = UnderWay(self, errand.id);
-            // From here on it is out of the node's hands, whatever becomes of the node.
+            // From here on the call proceeds even if the node crashes.
             let (provider, ip, errand) = (self.provider.clone(), self.ip.clone(), errand.clone());
             let (way, back) =
                 (provider.time(|habits| habits.way_max), provider.time(|habits| habits.way_max));

@@ -1,4 +1,4 @@
-//! A Redis with an asynchronous replica: what becomes of it, and of the commands that reach it.
+//! A simulated Redis with an asynchronous replica: its faults, and the delivery of commands.
 
 use super::Mistake;
 use super::net::Net;
@@ -14,57 +14,57 @@ use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
 use twinsite_sessions::{Pin, PinUpdate, Why};
 
 const MS: TrueTime = 1_000_000;
-/// What the clock of a server shows at the beginning, in milliseconds.
+/// Initial value of a server's clock, in milliseconds.
 const CLOCK_START: u64 = 1_800_000_000_000;
-/// How wrong a server's clock may be, in milliseconds.
+/// Maximum offset of a server's clock, in milliseconds.
 const CLOCK_ERROR_MAX: u64 = 2_000;
-/// After how long something that got lost is sent again first; then after twice as long, and so on.
+/// Initial retransmission timeout. It doubles with each attempt.
 const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
-/// How often it is sent again before the connection is given up.
+/// Maximum number of retransmissions before the connection fails.
 const SENT_AGAIN_MAX: u32 = 5;
 
-/// What an accepted write was, for whoever checks it without the help of the store's own rules.
+/// An event at the server, for a checker that is independent of the store's own rules.
 #[derive(Debug, Clone)]
 pub(super) enum Noted {
-    /// From now on it is another data set, which has seen this token.
+    /// A new data set begins, which has seen this token.
     Began { newest: Option<Token> },
-    /// A writer was refused.
+    /// A stale writer was rejected.
     Stale,
-    /// A command came too late.
+    /// A command arrived after its deadline.
     Late,
     /// A write was accepted.
     Accepted {
         by: NodeId,
         token: Token,
-        /// The token that is kept now.
+        /// The token stored after the write.
         kept: Option<Token>,
         created: Option<Created>,
     },
 }
 
-/// A room that had no place got one.
+/// The placement of a room that the store did not know.
 #[derive(Debug, Clone)]
 pub(super) struct Created {
     pub(super) room: RoomKey,
     pub(super) upstream: UpstreamName,
-    /// How old the data set was, in milliseconds; none: it was empty.
+    /// Age of the data set in milliseconds; `None` if it was empty.
     pub(super) age: Option<u64>,
     /// Whether the writer had asked all other nodes.
     pub(super) asked: bool,
-    /// Whether it is there instead of somewhere else.
+    /// Whether the request named an upstream to replace.
     pub(super) replaces: bool,
 }
 
 /// The primary, its replica, and the network around them.
 struct Server {
     data: Data,
-    /// Connections belong to one life of it.
+    /// The server's incarnation. A connection is valid for one incarnation only.
     life: u64,
-    /// Beside which nodes the primary and the replica stand.
+    /// The nodes on whose hosts the primary and the replica run.
     beside: [NodeId; 2],
     clock_errors: [u64; 2],
     replica: Data,
-    /// What the replica has not heard yet, and when it does.
+    /// Writes that the replica has not received yet, with their arrival times.
     on_its_way: VecDeque<(TrueTime, Call, u64)>,
     lag_max: TrueTime,
     down_until: TrueTime,
@@ -126,7 +126,7 @@ impl Server {
         }
     }
 
-    /// Every connection breaks.
+    /// Ends the incarnation, which breaks every connection.
     fn end(&mut self, down_for: TrueTime) {
         self.life += 1;
         self.down_until = Executor::now() + down_for;
@@ -134,7 +134,7 @@ impl Server {
     }
 }
 
-/// What a client asks.
+/// A client's request.
 #[derive(Debug, Clone)]
 pub(super) enum Request {
     Write(Call),
@@ -142,7 +142,7 @@ pub(super) enum Request {
     Load,
 }
 
-/// What it is answered.
+/// The server's response.
 #[derive(Debug, Clone)]
 pub(super) enum Reply {
     Wrote(Answer),
@@ -150,7 +150,7 @@ pub(super) enum Reply {
     All(Vec<PinUpdate>),
 }
 
-/// A request on its way, with whom waits for the reply.
+/// A request in transit, with its response channel.
 pub(super) struct Sent {
     at: TrueTime,
     request: Request,
@@ -165,7 +165,7 @@ pub(super) struct Redis {
 }
 
 impl Redis {
-    /// Both begin empty, the primary beside the first of these nodes.
+    /// Creates an empty primary and replica. The primary runs on the first node's host.
     pub(super) fn new(net: Net, beside: [NodeId; 2], omitted: Omitted) -> Self {
         let mut random = Executor::random();
         let data = Data { omitted, ..Data::default() };
@@ -190,22 +190,22 @@ impl Redis {
         self.server.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What happened since the last call.
+    /// Takes the events since the last call.
     pub(super) fn take_noted(&self) -> Vec<(TrueTime, Noted)> {
         std::mem::take(&mut self.server().noted)
     }
 
-    /// Where the primary has a room now.
+    /// Returns the room's pin on the primary.
     pub(super) fn place_of(&self, room: RoomKey) -> Option<Pin> {
         self.server().data.pins.get(&room).map(|kept| kept.value.clone())
     }
 
-    /// A machine has another name from now on.
+    /// Updates the node ID of a replaced machine.
     pub(super) fn rename(&self, old: NodeId, new: NodeId) {
         self.server().beside.iter_mut().filter(|beside| **beside == old).for_each(|beside| *beside = new);
     }
 
-    /// It is started again, and has nothing any more.
+    /// Restarts the server without its data.
     pub(super) fn lose_everything(&self, down_for: TrueTime) {
         let mut server = self.server();
         server.end(down_for);
@@ -216,7 +216,7 @@ impl Redis {
         server.note(Noted::Began { newest: None });
     }
 
-    /// The primary is killed and the replica takes its place, with whatever it has heard of.
+    /// Kills the primary and promotes the replica with the writes that it has received. Returns the number of writes lost.
     pub(super) fn promote_replica(&self, down_for: TrueTime) -> usize {
         let mut server = self.server();
         server.tell_replica();
@@ -231,34 +231,34 @@ impl Redis {
         lost
     }
 
-    /// It stands still; what reaches it meanwhile is done afterwards.
+    /// Pauses the server. Requests that arrive meanwhile run afterwards.
     pub(super) fn hang(&self, long: TrueTime) {
         self.server().hangs_until = Executor::now() + long;
     }
 
-    /// It answers, and takes no writes.
+    /// Makes the server reject writes for a while.
     pub(super) fn refuse_writes(&self, long: TrueTime, why: Why) {
         self.server().refuses = Some((Executor::now() + long, why));
     }
 
-    /// All is well with it.
+    /// Clears all faults.
     pub(super) fn heal(&self) {
         let mut server = self.server();
         (server.down_until, server.hangs_until, server.refuses) = (0, 0, None);
     }
 
-    /// The time of a way to it or from it; none if the message is lost.
+    /// Draws the delay of a message to or from the server; `None` if it is lost.
     fn way(&self, node: NodeId, there: bool) -> Option<Duration> {
         let redis = self.server().beside[0];
         if there { self.net.way(node, redis) } else { self.net.way(redis, node) }
     }
 
-    /// Says hello. The connection lasts as long as this life of the server, and the client wants it.
+    /// Opens a connection. It lasts until the server's incarnation ends or the client drops it.
     pub(super) async fn connect(&self, node: NodeId) -> Result<mpsc::UnboundedSender<Sent>, Why> {
         for there in [true, false] {
             match self.way(node, there) {
                 Some(way) => SimRuntime::sleep(way).await,
-                // The caller's own time runs out.
+                // The caller times out.
                 None => std::future::pending().await,
             }
         }
@@ -274,8 +274,7 @@ impl Redis {
         Ok(line)
     }
 
-    /// Takes requests to the server, in order, as a connection does: what is lost is sent again, also when the client
-    /// has given up long since.
+    /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
     async fn carry(self, life: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<Sent>) {
         while let Some(Sent { at, request, tell }) = queue.recv().await {
             let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
@@ -308,7 +307,7 @@ impl Redis {
             if now >= hangs_until {
                 break;
             }
-            // It may end, or go on, before its time.
+            // Poll, because the server may be killed or resumed early.
             SimRuntime::sleep(Duration::from_nanos((hangs_until - now).min(100 * MS))).await;
         }
         let mut server = self.server();
@@ -338,7 +337,7 @@ impl Redis {
     }
 }
 
-/// Sends a request. Nobody says so if it never arrives.
+/// Sends a request. A lost request never completes.
 pub(super) async fn ask(line: &mpsc::UnboundedSender<Sent>, request: Request) -> Result<Reply, Why> {
     let (tell, told) = oneshot::channel();
     if line.send(Sent { at: Executor::now(), request, tell }).is_err() {
@@ -351,7 +350,7 @@ pub(super) async fn ask(line: &mpsc::UnboundedSender<Sent>, request: Request) ->
 }
 
 impl Omitted {
-    /// The rules that a mistake leaves out.
+    /// Returns the script rules that a seeded bug disables.
     pub(super) fn of(mistake: Option<Mistake>) -> Self {
         Self {
             token_check: mistake == Some(Mistake::ScriptForgetsTokenCheck),

@@ -1,21 +1,21 @@
-//! What a Redis keeps for the sessions, and what their scripts do to it: `sessions/src/redis/scripts.rs` told a second
-//! time. `sessions/tests/stores/retold.rs` shows, against a real server, that it is the same.
+//! A model of the session data in Redis and of the scripts in `sessions/src/redis/scripts.rs`.
+//! `sessions/tests/stores/retold.rs` checks it against a real server.
 
 use std::collections::BTreeMap;
 use twinsite_model::{RoomKey, Token, UpstreamName};
 use twinsite_sessions::{Pin, PinUpdate};
 
-/// What a writer sends. Times are in milliseconds.
+/// A script call. Times are in milliseconds.
 #[derive(Debug, Clone)]
 pub(super) struct Call {
     /// The writer's token.
     pub(super) token: Token,
-    /// The time on the server's clock after which nothing is done; 0: none.
+    /// The deadline on the server's clock; 0 means none.
     pub(super) not_after: u64,
     pub(super) what: What,
 }
 
-/// The four scripts.
+/// The four scripts, with their arguments.
 #[derive(Debug, Clone)]
 pub(super) enum What {
     Place {
@@ -42,7 +42,7 @@ pub(super) enum What {
     },
 }
 
-/// What comes back.
+/// A script's result.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Late,
@@ -56,22 +56,22 @@ pub(super) enum Answer {
     Replaced,
 }
 
-/// The rules of the scripts that are left out, to see that it is noticed.
+/// The script rules that seeded bugs disable.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Omitted {
     /// A writer's token is not compared with the newest.
     pub(super) token_check: bool,
     /// The first token stays, however much newer the later ones are.
     pub(super) maximum: bool,
-    /// An emptied store creates a place for a writer that has asked nobody.
+    /// An emptied store places a room for a writer that has not asked its peers.
     pub(super) peers_first: bool,
 }
 
-/// Something that is forgotten after a time.
+/// A value with an expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Kept<T> {
     pub(super) value: T,
-    /// The last millisecond in which it is there.
+    /// The last millisecond in which the value exists.
     pub(super) until: u64,
 }
 
@@ -81,14 +81,14 @@ pub(super) struct Data {
     /// The newest token, and when the first one was written.
     pub(super) token: Option<(Token, u64)>,
     pub(super) pins: BTreeMap<RoomKey, Kept<Pin>>,
-    /// Which nodes are there, and under which token.
+    /// The presence keys of the nodes, with their tokens.
     pub(super) presence: BTreeMap<String, Kept<Token>>,
     pub(super) hashes: BTreeMap<String, Kept<BTreeMap<String, String>>>,
     pub(super) omitted: Omitted,
 }
 
 impl Data {
-    /// The whole of a script, at a time on the server's clock.
+    /// Runs a script atomically, at a time on the server's clock.
     pub(super) fn apply(&mut self, call: &Call, now: u64) -> Answer {
         if call.not_after > 0 && now > call.not_after {
             return Answer::Late;
@@ -132,7 +132,7 @@ impl Data {
         }
     }
 
-    /// What has had its time is not there any more.
+    /// Removes expired keys.
     pub(super) fn forget(&mut self, now: u64) {
         self.pins.retain(|_, kept| now <= kept.until);
         self.presence.retain(|_, kept| now <= kept.until);
@@ -177,7 +177,7 @@ impl Data {
                 if known.value.upstream == pin.upstream {
                     known.until = known.until.max(now + ttl);
                 } else if known.value.version == pin.version {
-                    // Two that do not agree: the store's, in a new version.
+                    // On a tie between different upstreams, the store's pin wins with a new version.
                     known.value.version += 1;
                     known.until = known.until.max(now + ttl);
                 }
@@ -196,7 +196,7 @@ impl Data {
     }
 }
 
-/// A token as text that sorts as the token does.
+/// Formats a token so that text order equals token order.
 pub(super) fn sortable(token: Token) -> String {
     format!("{:020}.{:020}", token.generation.0, token.epoch.0)
 }

@@ -1,4 +1,4 @@
-//! A node's session store over the simulated Redis: connected, examined and given up as `sessions/src/redis/` does it.
+//! A node's session store on the simulated Redis. It connects, checks health and reconnects as `sessions/src/redis/` does.
 
 use super::redis::{Redis, Reply, Request, Sent, ask};
 use super::redis_data::{Answer, Call, What};
@@ -45,11 +45,11 @@ struct Kept {
     clock_offset: Option<i64>,
 }
 
-/// The store of one life of a node.
+/// The store of one node incarnation.
 pub(super) struct SimStore(Arc<Link>);
 
 impl SimStore {
-    /// Begins to connect, in the current process.
+    /// Starts connecting, in the current process.
     pub(super) fn start(
         node: NodeId,
         redis: Redis,
@@ -77,7 +77,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// What the machine's clock shows, in milliseconds.
+/// Returns the machine's clock, in milliseconds.
 fn uptime() -> i64 {
     let now = <SimInstant as twinsite_consensus::runtime::traits::Instant>::now();
     i64::try_from(now.0.0.as_millis()).unwrap_or(i64::MAX)
@@ -107,7 +107,7 @@ impl Link {
         }
     }
 
-    /// The token is asserted before anyone else can write over the connection.
+    /// Uses a connection until it fails. Asserts the token before making the connection available for other writes.
     async fn hold(&self, line: Line) -> Why {
         self.kept().verdict = None;
         if let Err(why) = self.beat(&line).await {
@@ -131,7 +131,7 @@ impl Link {
         why
     }
 
-    /// Whether the server was found empty.
+    /// Sends a heartbeat and returns whether the server was empty.
     async fn beat(&self, line: &Line) -> Result<bool, Why> {
         let key = format!("node:{}", self.node);
         let what = What::Beat { key, ttl: millis(BEAT_INTERVAL * 10) };
@@ -184,7 +184,7 @@ impl Link {
     }
 
     async fn replace(&self, key: &str, token: Token, ttl: Duration) -> Result<(), StoreError> {
-        // What is in it nobody reads here.
+        // The simulation never reads the entries.
         let what = What::Replace { key: key.to_owned(), entries: Vec::new(), ttl: millis(ttl) };
         match self.write(token, what).await? {
             Answer::Replaced => Ok(()),

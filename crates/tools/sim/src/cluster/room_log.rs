@@ -8,10 +8,10 @@ use tokio::sync::watch;
 use twinsite_consensus::runtime::traits::Instant;
 use twinsite_sessions::{ClusterView, Quorum};
 
-/// How often things came up.
+/// Event counters, by name.
 type Counts = BTreeMap<&'static str, u64>;
 
-/// What a node must not do and did, and how often it did what.
+/// Rule violations and event counters that the nodes report.
 #[derive(Clone, Default)]
 pub(super) struct Told(Arc<Mutex<(Vec<String>, Counts)>>);
 
@@ -20,7 +20,7 @@ impl Told {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A room got a place where nobody knew of a quorum.
+    /// Records that a room was placed without a known quorum.
     pub(super) fn broken(&self, detail: String) {
         self.lock().0.push(detail);
     }
@@ -34,7 +34,7 @@ impl Told {
     }
 }
 
-/// Since when a node knows of no quorum.
+/// Tracks since when a node has known no quorum.
 #[derive(Clone)]
 pub(super) struct QuorumGone {
     pub(super) since: Arc<Mutex<Option<SimInstant>>>,
@@ -56,14 +56,14 @@ impl QuorumGone {
         }
     }
 
-    /// Since when, if every decision that began before is over.
+    /// Returns the time at which the quorum was lost, once every earlier decision has finished.
     pub(super) fn since(&self) -> Option<SimInstant> {
-        // Whoever is told of the view may be told after somebody has gone by it.
+        // Read the view here, because its watcher task may run after a placement has already used the new view.
         self.see();
         let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner);
         since.filter(|since| SimInstant::now() - *since > DECIDED_WITHIN)
     }
 }
 
-/// A decision that began before the quorum went is over after so long.
+/// Time after which a decision that began before the quorum was lost has finished.
 pub(super) const DECIDED_WITHIN: Duration = Duration::from_millis(100);

@@ -1,4 +1,4 @@
-//! Who comes to which room through which node: the real session service, and around it what the proxy does with it.
+//! Clients that join rooms through the nodes. Uses the real session service and a model of the proxy.
 
 use super::net::End;
 use super::redis::Redis;
@@ -20,19 +20,19 @@ use twinsite_sessions::{
     ClusterView, EmbeddedStore, NodeConnections, PinEvent, PlacedBy, Sessions, SessionsOptions, Store,
 };
 
-/// Rooms that people come to at a time.
+/// Number of concurrently active rooms.
 const ROOMS: u8 = 8;
-/// After so long one of them is over and another begins; nodes and stores remember the old ones.
+/// Interval at which one room ends and another begins. Nodes and stores remember the old ones.
 const ROOM_LASTS: TrueTime = 1_500 * MS;
-/// The first byte of their keys; other rooms are placed straight in the log.
+/// First key byte of these rooms. Other rooms are placed directly in the log.
 const FIRST_ROOM: u8 = 100;
-/// How often live tunnels are told to the session service, as in the program.
+/// Interval at which live tunnels are reported to the session service, as in production.
 const LIVE_EVERY: Duration = Duration::from_secs(1);
 
-/// What all nodes have in common.
+/// The session setup that all nodes share.
 #[derive(Clone)]
 pub(super) struct Meetings {
-    /// None: the rooms are in the replicated state.
+    /// The Redis store; `None` if rooms are in the replicated state.
     pub(super) redis: Option<Redis>,
     pub(super) settle: Duration,
     pub(super) keep_interval: Duration,
@@ -41,10 +41,10 @@ pub(super) struct Meetings {
     pub(super) told: Told,
 }
 
-/// Rooms with somebody in them.
+/// The occupied rooms.
 type Tunnels = BTreeMap<RoomKey, Tunnel>;
 
-/// Somebody is in a room.
+/// A client's tunnel into a room.
 #[derive(Debug, Clone)]
 pub(super) struct Tunnel {
     /// The upstream to which it goes.
@@ -52,24 +52,25 @@ pub(super) struct Tunnel {
     since: TrueTime,
 }
 
-/// So soon everybody knows where a room is that somebody is in: the tunnel is told, noted, and spread.
+/// Returns the time after which every node knows an occupied room's upstream: the tunnel is reported,
+/// recorded and gossiped.
 fn known_everywhere_after(keep_interval: Duration) -> TrueTime {
     nanos(LIVE_EVERY + 2 * keep_interval)
 }
 
-/// The rooms of one life of a node.
+/// The rooms of one node incarnation.
 #[derive(Clone)]
 pub(super) struct Rooms {
     pub(super) me: NodeId,
     pub(super) sessions: Sessions,
     tunnels: Arc<Mutex<Tunnels>>,
     known_everywhere_after: TrueTime,
-    /// Rooms that the node has in memory, and when it was first seen to.
+    /// The rooms in the node's memory, with the time at which each was first seen there.
     known: Arc<Mutex<BTreeMap<RoomKey, TrueTime>>>,
 }
 
 impl Meetings {
-    /// Opens them on a node, in its process.
+    /// Starts the session service and its clients in a node's process.
     pub(super) fn open(
         &self,
         process: ProcessId,
@@ -114,25 +115,25 @@ impl Rooms {
         self.tunnels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The rooms with somebody in them.
+    /// Returns the occupied rooms.
     pub(super) fn live(&self) -> BTreeMap<RoomKey, UpstreamName> {
         self.tunnels().iter().map(|(room, tunnel)| (*room, tunnel.at.clone())).collect()
     }
 
-    /// The rooms that somebody has been in for so long that every node should know their place.
+    /// Returns the rooms occupied for so long that every node should know their upstream.
     pub(super) fn long_live(&self) -> Vec<RoomKey> {
         let by = Executor::now().saturating_sub(self.known_everywhere_after);
         self.tunnels().iter().filter(|(_, tunnel)| tunnel.since <= by).map(|(room, _)| *room).collect()
     }
 
-    /// Where a room is, if this node has known so since then.
+    /// Returns a room's upstream if this node has known the room since `since`.
     pub(super) fn known_since(&self, room: RoomKey, since: TrueTime) -> Option<UpstreamName> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let known = known.get(&room).is_some_and(|first| *first <= since);
         self.sessions.answer(room).filter(|_| known).map(|pin| pin.upstream)
     }
 
-    /// What was not known before is known from now on.
+    /// Records the current time for newly known rooms.
     fn note_known(&self) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         for update in self.sessions.snapshot() {
@@ -140,14 +141,14 @@ impl Rooms {
         }
     }
 
-    /// Any upstream may have been away: nothing can be told.
+    /// Marks all upstreams as lost, because the node cannot know which ones failed meanwhile.
     pub(super) fn hear_of_all(&self, state: &State) {
         for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
             self.sessions.upstream_lost(&upstream.name);
         }
     }
 
-    /// Upstreams that are agreed to be bad: their rooms are asked for again, as the program does it.
+    /// Marks upstreams with an unhealthy verdict as lost, so that their rooms are looked up again, as in production.
     pub(super) fn hear(&self, events: &[Event]) {
         for event in events {
             if let Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } = event {
@@ -157,7 +158,7 @@ impl Rooms {
     }
 }
 
-/// Whoever comes to rooms through one node, and the node's proxy.
+/// The clients of one node, and a model of its proxy.
 struct Visitors {
     me: NodeId,
     meetings: Meetings,
@@ -193,7 +194,7 @@ impl Visitors {
         }
     }
 
-    /// Tunnels of a room to somewhere else than where it is are ended; their clients come back.
+    /// Closes a room's tunnels to other upstreams. Their clients reconnect later.
     fn gather(&self, event: PinEvent) {
         match event {
             PinEvent::Changed { room, upstream } => {
@@ -218,7 +219,7 @@ impl Visitors {
         self.rooms.sessions.observe_live(live);
     }
 
-    /// Somebody comes to a room, and perhaps somebody leaves another.
+    /// Lets one client join a room, and sometimes lets another leave.
     fn visit(&mut self) {
         let sight = &self.meetings.sight;
         self.rooms.tunnels().retain(|_, tunnel| sight.is_healthy(&tunnel.at));
@@ -245,7 +246,7 @@ impl Visitors {
 
     fn some_room(&mut self) -> RoomKey {
         let over = u8::try_from(Executor::now() / ROOM_LASTS).unwrap_or(u8::MAX - FIRST_ROOM - ROOMS);
-        // Sometimes somebody comes back to an old one.
+        // Sometimes a client returns to an old room.
         let first = if self.random.u32(..4) == 0 { 0 } else { over };
         RoomKey([FIRST_ROOM + self.random.u8(first..over + ROOMS); 16])
     }
@@ -260,7 +261,7 @@ struct Visit {
 }
 
 impl Visit {
-    /// As the proxy does it for a request with a room.
+    /// Routes a request for a room as the proxy does.
     async fn come_to(self, room: RoomKey, state: &State, ip: &FloatingIpSpec) {
         let remembered = self.rooms.sessions.remembered(room);
         let stays = remembered.clone().filter(|upstream| keeps_rooms(state, upstream));
@@ -308,7 +309,7 @@ fn keeps_rooms(state: &State, upstream: &UpstreamName) -> bool {
     known && (state.verdict(upstream) != Verdict::Unhealthy || all_bad(state))
 }
 
-/// The best upstream of the best site, the same on every node for who comes to the same address.
+/// Returns the best upstream of the best site. For the same floating IP, every node picks the same one.
 fn place_of_room(state: &State, room: RoomKey, ip: &FloatingIpSpec) -> Option<UpstreamName> {
     let spec = state.spec.as_ref()?;
     let all_bad = all_bad(state);

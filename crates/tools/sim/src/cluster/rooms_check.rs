@@ -1,5 +1,5 @@
-//! What must be true of rooms: fenced writes, nobody sent elsewhere by a store that has forgotten, and everybody of a
-//! room together when all is well.
+//! Checks of session placement: writes are fenced, a store that lost data splits no room, and every room
+//! converges to one upstream.
 
 use super::life::Life;
 use super::node::Node;
@@ -12,14 +12,14 @@ use std::collections::BTreeSet;
 use twinsite_agents::Peers;
 use twinsite_model::{NodeId, RoomKey, UpstreamName};
 
-/// Versions from here on were given by a Redis.
+/// Versions from this value on were assigned by a Redis.
 const FIRST_STORE_VERSION: u64 = 1_000_000_000_000;
 
-/// Longer than any decision, and the way of its command to the store.
+/// Upper bound for a decision plus the delivery of its command to the store.
 const KNOWN_FOR: TrueTime = 1_500 * MS;
 
 impl Life {
-    /// Looks at what the Redis and the nodes did since the last time.
+    /// Checks the events of the Redis and the nodes since the last call.
     pub(super) fn look_at_rooms(&mut self, now: TrueTime) {
         let (broken, counts) = self.meetings.told.take();
         for (what, times) in counts {
@@ -57,7 +57,7 @@ impl Life {
         }
     }
 
-    /// What is wrong with a place that a store gave which had been emptied a moment before.
+    /// Describes the violation, if any, in a placement by a recently emptied store.
     fn created_too_soon(&self, by: NodeId, created: &Created, at: TrueTime) -> Option<String> {
         let Created { room, upstream, age, asked, replaces } = created;
         if age.is_some_and(|age| u128::from(age) >= self.meetings.settle.as_millis()) {
@@ -68,8 +68,8 @@ impl Life {
                 "{by} had {room} created in a store emptied {age:?} ms ago, and asked nobody"
             ));
         }
-        // Who has known it for longer than a decision and its way can take was asked, and did not say so; unless it
-        // is a machine that has joined since.
+        // A peer that knew the room for longer than `KNOWN_FOR` was asked and should have reported it.
+        // Machines that joined later are exempt.
         let first = |node: NodeId| self.plan.spec.node(node).is_some();
         let asked = self.nodes.iter().find(|node| node.id == by)?.end.others();
         let others = self.nodes.iter().filter(|node| asked.contains(&node.id) && first(node.id));
@@ -85,8 +85,8 @@ impl Life {
         self.kept().filter_map(Node::running).map(|running| running.rooms).collect()
     }
 
-    /// The first thing that is not as it should be in the end: everybody of a room is together, every node says so as
-    /// soon as it can have heard of it, and the store has what nodes know.
+    /// Describes the first unmet expectation at the end. All clients of a room share one upstream, every node
+    /// agrees once gossip could reach it, and the store has the nodes' pins.
     pub(super) fn what_is_wrong_with_rooms(&self) -> Option<String> {
         let nodes = self.rooms_of_kept();
         let live = || nodes.iter().flat_map(Rooms::live);

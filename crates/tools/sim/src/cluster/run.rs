@@ -1,4 +1,4 @@
-//! One life to be lived, and what came of it.
+//! The parameters of one run, and its report.
 
 use super::Mistake;
 use super::life::Life;
@@ -9,7 +9,7 @@ use tokio::runtime::RngSeed;
 use tokio::task::unconstrained;
 use twinsite_model::Faults;
 
-/// Everything that is counted, and that must come up in two hundred seeds.
+/// All event counters. Each must be non-zero over two hundred seeds.
 pub(super) const COUNTED: [&str; 95] = [
     "hosts that strangers did not reach",
     "service ports that a firewall dropped",
@@ -108,57 +108,57 @@ pub(super) const COUNTED: [&str; 95] = [
     "writes lost with a Redis",
 ];
 
-/// One life to be lived.
+/// The parameters of one run.
 #[derive(Debug, Clone, Default)]
 pub struct Run {
-    /// What everything is drawn from.
+    /// The seed of all random draws.
     pub seed: u64,
-    /// A mistake to make, to see that it is noticed.
+    /// A seeded bug to enable, to check that it is detected.
     pub mistake: Option<Mistake>,
-    /// Whether to put down what happens; it costs more than the life.
+    /// Whether to record a timeline. Recording costs more than the run itself.
     pub timeline: bool,
-    /// The misfortunes and wishes that come to pass, by their number; all, if not given.
+    /// Numbers of the faults and operator requests to enable; `None` enables all.
     pub only: Option<BTreeSet<u64>>,
 }
 
-/// What came of a life.
+/// The result of a run.
 #[derive(Debug)]
 pub struct Report {
-    /// What was broken, if anything.
+    /// The first rule violation, if any.
     pub violation: Option<Violation>,
-    /// The same for the same seed, whenever and wherever it runs.
+    /// Hash of the trace. The same seed always gives the same hash.
     pub hash: u64,
-    /// What happened, on demand.
+    /// The timeline, if it was requested.
     pub timeline: Vec<String>,
-    /// How many misfortunes and wishes there were, those left out included.
+    /// Number of faults and operator requests, including disabled ones.
     pub events: u64,
-    /// How often things came up; what did not is there with zero.
+    /// The event counters, including those that are zero.
     pub counts: BTreeMap<&'static str, u64>,
 }
 
 impl Run {
-    /// Everything of a seed, as it comes.
+    /// Returns the default run of a seed.
     pub fn of(seed: u64) -> Self {
         Self { seed, ..Self::default() }
     }
 
-    /// The same with a mistake.
+    /// Enables a seeded bug.
     #[must_use]
     pub fn with(self, mistake: Mistake) -> Self {
         Self { mistake: Some(mistake), ..self }
     }
 
-    /// Inside a tokio runtime that does nothing itself: tokio's channels draw lots about whom they wake first, from the
-    /// seed of the runtime that is entered.
+    /// Runs `work` inside an idle, seeded tokio runtime. Tokio's channels randomise their wake-up order with
+    /// the seed of the entered runtime.
     fn inside<T>(&self, work: impl FnOnce() -> T) -> T {
         let lots = RngSeed::from_bytes(&self.seed.to_le_bytes());
         let runtime = tokio::runtime::Builder::new_current_thread().rng_seed(lots).build();
         let runtime = runtime.expect("without drivers it needs nothing of the system");
-        // Not by tokio's measure of fairness, which would make our tasks wait for a turn that it never gives.
+        // Disable tokio's cooperative budget, which would make our tasks wait for a turn that tokio never gives.
         runtime.block_on(unconstrained(async { work() }))
     }
 
-    /// Lives through it.
+    /// Executes the run.
     pub fn live(&self) -> Report {
         Faults::set_here(if let Some(Mistake::Rule(fault)) = self.mistake { Some(fault) } else { None });
         let life = || self.inside(|| Life::begin(self).run());
@@ -176,7 +176,7 @@ impl Run {
 mod tests {
     use super::*;
 
-    /// Thousands of lives follow one another in one process.
+    /// One process executes thousands of runs, so a run must not leak.
     #[test]
     fn a_life_leaves_nothing_behind_in_memory() {
         let run = Run::of(1);

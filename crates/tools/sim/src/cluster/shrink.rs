@@ -1,12 +1,12 @@
-//! From a life that breaks a rule to one with as few misfortunes as will do.
+//! Shrinks a failing run to a minimal set of faults.
 
 use super::run::Run;
 use crate::violation::Rule;
 use std::collections::BTreeSet;
 
-/// Leaves out misfortunes and wishes, halves first and then ever smaller parts, as long as the same rule is broken
-/// (Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002). `None` if none is broken to begin
-/// with. `tell` hears after each try how many are left.
+/// Disables faults and operator requests, in halves and then in smaller parts, while the same rule stays
+/// violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002. Returns
+/// `None` if the run violates no rule. The callback gets the number of remaining events after each attempt.
 pub fn shrink(run: &Run, mut tell: impl FnMut(usize)) -> Option<Run> {
     let whole = Run { timeline: false, ..run.clone() }.live();
     let rule = whole.violation?.rule;

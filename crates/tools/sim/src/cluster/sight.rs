@@ -1,4 +1,4 @@
-//! What nodes see: the upstreams, after the moment that probes take, and the addresses from outside.
+//! The nodes' observations: upstream health after a probe delay, and the addresses as probed from outside.
 
 use super::kernel::Kernel;
 use super::obstacles::Obstacle;
@@ -23,12 +23,12 @@ use twinsite_model::{
 };
 use twinsite_sessions::{Role, StoreStatus};
 
-/// How long probes need to agree that something has changed, at most.
+/// Maximum time for probes to detect a change.
 const NOTICED_WITHIN: Duration = Duration::from_millis(150);
 
 pub(super) type Health = BTreeMap<UpstreamName, bool>;
 
-/// The upstreams as they are, and the machines. Clones share it.
+/// The true state of the upstreams and machines. Clones share it.
 #[derive(Clone)]
 pub(super) struct Sight {
     health: watch::Sender<Health>,
@@ -40,15 +40,15 @@ pub(super) struct Sight {
 #[derive(Default)]
 struct Machines {
     now: BTreeMap<NodeId, (SiteName, Kernel)>,
-    /// Those whose node is nowhere any more.
+    /// The kernels of replaced nodes.
     former: Vec<(SiteName, Kernel)>,
     addresses: BTreeMap<IpAddr, FloatingIpName>,
-    /// Where every node is, or was.
+    /// The site of every current or former node.
     sites: BTreeMap<NodeId, SiteName>,
 }
 
 impl Sight {
-    /// Everything is well.
+    /// Creates the model with all upstreams healthy.
     pub(super) fn new(spec: &ClusterSpec, provider: SimProvider) -> Self {
         let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
         let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
@@ -60,21 +60,21 @@ impl Sight {
         self.machines.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node is on this machine, at this site.
+    /// Registers a node with its machine and site.
     pub(super) fn put(&self, node: NodeId, site: SiteName, kernel: Kernel) {
         let mut machines = self.machines();
         machines.sites.insert(node, site.clone());
         machines.now.insert(node, (site, kernel));
     }
 
-    /// A node is nowhere any more.
+    /// Removes a replaced node.
     pub(super) fn take(&self, node: NodeId) {
         let mut machines = self.machines();
         let former = machines.now.remove(&node);
         machines.former.extend(former);
     }
 
-    /// Which node answers an observer for an address, of those that its host reaches.
+    /// Returns the node that answers an observer's probe of an address, among the nodes that the observer reaches.
     pub(super) fn answers(
         &self,
         ip: &FloatingIpName,
@@ -87,7 +87,7 @@ impl Sight {
             Some(Obstacle::Unreached) => near == Some(site),
             obstacle => !obstacle.is_some_and(Obstacle::refuses_connections),
         };
-        // What is sent to a routed address goes to one machine, whoever else would answer.
+        // Packets to a routed address reach one machine only, even if others would answer.
         let routed = self.provider.routing(ip);
         let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
         let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
@@ -108,17 +108,17 @@ impl Sight {
         self.machines().sites.get(&node) == Some(site)
     }
 
-    /// Upstreams fail or come back.
+    /// Changes the health of upstreams.
     pub(super) fn change(&self, change: impl FnOnce(&mut Health)) {
         self.health.send_modify(change);
     }
 
-    /// Whether an upstream is well.
+    /// Whether an upstream is healthy.
     pub(super) fn is_healthy(&self, upstream: &UpstreamName) -> bool {
         self.health.borrow().get(upstream).copied().unwrap_or_default()
     }
 
-    /// What one life of a node thinks of the upstreams, which takes it a moment.
+    /// Returns one node incarnation's view of upstream health, which lags behind the truth.
     pub(super) fn opinions(&self) -> watch::Receiver<Health> {
         let mut truth = self.health.subscribe();
         let seen = watch::Sender::new(truth.borrow_and_update().clone());
@@ -135,13 +135,13 @@ impl Sight {
     }
 }
 
-/// The observations of one life of a node.
+/// The observations of one node incarnation.
 pub(super) struct Eyes {
     pub(super) incarnation: Incarnation,
     pub(super) kernel: Kernel,
     pub(super) opinions: watch::Receiver<Health>,
     pub(super) outside: watch::Receiver<Answers>,
-    /// What the instances of its site were read back to announce, and the token of its last announcement.
+    /// The announced addresses read back from the site's instances, and the token of the node's last announcement.
     pub(super) announced: watch::Receiver<BTreeMap<UpstreamName, Option<IpAddr>>>,
     pub(super) under: Arc<Mutex<Token>>,
     pub(super) hands: AllHands,
@@ -181,7 +181,7 @@ impl Observations for Eyes {
                 provider: errands.get(ip).map(Said::provider),
                 outside: outside.get(ip).cloned(),
                 stranger: None,
-                media: None, // no datagrams of media here
+                media: None, // media datagrams are not simulated
                 unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
                 // Clients arrive all the time.
                 last_clients: held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect(),
@@ -242,5 +242,5 @@ impl Eyes {
     }
 }
 
-/// What each address answered last.
+/// The latest probe result of each address.
 pub(super) type Answers = BTreeMap<FloatingIpName, OutsideView>;

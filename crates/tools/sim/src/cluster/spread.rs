@@ -1,4 +1,4 @@
-//! What the sessions of a node stand on here: the clock of its machine, the network to the other nodes, the log.
+//! The session service's dependencies in the simulation: the machine's clock, the peer network and the log.
 
 use super::net::End;
 use crate::runtime::{ProcessId, Raft, SimInstant, SimRuntime, spawn};
@@ -11,10 +11,10 @@ use twinsite_consensus::runtime::traits::Instant;
 use twinsite_model::{Applied, Command, Proposal, RoomKey, State};
 use twinsite_sessions::{BoxFuture, Gossip, Moment, PeersAnswer, ProposeFailed, Proposer, Runtime, Spread};
 
-/// How long one message to one node may take.
+/// Timeout of one message to one node.
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time and tasks of a process.
+/// The clock and executor of a simulated process.
 pub(super) struct OnProcess(pub(super) ProcessId);
 
 impl Runtime for OnProcess {
@@ -31,7 +31,7 @@ impl Runtime for OnProcess {
     }
 }
 
-/// News of rooms to and from the other nodes.
+/// Gossip over the simulated network.
 pub(super) struct PeerSpread(pub(super) End);
 
 impl Spread for PeerSpread {
@@ -43,7 +43,7 @@ impl Spread for PeerSpread {
                 let told = end.ask_rooms(node, SPREAD_TIMEOUT, move |sessions| {
                     sessions.receive(Gossip::clone(&gossip));
                 });
-                drop(told.await); // repeated while it is in use
+                drop(told.await); // a lost pin is sent again while its room is in use
             }));
         }
     }
@@ -66,7 +66,7 @@ impl Spread for PeerSpread {
     }
 }
 
-/// Puts session commands into the log, wherever the leader is.
+/// Proposes session commands through the current leader.
 pub(super) struct LogProposer {
     pub(super) end: End,
     pub(super) raft: Raft,

@@ -1,4 +1,4 @@
-//! Many seeds, on as many threads as there are cores.
+//! Runs many seeds, on one thread per core.
 
 use super::run::Run;
 use crate::violation::Violation;
@@ -7,24 +7,24 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// In fewer seeds chance may leave something out.
+/// Minimum number of seeds in which every counted event must occur. With fewer, one may be missing by chance.
 const SEEDS_FOR_EVERYTHING: u64 = 200;
 
-/// What came of them.
+/// The combined result of many seeds.
 #[derive(Debug, Default)]
 pub struct Found {
-    /// How many were lived through.
+    /// Number of seeds run.
     pub seeds: u64,
-    /// All traces together, as a number: the same for the same seeds, whatever the threads.
+    /// Combined hash of all traces. It depends on the seeds, but not on thread scheduling.
     pub hash: u64,
-    /// How often things came up.
+    /// The summed event counters.
     pub counts: BTreeMap<&'static str, u64>,
     /// The seeds that broke a rule.
     pub violations: Vec<(u64, Violation)>,
 }
 
 impl Found {
-    /// What should have come up in so many seeds and did not.
+    /// Returns the events that should have occurred in this many seeds but did not.
     pub fn missing(&self) -> Vec<&'static str> {
         let never =
             self.counts.iter().filter(|(_, count)| **count == 0 && self.seeds >= SEEDS_FOR_EVERYTHING);
@@ -32,7 +32,7 @@ impl Found {
     }
 }
 
-/// Lives through these seeds. `tell` hears how many are over.
+/// Runs these seeds. The callback gets the number of finished seeds.
 pub fn sweep(seeds: Range<u64>, threads: usize, tell: &(dyn Fn(u64) + Sync)) -> Found {
     let (next, last) = (AtomicU64::new(seeds.start), seeds.end);
     let found = Mutex::new(Found::default());

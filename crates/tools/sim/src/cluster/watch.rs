@@ -1,4 +1,4 @@
-//! People who watch: each sees every change of its node once, in order, with the events that everybody else sees.
+//! Checks the watch API: each watcher sees every change of its node once, in order, with the same events as all others.
 
 use super::Mistake;
 use crate::runtime::Raft;
@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use twinsite_model::{ErrandEnd, Event, Generation, NodeId, Revision};
 
-/// Without a break: from where on somebody watched, and what came.
+/// One uninterrupted watch: its start, and the revisions that it received.
 struct Stretch {
     node: NodeId,
     generation: Generation,
@@ -15,7 +15,7 @@ struct Stretch {
     last: Revision,
 }
 
-/// What all of them have seen. Clones share it.
+/// The records of all watchers. Clones share them.
 #[derive(Clone, Default)]
 pub(super) struct Watches(Arc<Mutex<Seen>>);
 
@@ -61,13 +61,13 @@ impl Watches {
         }
     }
 
-    /// How many snapshots came to nodes that were watched, and how many of them while an address was being moved.
+    /// Returns the number of snapshots that watched nodes installed, and how many of them arrived during a move.
     pub(super) fn snapshots(&self) -> (u64, u64) {
         let seen = self.seen();
         (seen.snapshots, seen.snapshots_in_a_move)
     }
 
-    /// How many errands at a provider ended in this way.
+    /// Returns the number of provider calls with this outcome.
     pub(super) fn errands(&self, end: ErrandEnd) -> u64 {
         let seen = self.seen();
         let events = seen.events.values().flatten();
@@ -75,7 +75,7 @@ impl Watches {
             as u64
     }
 
-    /// What is wrong with what they saw, now that nothing more comes.
+    /// Describes the first inconsistency in the watchers' records, at the end of a run.
     pub(super) fn verdict(&self) -> Option<String> {
         let seen = self.seen();
         let missed = |stretch: &Stretch| {

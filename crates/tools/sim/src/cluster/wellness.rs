@@ -1,4 +1,4 @@
-//! Whether all is well again, and if not, what is wrong.
+//! Checks whether the cluster has converged after healing, and describes the first problem.
 
 use super::announced;
 use super::life::Life;
@@ -8,19 +8,22 @@ use crate::runtime::{Executor, Raft};
 use std::time::Duration;
 use twinsite_model::{FloatingIpName, State, Verdict};
 
-/// How long after its time a drill may still stand: the leader ends it at once, and its clock may be counted on slowly.
+/// Grace period for an expired drill. The leader ends it immediately, but the state's wall clock may advance slowly.
 const DRILL_LATE: Duration = Duration::from_secs(5);
 
-/// A drill that nobody ended although its time is over.
+/// Describes a drill that is still active after its deadline, if there is one.
 fn overdue(state: &State) -> Option<String> {
     let drill = state.drill.as_ref().filter(|drill| state.wall.since(drill.until) > DRILL_LATE)?;
     Some(format!("drill {} should be over since {}", drill.id, drill.until))
 }
 
 impl Life {
-    /// The first thing that is not as it should be: one leads, everybody has what was acknowledged last, what all
-    /// upstreams are is agreed on, every address is answered for by its agreed owner, every instance announces what
-    /// follows from that, and everybody of a room is together.
+    /// Describes the first unmet expectation:
+    ///
+    /// * There is one leader, and every node has the last acknowledged revision.
+    /// * All verdicts are correct.
+    /// * Every address is answered by its agreed owner, and every instance announces the matching address.
+    /// * All clients of a room share one upstream.
     pub(super) fn what_is_wrong(&mut self) -> Option<String> {
         if let Some(replacement) = self.replacement {
             return Some(format!("{replacement:?} is not over"));
@@ -50,7 +53,7 @@ impl Life {
         if leaders != 1 {
             return Some(format!("{leaders} nodes lead"));
         }
-        // Those who follow learn a little later what is committed, and somebody asks for something all the time.
+        // Allow one lease of lag, because followers learn of commits later and requests never stop.
         let known_to_all = Executor::now().saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
         let revisions: Vec<_> = rafts.iter().map(|raft| (raft.generation(), raft.state().revision)).collect();
@@ -76,7 +79,7 @@ impl Life {
         (!is_well).then(|| format!("{ip} is owned by {owner:?}, and {routing:?} with {errand:?}"))
     }
 
-    /// Instances of a site that was lost for good are told nothing any more.
+    /// Ignores the instances of a permanently lost site, because no node updates them.
     fn misannounced(&self, state: &State) -> Option<String> {
         let places = self.nodes.iter().zip(&self.plan.spec.nodes);
         let kept = places.filter(|(node, _)| self.kept().any(|kept| kept.id == node.id));
@@ -84,7 +87,7 @@ impl Life {
         announced::misannounced(&self.files, state, &sites)
     }
 
-    /// How every node and every address stands, for who has to find out why.
+    /// Describes the state of every node and address, for debugging.
     pub(super) fn describe(&self) -> String {
         let nodes = self.nodes.iter().map(|node| {
             let what = node.raft().map(|raft| describe_node(&raft)).or_else(|| node.refusal());

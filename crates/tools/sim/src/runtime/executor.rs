@@ -1,4 +1,4 @@
-//! Whose turn it is, and what time it is.
+//! The deterministic task scheduler and the virtual clock.
 
 use crate::clock::{HostClock, TrueTime};
 use slab::Slab;
@@ -12,21 +12,21 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 use twinsite_model::{BootTime, WallTime};
 
-/// Polls without time passing, after which something is taken to run in a circle.
+/// Maximum number of polls at one instant. More indicate a livelock.
 const POLLS_AT_ONCE_MAX: u32 = 2_000_000;
-/// What every machine's boot clock shows at the beginning, in nanoseconds: code subtracts durations from it.
+/// Initial value of every boot clock, in nanoseconds. It is large because code subtracts durations from it.
 const BOOT_START: u64 = 1_000_000_000_000;
 
-/// A machine, which has the clocks.
+/// The ID of a machine. Clocks belong to machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MachineId(pub(crate) u32);
 
-/// A process, which has the tasks.
+/// The ID of a process. Tasks belong to processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ProcessId(pub(crate) u32);
 
 impl ProcessId {
-    /// The simulation itself, on a machine whose clock is right: network, disks, what people do.
+    /// The simulation's own process, on a machine with an exact clock. It runs the network, the disks and the operators.
     pub(crate) const WORLD: Self = Self(0);
 }
 
@@ -34,7 +34,7 @@ impl ProcessId {
 pub(super) struct TaskId {
     /// Unique, in the order of creation.
     number: u64,
-    /// Key in the table of tasks, which a later task may use again.
+    /// Key in the task table. A later task may reuse it.
     slot: usize,
 }
 
@@ -43,20 +43,20 @@ type Work = Pin<Box<dyn Future<Output = ()> + Send>>;
 struct Task {
     id: TaskId,
     process: ProcessId,
-    /// None while it is being polled.
+    /// `None` while the task is being polled.
     work: Option<(Work, Waker)>,
 }
 
 struct Machine {
     clock: HostClock,
-    /// The whole machine stands still, its clock too.
+    /// Whether the whole machine is suspended or paused.
     still: bool,
 }
 
 struct Process {
     machine: MachineId,
     frozen: bool,
-    /// Tasks that were woken while nothing could run here.
+    /// Tasks that were woken while the process could not run.
     parked: BTreeSet<TaskId>,
 }
 
@@ -64,7 +64,7 @@ struct State {
     now: TrueTime,
     next: u64,
     random: fastrand::Rng,
-    /// Whether the next task is drawn by lot, not taken in the order of waking.
+    /// Whether the next task is chosen at random instead of in wake order.
     shuffles: bool,
     tasks: Slab<Task>,
     processes: BTreeMap<ProcessId, Process>,
@@ -77,7 +77,7 @@ struct State {
 
 thread_local! {
     static STATE: RefCell<Option<State>> = const { RefCell::new(None) };
-    /// Apart from the state, because tasks are woken while it is in use.
+    /// Separate from `STATE`, because tasks are woken while that is borrowed.
     static WOKEN: RefCell<Vec<TaskId>> = const { RefCell::new(Vec::new()) };
 }
 
@@ -85,7 +85,7 @@ struct Wakeup(TaskId);
 
 impl Wake for Wakeup {
     fn wake(self: Arc<Self>) {
-        // A waker that outlives its simulation wakes nobody.
+        // A waker that outlives its simulation has no effect.
         WOKEN.with_borrow_mut(|woken| woken.push(self.0));
     }
 }
@@ -94,7 +94,7 @@ fn with<T>(work: impl FnOnce(&mut State) -> T) -> T {
     STATE.with_borrow_mut(|state| work(state.as_mut().expect("a simulation runs on this thread")))
 }
 
-/// The process whose task runs, or the world.
+/// Returns the process of the running task, or the simulation's own process.
 pub(super) fn current_process() -> ProcessId {
     with(|state| state.current)
 }
@@ -104,17 +104,17 @@ pub(super) fn draw() -> u64 {
     with(|state| state.random.u64(..))
 }
 
-/// What the boot clock of the current process's machine shows.
+/// Returns the boot clock of the current process's machine.
 pub(super) fn boot_now() -> BootTime {
     with(|state| state.clock(state.current).boot(state.now))
 }
 
-/// What the wall clock of the current process's machine shows.
+/// Returns the wall clock of the current process's machine.
 pub(super) fn wall_now() -> WallTime {
     with(|state| state.clock(state.current).wall(state.now))
 }
 
-/// The task that is being polled is woken when its machine's boot clock shows `at`, if that clock is not disturbed.
+/// Schedules a wake-up of the current task at boot time `at`, assuming that the clock does not change.
 pub(super) fn wake_at(at: BootTime) -> TimerKey {
     with(|state| {
         let when = state.clock(state.current).when(state.now, at);
@@ -125,18 +125,18 @@ pub(super) fn wake_at(at: BootTime) -> TimerKey {
     })
 }
 
-/// A place in the list of timers; gives it up when dropped.
+/// A registered timer. Dropping it cancels the timer.
 #[derive(Debug)]
 pub(super) struct TimerKey((TrueTime, u64));
 
 impl Drop for TimerKey {
     fn drop(&mut self) {
-        // The end of a simulation drops tasks when the list is gone.
+        // At the end of a simulation, tasks may be dropped after the timer list.
         STATE.with_borrow_mut(|state| state.as_mut().map(|state| state.timers.remove(&self.0)));
     }
 }
 
-/// Adds a task to a process that lives.
+/// Adds a task to a process, unless the process was killed.
 pub(super) fn add(process: ProcessId, work: Work) {
     with(|state| {
         let id = TaskId { number: state.number(), slot: state.tasks.vacant_key() };
@@ -218,7 +218,7 @@ impl State {
     }
 }
 
-/// One simulation on this thread. Another one begins when this is dropped.
+/// The simulation on this thread. Another one can start only after this one is dropped.
 pub(crate) struct Executor {
     ready: Vec<TaskId>,
     /// Processes that ran at this instant.
@@ -226,7 +226,7 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
-    /// Begins at time zero, with the world's process alone.
+    /// Starts at time zero, with only the simulation's own process.
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let clock = HostClock::new(BOOT_START, 0);
@@ -255,12 +255,12 @@ impl Executor {
         with(|state| state.now)
     }
 
-    /// A number that nobody else gets.
+    /// Returns a unique number.
     pub(crate) fn number() -> u64 {
         with(State::number)
     }
 
-    /// Adds a machine whose boot clock is off by a part.
+    /// Adds a machine whose boot clock has this drift.
     pub(crate) fn add_machine(rate_ppm: i32) -> MachineId {
         with(|state| {
             let id = MachineId(u32::try_from(state.machines.len()).unwrap_or(u32::MAX));
@@ -280,13 +280,13 @@ impl Executor {
         })
     }
 
-    /// Ends a process where it stands.
+    /// Kills a process and drops its tasks.
     pub(crate) fn kill(process: ProcessId) {
         let tasks = with(|state| {
             state.processes.remove(&process);
             state.tasks_of(process).into_iter().map(|id| state.tasks.remove(id.slot)).collect::<Vec<_>>()
         });
-        // With the state free: what a task holds may wake others, or give a timer up.
+        // Drop outside the state borrow, because destructors may wake other tasks or cancel timers.
         drop(tasks);
     }
 
@@ -301,8 +301,8 @@ impl Executor {
         });
     }
 
-    /// A whole machine stands still: suspended, its boot clock going on, or with its clock, as a guest that is being
-    /// moved.
+    /// Stops a whole machine. It is suspended (the boot clock keeps counting) or, with `with_clock`, paused
+    /// like a guest in live migration.
     pub(crate) fn hold_still(machine: MachineId, with_clock: bool) {
         with(|state| {
             let now = state.now;
@@ -314,7 +314,7 @@ impl Executor {
         });
     }
 
-    /// It goes on. Says how long its clock has stopped.
+    /// Resumes a machine. Returns the time for which its clock was stopped.
     pub(crate) fn go_on(machine: MachineId) -> Duration {
         with(|state| {
             let now = state.now;
@@ -326,7 +326,7 @@ impl Executor {
         })
     }
 
-    /// What a machine's boot clock shows; none while it stands still, and can say nothing.
+    /// Returns a machine's boot clock, or `None` while the machine is stopped.
     pub(crate) fn boot(machine: MachineId) -> Option<BootTime> {
         with(|state| {
             let held = &state.machines[&machine];
@@ -334,7 +334,7 @@ impl Executor {
         })
     }
 
-    /// Changes a machine's clock. Everybody who waits there looks at it again.
+    /// Changes a machine's clock and wakes its tasks, so that they recompute their timers.
     pub(crate) fn change_clock(machine: MachineId, change: impl FnOnce(&mut HostClock, TrueTime)) {
         with(|state| {
             let now = state.now;
@@ -345,13 +345,13 @@ impl Executor {
         });
     }
 
-    /// A random number generator of its own, from the seed.
+    /// Returns a new random generator derived from the seed.
     pub(crate) fn random() -> fastrand::Rng {
         with(|state| state.random.fork())
     }
 
-    /// Runs until true time `until`, and calls `look` at every instant at which something happened, when nobody has
-    /// anything left to do there. `look` gets the processes that ran.
+    /// Runs until true time `until`. At every instant with activity, calls `look` with the processes that
+    /// ran, after all tasks are idle.
     pub(crate) fn run_until(&mut self, until: TrueTime, mut look: impl FnMut(&[ProcessId])) {
         loop {
             self.run_ready();
@@ -386,7 +386,7 @@ impl Executor {
                         return None;
                     }
                     Some(_) => drop(state.tasks.remove(id.slot)),
-                    None => {} // it has ended its own process
+                    None => {} // the task killed its own process
                 }
                 Some(work)
             });
@@ -394,7 +394,7 @@ impl Executor {
         }
     }
 
-    /// Runs a future that belongs to nobody to its end.
+    /// Runs a future outside any process to completion.
     pub(crate) fn block_on<T>(&mut self, future: impl Future<Output = T>) -> T {
         struct Root(AtomicBool, TaskId);
         impl Wake for Root {
@@ -407,7 +407,7 @@ impl Executor {
             Arc::new(Root(AtomicBool::new(true), TaskId { number: with(State::number), slot: usize::MAX }));
         let waker = Waker::from(Arc::clone(&root));
         loop {
-            // Its timers name a task that is not in the list: it is asked again after every one of them.
+            // The future's timers name a task that is not in the table, so it is polled after every timer.
             if root.0.swap(false, Ordering::Relaxed) {
                 with(|state| (state.current, state.polling) = (ProcessId::WORLD, Some(root.1)));
                 if let Poll::Ready(value) = future.as_mut().poll(&mut Context::from_waker(&waker)) {

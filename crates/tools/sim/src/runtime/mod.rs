@@ -1,9 +1,9 @@
-//! A runtime in which time, chance and the order of tasks come from a seed.
+//! A runtime whose time, randomness and task order derive from a seed.
 //!
-//! The code of the cluster is generic over openraft's `AsyncRuntime`; [`SimRuntime`] is the one it gets here. Tasks
-//! belong to a *process*, processes to a *machine* with clocks of its own. A process can be frozen (its tasks stand
-//! still, its clock runs), a machine can stand still with its clock, a process can be killed: its tasks are dropped
-//! where they are. True time moves only when nobody has anything left to do.
+//! The cluster's code is generic over openraft's `AsyncRuntime`, and gets [`SimRuntime`] here. Tasks belong
+//! to a *process*, and processes to a *machine* with its own clocks. A process can be frozen (its tasks stop,
+//! its clock runs) or killed (its tasks are dropped). A machine can be paused together with its clock. True
+//! time advances only when all tasks are idle.
 
 #![allow(clippy::expect_used, reason = "a simulation that contradicts itself ends, and its seed is told")]
 
@@ -26,7 +26,7 @@ use twinsite_consensus::runtime::traits::{Instant, OptionalSend};
 use twinsite_consensus::{AsyncRuntime, Consensus};
 use twinsite_model::{BootTime, WallTime};
 
-/// The simulated runtime. Everything that it does happens on the thread that runs the simulation.
+/// The simulated runtime. All its work happens on the simulation's thread.
 #[derive(Debug)]
 pub(crate) struct SimRuntime;
 
@@ -38,7 +38,7 @@ impl AsyncRuntime for SimRuntime {
     type TimeoutError = Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
     type ThreadLocalRng = StdRng;
-    // None of these needs a runtime: they are lists of wakers.
+    // These primitives need no runtime, because they are only lists of wakers.
     type Mpsc = TokioMpsc;
     type Watch = TokioWatch;
     type Oneshot = TokioOneshot;
@@ -106,7 +106,7 @@ impl Machine for SimRuntime {
     }
 }
 
-/// The consensus as it runs here.
+/// The consensus on the simulated runtime.
 pub(crate) type Raft = Consensus<SimRuntime>;
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Spawned tasks and how they are waited for.
+//! Spawning and joining tasks.
 
 use super::executor::{self, ProcessId};
 use futures_util::FutureExt;
@@ -7,12 +7,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::sync::oneshot;
 
-/// The task was ended with its process.
+/// The task was killed with its process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the task's process was killed")]
 pub(crate) struct JoinError;
 
-/// Waits for a task's value. Dropping it lets the task go on.
+/// Waits for a task's result. Dropping it detaches the task.
 #[derive(Debug)]
 pub(crate) struct JoinHandle<T>(oneshot::Receiver<T>);
 
@@ -24,7 +24,7 @@ impl<T> Future for JoinHandle<T> {
     }
 }
 
-/// Starts a task in a process. In one that has been killed it never runs.
+/// Spawns a task in a process. The task never runs if the process was killed.
 pub(crate) fn spawn<F>(process: ProcessId, future: F) -> JoinHandle<F::Output>
 where
     F: Future + Send + 'static,

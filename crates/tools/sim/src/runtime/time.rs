@@ -1,4 +1,4 @@
-//! Instants and waiting, by the clock of the machine on which the waiting task runs.
+//! Instants and timers, on the clock of the waiting task's machine.
 
 use super::executor::{self, TimerKey};
 use std::future::Future;
@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use twinsite_model::BootTime;
 
-/// What a machine's boot clock showed.
+/// An instant on a machine's boot clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct SimInstant(pub(crate) BootTime);
 
@@ -43,7 +43,7 @@ impl Sub<Duration> for SimInstant {
 impl Sub for SimInstant {
     type Output = Duration;
 
-    /// Zero if the other one is later, as with the standard library's.
+    /// Returns zero if `earlier` is later, like the standard library's instant.
     fn sub(self, earlier: Self) -> Duration {
         self.0.0.saturating_sub(earlier.0.0)
     }
@@ -76,18 +76,18 @@ impl Future for Sleep {
         if executor::boot_now() >= self.deadline.0 {
             return Poll::Ready(());
         }
-        // Anew at each poll: the clock may have changed since, and so may the task that waits.
+        // Register on every poll, because the clock or the waiting task may have changed.
         self.timer = Some(executor::wake_at(self.deadline.0));
         Poll::Pending
     }
 }
 
-/// Time ran out.
+/// The timeout elapsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("time ran out")]
 pub(crate) struct Elapsed;
 
-/// A future, for a time.
+/// A future with a timeout.
 pub(crate) struct Timeout<F> {
     future: Pin<Box<F>>,
     sleep: Sleep,

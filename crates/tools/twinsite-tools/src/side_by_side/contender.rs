@@ -1,4 +1,4 @@
-//! The two kinds of systems, as a trial sees them.
+//! The two systems under test, behind one trait.
 
 use super::keepalived::Keepalived;
 use super::{Cause, CompareError, Connect, System, layout};
@@ -13,27 +13,27 @@ use twinsite_testbed::lab::Lab;
 use twinsite_testbed::layout::{Layout, Store};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
-/// How long a system may take until it is whole.
+/// Timeout for a system to become ready.
 pub(super) const READY_MAX: Duration = Duration::from_mins(1);
 
-/// How soon one is asked again that was not.
+/// Interval between readiness checks.
 const READY_AGAIN: Duration = Duration::from_millis(200);
 
 /// A running system that keeps the floating address of a lab on one of its hosts.
 pub(super) trait Contender: Send {
-    /// Who lives where.
+    /// Returns the layout of the hosts.
     fn layout(&self) -> &Layout;
 
-    /// Waits until it is whole, as it sees itself.
+    /// Waits until the system reports that it is ready.
     fn ready(&mut self) -> BoxFuture<'_, Result<(), CompareError>>;
 
-    /// Does to it what makes the address move from this host; not what the lab does.
+    /// Applies the system's part of a cause to the owner's host. The lab applies network cuts.
     fn meet<'a>(&'a mut self, cause: Cause, owner: &'a NodeName) -> BoxFuture<'a, Result<(), CompareError>>;
 
-    /// Makes it whole again.
+    /// Undoes the cause.
     fn repair(&mut self) -> Result<(), CompareError>;
 
-    /// Ends it.
+    /// Stops the system.
     fn end(self: Box<Self>) -> BoxFuture<'static, ()>;
 }
 
@@ -79,7 +79,7 @@ impl Contender for WithKeepalived {
     }
 
     fn ready(&mut self) -> BoxFuture<'_, Result<(), CompareError>> {
-        // It says nothing of itself; that one host answers for a while is waited for with every system.
+        // keepalived reports no status. The trial waits for one steady host with every system anyway.
         Box::pin(async { Ok(()) })
     }
 
@@ -116,11 +116,12 @@ impl Contender for WithTwinsite {
 
     fn ready(&mut self) -> BoxFuture<'_, Result<(), CompareError>> {
         Box::pin(async move {
-            // Where it wants to be by itself; a trial does not wait until it has gone there.
+            // The cluster prefers this leader position anyway; the trial does not wait for the automatic transfer.
             let leader = LeaderPlace::AwayFromOwnerSite;
             let deadline = Instant::now() + READY_MAX;
             loop {
-                // As its units do, if a process has ended: on a machine that is too busy a guardian ends its node.
+                // Restart exited processes as the systemd units would, because on a busy machine a guardian
+                // may kill its node.
                 self.repair()?;
                 let left = deadline.saturating_duration_since(Instant::now());
                 match engine::made_ready(&mut self.cluster, self.api.as_ref(), leader, left).await {

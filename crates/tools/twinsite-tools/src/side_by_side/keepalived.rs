@@ -1,7 +1,7 @@
-//! keepalived on two hosts of a lab, to compare with: it keeps the floating address by VRRP (RFC 5798) over the network
-//! that the sites share, and on each of its hosts the sample meeting server answers whoever comes.
+//! keepalived on two hosts of a lab, for comparison. It manages the floating address with VRRP (RFC 5798)
+//! over the sites' shared network. The sample meeting server answers clients on both hosts.
 //!
-//! Its processes are in one group with a reaper, like those of a cluster, and end with the runner.
+//! Its processes share a group with a reaper, like those of a cluster, and end with the runner.
 
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
@@ -17,32 +17,32 @@ use twinsite_testbed::process::{Children, FilesError, Launcher, ProcessError, Pr
 
 /// Debian's program.
 const PROGRAM: &str = "keepalived";
-/// The priority of the first host; each further one has one less, so that their timers are nearly the same.
+/// Priority of the first host. Each further host has one less, so that their timers are nearly the same.
 const PRIORITY: usize = 101;
-/// Of a host that is to give the address away.
+/// Priority of a host that must give up the address.
 const PRIORITY_LEAVING: usize = 50;
-/// Any will do: there is one group in a lab.
+/// An arbitrary ID, because a lab has only one VRRP group.
 const ROUTER_ID: u8 = 51;
 
-/// keepalived, running on the first host of each site that serves.
+/// keepalived, running on the first host of each serving site.
 #[derive(Debug)]
 pub struct Keepalived {
-    /// The network outlives what runs in it.
+    /// Keeps the network alive for the processes in it.
     _lab: Arc<Lab>,
     layout: Layout,
     launcher: Launcher,
-    /// How often the owner says that it lives.
+    /// The VRRP advertisement interval.
     advert: Duration,
     /// The hosts, the preferred one first.
     hosts: Vec<NodePlace>,
-    /// Who was told to leave the address to another.
+    /// The host whose priority was lowered for a planned move.
     leaving: Option<usize>,
     children: Children,
     folder: tempfile::TempDir,
 }
 
 impl Keepalived {
-    /// Starts it on its hosts.
+    /// Starts keepalived and the meeting servers on their hosts.
     pub fn start(
         lab: Arc<Lab>,
         layout: &Layout,
@@ -67,7 +67,7 @@ impl Keepalived {
     fn start_server(&mut self, number: usize) -> Result<(), ProcessError> {
         let host = &self.hosts[number];
         let Some(instance) = self.layout.instances_at(&host.site).next() else { return Ok(()) };
-        // At every address of the host, the floating one included when it comes.
+        // Listen on all addresses of the host, including the floating one once it arrives.
         let address = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), HTTP_PORT);
         let place = InstancePlace { address, ..instance.clone() };
         let folder = self.folder.path();
@@ -86,7 +86,7 @@ impl Keepalived {
         command.args(["--dont-fork", "--log-console", "--vrrp", "--use-file"]).arg(self.file(number, "conf"));
         for (option, extension) in [("--pid", "pid"), ("--vrrp_pid", "vrrp.pid")] {
             let path = self.file(number, extension);
-            // One that was killed has left it, and the next one would take it for a living one's.
+            // Remove the PID file of a killed daemon, or the new one would assume that it still runs.
             fs::remove_file(&path).ok();
             command.arg(option).arg(path);
         }
@@ -114,7 +114,7 @@ impl Keepalived {
         number.ok_or_else(|| ProcessError::Unknown(ProcessName::Node(host.clone())))
     }
 
-    /// The daemon that was started on a host, and those that it started itself.
+    /// Returns the PIDs of a host's daemon and its children.
     fn daemons(&self, number: usize) -> Vec<Pid> {
         let process = self.process(number);
         let all = self.children.pids().all();
@@ -138,8 +138,8 @@ impl Keepalived {
         Ok(())
     }
 
-    /// kill -9 of all its processes on a host. They are frozen first, or the one that is left for a moment would do
-    /// what it does at an orderly end.
+    /// Sends SIGKILL to all keepalived processes on a host. They are frozen first, because a briefly
+    /// surviving one would run its graceful shutdown.
     pub async fn kill(&mut self, host: &NodeName) -> Result<(), ProcessError> {
         let number = self.number(host)?;
         self.signal(number, Signal::STOP)?;
@@ -147,12 +147,12 @@ impl Keepalived {
         self.children.kill(&self.process(number)).await
     }
 
-    /// Stops all its processes on a host in their tracks.
+    /// Sends SIGSTOP to all keepalived processes on a host.
     pub fn freeze(&self, host: &NodeName) -> Result<(), ProcessError> {
         self.signal(self.number(host)?, Signal::STOP)
     }
 
-    /// Makes a host leave the address to the other one: it is told a lower priority.
+    /// Lowers a host's priority, so that the other host takes the address.
     pub fn leave(&mut self, host: &NodeName) -> Result<(), ProcessError> {
         let number = self.number(host)?;
         self.write_config(number, PRIORITY_LEAVING)?;
@@ -160,7 +160,7 @@ impl Keepalived {
         self.children.signal(&self.process(number), Signal::HUP)
     }
 
-    /// Makes everything run again as it did in the beginning.
+    /// Restores the initial processes and priorities.
     pub fn repair(&mut self) -> Result<(), ProcessError> {
         for number in 0..self.hosts.len() {
             if self.children.runs(&self.process(number)) {
@@ -176,14 +176,14 @@ impl Keepalived {
         Ok(())
     }
 
-    /// Ends everything.
+    /// Stops all processes.
     pub async fn stop(mut self) {
         self.children.end_all().await;
     }
 }
 
-/// The address is that of one host, without a network, as the other contender has it. Who has the highest priority takes
-/// it, which is keepalived's default.
+/// Builds a host's configuration. The address is a /32, as with twinsite. The host with the highest priority
+/// takes it, which is keepalived's default.
 fn config(layout: &Layout, host: &NodeName, priority: usize, advert: Duration) -> String {
     format!(
         "global_defs {{\n    router_id {host}\n    vrrp_version 3\n}}\n\

@@ -1,17 +1,23 @@
-//! twinsite beside keepalived, in one lab and one run: how long clients get no answer when the owner of an address is
-//! cut off, killed, frozen, or asked to leave, and how long two hosts answer at once.
+//! Compares twinsite with keepalived, in one lab and one run. The owner of an address is cut off, killed,
+//! frozen or asked to leave. The comparison measures how long clients get no response, and how long two hosts
+//! answer concurrently.
 //!
-//! Each system has two hosts, one at each site, and twinsite a witness at a third. In every round each system is started
-//! anew and meets each cause once, and the rounds turn their order, so that what else the machine does hits all alike.
+//! Each system has two hosts, one per site, and twinsite has a witness at a third. In every round each system
+//! is restarted and runs each cause once. The order of the systems rotates between rounds, so that other load
+//! on the machine affects all alike.
 //!
-//! All are measured by the same clients and the same prober. What they ask for is a page that the host itself gives:
-//! keepalived has no proxy, so on its hosts the sample meeting server answers, and with twinsite the node's own page
-//! is asked for, so that neither has a second hop. Every 2 ms there is a new connection, which gives up after
-//! [`CONNECT_PATIENCE`](twinsite_testbed::load::http::CONNECT_PATIENCE): its SYN is sent again after a second only, so none that was not
-//! answered hides that there are answers again, and the next one finds that 2 ms later. The **gap** is the longest time without an answer to any of them,
-//! from the cause to the end of the time in which it lasts ([`LASTS`]); what comes after the repair is counted by itself.
-//! **Two hosts**: the whole time with the way back, in which a cut host returns and a frozen process goes on, as
-//! `measure::hosts` proves it.
+//! All systems get the same clients and the same prober. Clients request a page that the host itself serves,
+//! so that neither system has a second hop. For keepalived, which has no proxy, the sample meeting server
+//! responds; for twinsite, the node's own page.
+//!
+//! A new connection starts every 2 ms and times out after
+//! [`CONNECT_PATIENCE`](twinsite_testbed::load::http::CONNECT_PATIENCE). A SYN is retransmitted only after a
+//! second, but that cannot hide a recovery, because the next connection finds it 2 ms later.
+//!
+//! * The **gap** is the longest time without a response on any connection while the cause lasts ([`LASTS`]).
+//!   The time after the repair is counted separately.
+//! * **Two hosts** is the time in which `measure::hosts` proves that two hosts answered. It includes the
+//!   repair, when a cut host returns or a frozen process resumes.
 
 mod contender;
 mod keepalived;
@@ -32,10 +38,10 @@ use twinsite_testbed::lab::{Lab, LabError};
 use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
 use twinsite_testbed::process::{Cluster, Launcher, ProcessError};
 
-/// What keeps the address.
+/// A system that manages the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum System {
-    /// keepalived, an advert every second, as it comes.
+    /// keepalived with its default of one advert a second.
     #[serde(rename = "keepalived-1s")]
     KeepalivedSecond,
     /// keepalived, ten adverts a second.
@@ -44,17 +50,17 @@ pub enum System {
     /// twinsite with its default timings.
     #[serde(rename = "twinsite-wan")]
     TwinsiteWan,
-    /// twinsite with the fast ones.
+    /// twinsite with its fast timings.
     #[serde(rename = "twinsite-lan")]
     TwinsiteLan,
 }
 
 impl System {
-    /// All of them.
+    /// All systems.
     pub const ALL: [Self; 4] =
         [Self::KeepalivedSecond, Self::KeepalivedTenth, Self::TwinsiteWan, Self::TwinsiteLan];
 
-    /// Its name.
+    /// Returns the system's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::KeepalivedSecond => "keepalived-1s",
@@ -69,21 +75,21 @@ impl System {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cause {
-    /// Nothing comes to the owner's host or from it any more; it notices nothing, and its interface stays up.
+    /// The owner's host loses all traffic in both directions. Its interface stays up, so it does not notice.
     HostCut,
-    /// kill -9 of the owner's process; of keepalived, of all its processes there.
+    /// SIGKILL to the owner's process; for keepalived, to all its processes on that host.
     Killed,
-    /// SIGSTOP of the same.
+    /// SIGSTOP to the same processes.
     Frozen,
-    /// Asked for: a switchover; of keepalived, a lower priority at the owner.
+    /// A switchover; for keepalived, a lower priority at the owner.
     Planned,
 }
 
 impl Cause {
-    /// All of them.
+    /// All causes.
     pub const ALL: [Self; 4] = [Self::HostCut, Self::Killed, Self::Frozen, Self::Planned];
 
-    /// Its name.
+    /// Returns the cause's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::HostCut => "host-cut",
@@ -94,49 +100,49 @@ impl Cause {
     }
 }
 
-/// What is compared, and how often.
+/// Options of a comparison.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// How often each system meets each cause.
+    /// Number of trials per system and cause.
     pub runs: u32,
-    /// Which systems.
+    /// The systems to compare.
     pub systems: Vec<System>,
-    /// Which causes.
+    /// The causes to run.
     pub causes: Vec<Cause>,
-    /// The programs.
+    /// The launcher of the programs.
     pub launcher: Launcher,
 }
 
-/// How a cluster is asked.
+/// Creates an API client for a cluster.
 pub type Connect<'a> = dyn Fn(&Cluster) -> Result<Box<dyn ClusterApi>, ApiError> + Sync + 'a;
 
-/// Why something could not be measured.
+/// Why a measurement failed.
 #[derive(Debug, thiserror::Error)]
 pub enum CompareError {
-    /// The lab.
+    /// A lab operation failed.
     #[error(transparent)]
     Lab(#[from] LabError),
-    /// A process.
+    /// A process operation failed.
     #[error(transparent)]
     Process(#[from] ProcessError),
-    /// The cluster.
+    /// The cluster did not become ready.
     #[error(transparent)]
     Engine(#[from] EngineError),
-    /// The cluster's API.
-    #[error("the cluster could not be asked: {0}")]
+    /// A call to the cluster's API failed.
+    #[error("the cluster API call failed: {0}")]
     Api(#[from] ApiError),
     /// Not exactly one host answers.
-    #[error("after {} not one host answers for the floating address but {}", humantime::format_duration(*within), names(answering))]
+    #[error("after {} exactly one host should answer for the floating address; answering: {}", humantime::format_duration(*within), names(answering))]
     NotSteady {
-        /// How long was waited.
+        /// The time waited.
         within: Duration,
-        /// Who answers.
+        /// The hosts that answer.
         answering: Vec<NodeName>,
     },
-    /// The clients got nothing.
+    /// The clients got no responses.
     #[error("after {} clients are still not answered", humantime::format_duration(*within))]
     NoAnswers {
-        /// How long was waited.
+        /// The time waited.
         within: Duration,
     },
 }
@@ -151,14 +157,14 @@ fn shape() -> Shape {
     Shape { nodes_per_site: 1, instances_per_site: 1, ..Shape::default() }
 }
 
-/// The places of a lab for all systems, with the timings of one.
+/// Returns the lab layout that all systems use, with the given timing profile.
 pub fn layout(profile: Profile) -> Layout {
     // In a lab addresses do not depend on the block.
     Layout::on(Ground::Lab, 0, profile, &shape(), Store::Embedded)
 }
 
-/// Measures everything. The lab is one for [`layout`], and this process is where its clients are. What cannot be measured
-/// is noted, and the rest goes on.
+/// Runs all trials. The lab must match [`layout`], and this process must be in the clients' namespace. A
+/// failed measurement is recorded, and the others continue.
 pub async fn compare(
     lab: &Arc<Lab>,
     options: &Options,
@@ -178,14 +184,14 @@ pub async fn compare(
                 failed.push(why);
             }
         }
-        // Everybody has everybody before it now and then.
+        // Rotate the order between rounds, so that no system always runs first.
         let first = usize::from(!systems.is_empty());
         systems.rotate_left(first);
     }
     Comparison::new(options.runs, &trials, failed)
 }
 
-/// One system meets every cause once.
+/// Runs every cause once against one system.
 async fn meet(
     lab: &Arc<Lab>,
     system: System,
@@ -196,7 +202,7 @@ async fn meet(
     trials: &mut BTreeMap<(System, Cause), Vec<Trial>>,
 ) -> Result<(), CompareError> {
     tell(&format!("{now}: starting"));
-    // Who was here before was ended without a word, and what it left is not of this system.
+    // The previous system was killed without cleanup, so remove its leftovers.
     lab.clear_hosts(layout(Profile::Wan).floating.ip())?;
     let mut contender = contender::start(lab, system, &options.launcher, connect).await?;
     let mut outcome = Ok(());
@@ -211,7 +217,7 @@ async fn meet(
         }
     }
     contender.end().await;
-    // Ports that have just been made cannot be set yet, so it is done after a system and not before it.
+    // Heal after a system instead of before it, because newly created ports cannot be configured yet.
     lab.heal_hosts()?;
     outcome
 }

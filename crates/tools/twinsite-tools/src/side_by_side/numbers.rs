@@ -1,22 +1,22 @@
-//! What many trials give together.
+//! Statistics over many trials.
 
 use super::{Cause, LASTS, System, Trial};
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Of many values, in milliseconds.
+/// Statistics of a set of values, in milliseconds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Numbers {
-    /// The middle one, the higher of two.
+    /// The median; for an even count, the higher of the two middle values.
     pub median: u64,
-    /// The lowest that 99 of 100 do not exceed (nearest rank): of fewer than 100 the highest.
+    /// The 99th percentile (nearest rank). With fewer than 100 values it is the maximum.
     pub p99: u64,
-    /// The highest.
+    /// The maximum.
     pub max: u64,
 }
 
 impl Numbers {
-    /// None of no values.
+    /// Computes the statistics. Returns `None` if there are no values.
     pub fn of(values: impl IntoIterator<Item = u64>) -> Option<Self> {
         let mut values: Vec<_> = values.into_iter().collect();
         values.sort_unstable();
@@ -29,7 +29,7 @@ impl Numbers {
     }
 }
 
-/// One system and one cause.
+/// The results of one system for one cause.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Cell {
     /// The system.
@@ -40,7 +40,7 @@ pub struct Cell {
     pub gap_ms: Numbers,
     /// The longest time without an answer after the repair.
     pub return_gap_ms: Numbers,
-    /// The time in which two hosts answered at once.
+    /// The time in which two hosts answered concurrently.
     pub two_hosts_ms: Numbers,
     /// Failed requests of patient clients, all trials together.
     pub failed_requests: u64,
@@ -53,15 +53,15 @@ pub struct Cell {
 /// Everything that was measured.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Comparison {
-    /// How often each system met each cause, or should have.
+    /// Planned number of trials per system and cause.
     pub runs: u32,
     /// How long a cause lasted, in milliseconds.
     pub lasts_ms: u64,
     /// The longest time from one probe of a host to the next, in any trial.
     pub probes_apart_max_ms: u64,
-    /// Every system and cause of which something was measured.
+    /// The results of every system and cause with at least one trial.
     pub cells: Vec<Cell>,
-    /// What could not be measured, a line each.
+    /// One line for each failed measurement.
     pub failed: Vec<String>,
 }
 
@@ -93,7 +93,7 @@ impl Comparison {
         }
     }
 
-    /// Everything as JSON, for machines.
+    /// Serialises the results as JSON.
     pub fn to_json(&self) -> Result<String, serde_json::Error> {
         serde_json::to_string_pretty(self)
     }

@@ -1,4 +1,4 @@
-//! One system meets one cause once.
+//! One trial: one cause against one system.
 
 use super::contender::{Contender, READY_MAX};
 use super::{Cause, CompareError};
@@ -13,22 +13,22 @@ use twinsite_testbed::measure::{Kind, Recorder, gap};
 
 /// How long a cause lasts, before it is repaired.
 pub const LASTS: Duration = Duration::from_secs(6);
-/// How long clients must have been answered before anything is done, and after it is repaired.
+/// Time for which clients must get responses before the cause, and again after the repair.
 const BEFORE: Duration = Duration::from_millis(800);
 /// How long one host must have been the only one that answers.
 const STEADY: Duration = Duration::from_secs(1);
-/// Who answered within that answers.
+/// A host counts as answering if it responded within this time.
 const RECENT: Duration = Duration::from_millis(100);
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What was measured.
+/// The measurements of one trial.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Trial {
     /// The longest time in which new connections got no answer, while the cause lasted.
     pub gap_ms: u64,
     /// The longest such time afterwards, when the cause was repaired.
     pub return_gap_ms: u64,
-    /// For how long two hosts answered at once, with the way back: proven.
+    /// The proven time in which two hosts answered concurrently, including the repair.
     pub two_hosts_ms: u64,
     /// For how long no host answered probes, while the cause lasted.
     pub nobody_ms: u64,
@@ -38,15 +38,15 @@ pub struct Trial {
     pub requests: u64,
     /// Attempts of all clients that were refused or broken, whether or not they tried again.
     pub failed_attempts: u64,
-    /// Who had the address.
+    /// The owner before the cause.
     pub before: NodeName,
-    /// Who answered for it when the cause had lasted.
+    /// The hosts that answered at the end of the cause.
     pub after: Vec<NodeName>,
-    /// The longest time from one probe of a host to the next: nothing shorter can be promised to have been seen.
+    /// The longest time between two probes of a host. Shorter events may have been missed.
     pub probes_apart_max_ms: u64,
 }
 
-/// The same clients for all: new connections, and a few that keep theirs and are patient.
+/// Returns the load for all systems: new connections, and a few patient keep-alive clients.
 fn plan() -> LoadPlan {
     LoadPlan {
         http_clients: 8,
@@ -59,7 +59,7 @@ fn plan() -> LoadPlan {
     }
 }
 
-/// Waits until all is well, makes it happen, waits, repairs, waits until all is well again.
+/// Waits for a steady state, applies the cause, waits, repairs, and waits for a steady state again.
 pub(super) async fn perform(
     cause: Cause,
     contender: &mut dyn Contender,
@@ -108,8 +108,8 @@ pub(super) async fn perform(
     })
 }
 
-/// Waits until clients have been answered for a while. That one host answers is not enough: it may not have told the
-/// network that the address is with it.
+/// Waits until clients have had responses for a while. One answering host is not enough, because it may not
+/// have announced the address to the network yet.
 async fn answered(recorder: &Recorder) -> Result<(), CompareError> {
     let deadline = Instant::now() + READY_MAX;
     let mut since = None;
@@ -126,7 +126,7 @@ async fn answered(recorder: &Recorder) -> Result<(), CompareError> {
     }
 }
 
-/// Waits until one host has been the only one that answers for a while. Says which.
+/// Waits until exactly one host has answered for a while, and returns that host.
 async fn steady(prober: &Prober) -> Result<NodeName, CompareError> {
     let deadline = Instant::now() + READY_MAX;
     let mut only: Option<(NodeName, Instant)> = None;
