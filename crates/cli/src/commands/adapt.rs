@@ -17,14 +17,15 @@ use twinsite_model::spec::{
 /// `adapt`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite adapt Caddyfile --site gra                         upstreams and routes, to look at
-  twinsite adapt Caddyfile --cluster cluster.toml > new.toml  cluster.toml with them instead of its own
+  twinsite adapt Caddyfile --site gra                         print the upstreams and routes
+  twinsite adapt Caddyfile --cluster cluster.toml > new.toml  replace those in cluster.toml
   twinsite adapt Caddyfile --cluster cluster.toml --upstream-site meet-7:3443=sbg
   DOMAIN=meet.example.org twinsite adapt Caddyfile --site gra
 
-An upstream is at the site that `--upstream-site` says, else at that one of the cluster's sites with whose name its host
-begins (`gra-1:3443` at `gra`), else at the one of `--site`. What twinsite cannot do is an error and nothing is printed; what
-it does otherwise than one might think is a warning. `twinsite apply new.toml --dry-run` shows what it would change.")]
+Each upstream's site comes from `--upstream-site`, else from a cluster site whose name starts its host name
+(`gra-1:3443` is at `gra`), else from `--site`. An unsupported feature is an error, and no output is
+printed. A difference in behaviour is a warning. Preview the result with `twinsite apply new.toml
+--dry-run`.")]
 pub struct AdaptArguments {
     /// Caddyfile to convert; `{$NAME}` in it expands to the environment variable NAME
     #[arg(value_name = "FILE")]

@@ -101,7 +101,7 @@ pub struct MoveArguments {
   twinsite abort
   twinsite abort --ip public --reason 'wrong site'
 
-Possible until the address itself moves; after that a move only goes forward.")]
+A move can be aborted until the address itself moves. After that, the move continues to its end.")]
 pub struct AbortArguments {
     /// Connection options
     #[command(flatten)]
@@ -119,7 +119,7 @@ pub struct AbortArguments {
 pub enum BreakerCommand {
     /// Allow automatic moves again after too many of them opened the breaker
     #[command(after_help = "Examples:
-  twinsite status                                  says whether the breaker is open
+  twinsite status                                  shows whether the breaker is open
   twinsite breaker reset")]
     Reset(QueryArguments),
 }
@@ -155,7 +155,7 @@ pub struct NodeArguments {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   twinsite check --config node.toml
-  twinsite check --config node.toml --network      when the other nodes run
+  twinsite check --config node.toml --network      once the other nodes are running
   twinsite check --timing --profile wan")]
 pub struct CheckArguments {
     /// Node configuration file to check
@@ -181,8 +181,8 @@ pub struct CheckArguments {
   twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1
   twinsite recover --config node.toml --lost gra-1 --lost gra-2 --lost wit-1 --attest-power-off gra-1,gra-2,wit-1
 
-The node must be stopped. Its membership becomes itself alone, the generation grows, and every node of an older
-generation is refused until it rejoins under a new id. Commands that only the lost nodes acknowledged are gone.")]
+Stop the node first. It becomes the only member, in a new generation. Nodes of an older generation are
+rejected until they rejoin under a new id. Changes that only the lost nodes acknowledged are lost.")]
 pub struct RecoverArguments {
     /// Configuration file of the surviving node
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]
@@ -307,9 +307,9 @@ pub(super) fn duration(text: &str) -> Result<HumanDuration, String> {
   twinsite sim --seed 4711 --trace
   twinsite sim --seed 4711 --shrink
 
-The real consensus, controller and agents run on simulated clocks, network, disks and kernels. Each seed is a life of
-20 seconds of misfortunes and 10 in which all must become well, and the same every time. The exit code is 1 if a rule was
-broken.")]
+The real consensus, controller and agents run on simulated clocks, network, disks and kernels. Each seed is
+a deterministic run: 20 seconds of faults, then 10 seconds in which the cluster must recover. The exit code
+is 1 if a rule was broken.")]
 pub struct SimArguments {
     /// Number of seeds to run
     #[arg(long, default_value_t = 1_000)]

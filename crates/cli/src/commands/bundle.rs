@@ -28,10 +28,11 @@ const LOG_LINES: &str = "20000";
 /// `bundle`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite bundle                                  meet-gra-1-1766088000.tar.gz, in this folder
+  twinsite bundle                                  writes ./meet-gra-1-1766088000.tar.gz
   twinsite bundle --config node.toml --out /tmp
 
-Run it as root on each host that has a part in the trouble. Read it before you send it: it names hosts and addresses.")]
+Run it as root on each affected host. Review the bundle before you send it, because it names hosts and
+addresses.")]
 pub struct BundleArguments {
     /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]

@@ -11,7 +11,7 @@ pub enum CertificatesCommand {
     /// List certificates that nodes use, that the cluster folder issued, or that were withdrawn
     #[command(after_help = "Examples:
   twinsite certificates list
-  twinsite certificates list --folder meet         with those of people, from the cluster's folder")]
+  twinsite certificates list --folder meet         include user certificates from the cluster folder")]
     List(ListArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
@@ -36,11 +36,11 @@ pub struct ListArguments {
 /// `certificates renew`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates renew --folder meet          all nodes and people
+  twinsite certificates renew --folder meet          all nodes and users
   twinsite certificates renew gra-1 ada --folder meet
 
-Run it where the cluster's folder is: the authority's key is there, and stays there. It is due when `twinsite status` says so, 60 days
-before the first end. The former certificates stay valid until their own end.")]
+Run it on the machine with the cluster folder; the CA key never leaves it. `twinsite status` warns 60 days
+before the first certificate expires. The old certificates stay valid until they expire.")]
 pub struct RenewArguments {
     /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
@@ -59,7 +59,8 @@ pub struct RenewArguments {
   twinsite certificates list --folder meet           shows serial numbers
   twinsite certificates withdraw 4f1c09ab... --reason 'stolen laptop'
 
-Nothing undoes it. The person or node gets a new certificate by `twinsite certify` or `twinsite certificates renew NAME`.")]
+This cannot be undone. Issue a new certificate with `twinsite certify` or `twinsite certificates renew
+NAME`.")]
 pub struct WithdrawArguments {
     /// Connection options
     #[command(flatten)]
@@ -78,9 +79,9 @@ pub struct WithdrawArguments {
 /// `certificates install`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certificates install                      as root, after new files came to /etc/twinsite/credentials
+  twinsite certificates install                      as root, after copying files to /etc/twinsite/credentials
 
-systemd hands a service its files when it starts. This command passes newer ones on, so that no restart is needed.")]
+systemd passes credentials to a service only at start-up. This command loads newer ones without a restart.")]
 pub struct InstallArguments {
     /// Node configuration file
     #[arg(long, value_name = "FILE", default_value = "/etc/twinsite/node.toml")]

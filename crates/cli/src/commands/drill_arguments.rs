@@ -18,9 +18,9 @@ pub enum DrillCommand {
     #[command(after_help = "Examples:
   twinsite drill check scenarios/*.toml
   twinsite drill check my.toml --json
-  twinsite schema scenario > scenario.schema.json      for editors that complete and check while you type
+  twinsite schema scenario > scenario.schema.json      for validation and completion in editors
 
-The exit code is 2 if a file is wrong.")]
+The exit code is 2 if a file is invalid.")]
     Check(CheckFilesArguments),
     /// Run a scenario on a test cluster, or planned moves on the live cluster, and report the effect on clients
     Run(RunArguments),
@@ -31,12 +31,13 @@ The exit code is 2 if a file is wrong.")]
   twinsite drill abort
   twinsite drill abort --live --reason 'a big meeting begins'
 
-Without --live it is the one that runs on this machine, and the command returns when the drill has ended. Its verdict is `aborted`, and what was seen until then is audited.")]
+Without --live, this aborts the drill on this machine and waits until it has ended. Its verdict is
+`aborted`, and the observations up to that point are audited.")]
     Abort(AbortDrillArguments),
     /// List saved drill reports
     #[command(after_help = "Examples:
   twinsite drill history
-  twinsite drill history --live                  those that the cluster remembers
+  twinsite drill history --live                  drills recorded by the live cluster
   twinsite drill history --json | jq '.[] | select(.verdict != \"pass\") | .id'")]
     History(HistoryArguments),
     /// Show a saved drill report
@@ -141,19 +142,21 @@ pub struct OutcomeArguments {
   sudo twinsite drill run scenarios/site-loss.toml
   twinsite drill run owner-frozen --no-lab --runs 20
   twinsite drill run switchover --profile wan --junit junit.xml --html report.html
-  twinsite drill list                              which there are
+  twinsite drill list                              list the built-in scenarios
   twinsite drill run switchover-and-back --live --plan
   twinsite drill run switchover-and-back --live
   twinsite drill run my-drill.toml --live --on wit-1
 
-Starts a cluster of its own, puts clients on it, does what the scenario says, goes the way back, and takes everything
-down again. Ctrl-C once, or `twinsite drill abort`, goes the way back at once and reports; Ctrl-C twice just ends.
+Starts a test cluster with clients, runs the scenario and its cleanup steps, and stops the cluster. One
+Ctrl-C, or `twinsite drill abort`, skips to the cleanup steps and reports. A second Ctrl-C exits
+immediately.
 
-With --live it breaks nothing: planned moves on the cluster that serves people, guards asked first, limits that end the
-drill, and always the way back. There it runs on a node: Ctrl-C stops the watching only, `drill abort --live` ends it.
+With --live, the drill injects no faults and only runs planned moves on the live cluster. It checks its
+guards first, aborts when a limit is exceeded, and always runs its cleanup steps. It runs on a node, so
+Ctrl-C only stops the display; use `drill abort --live` to stop the drill.
 
-Exit codes: 0 everything held; 1 something did not, or the drill was aborted; 2 wrong usage or a wrong file; 5 something
-came too late, but this machine itself stood still meanwhile (verdict `disturbed`): run it again.")]
+Exit codes: 0 all checks passed; 1 a check failed, or the drill was aborted; 2 invalid usage or file; 5 a
+time limit was missed while this machine stalled (verdict `disturbed`): run it again.")]
 pub struct RunArguments {
     /// Name of a built-in scenario, or a .toml file
     #[arg(value_name = "NAME|FILE")]
@@ -201,7 +204,7 @@ pub struct LiveRunArguments {
   sudo twinsite drill random --seed 4711 --minutes 30
   twinsite drill random --seed 4711 --minutes 5 --print > random-4711.toml
 
-The same seed, minutes and cluster draw the same faults. The scenario is kept beside the report.")]
+The same seed, minutes and cluster produce the same faults. The scenario is saved with the report.")]
 pub struct RandomArguments {
     /// Seed for the random faults [default: a new one, which is printed]
     #[arg(long, value_name = "N")]
@@ -279,7 +282,7 @@ impl ReportArguments {
   twinsite drill report
   twinsite drill report --format html -o report.html
   twinsite drill report 20261128T104421Z-site-loss --format json | jq .runs[].gap_ms
-  twinsite drill report 1234 --live                as the cluster remembers it")]
+  twinsite drill report 1234 --live                from the live cluster's records")]
 pub struct ReportArguments {
     /// Report id from `drill history` [default: the newest]
     pub id: Option<String>,

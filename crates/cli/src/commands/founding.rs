@@ -30,10 +30,10 @@ const INVITATION_PORT: u16 = 7_109;
     --floating-ip 203.0.113.10 --interface eth0 --redis redis://10.3.0.9:6379/0
   twinsite init --site gra=10.1.0.1 --site sbg=10.2.0.1 --witness wit=10.3.0.1 --floating-ip 198.51.100.7 \\
     --provider ovh --server gra=ns3000001.ip-203-0-113.eu --server sbg=ns3000002.ip-203-0-113.eu
-  twinsite init --spec meet/cluster.toml             after a change by hand
+  twinsite init --spec meet/cluster.toml             after editing the file
 
-Run it on the machine of whoever runs the cluster: the folder holds the key that can make anybody a member. Doing it again
-brings the hosts' folders in line with the specification, and keeps keys and every node.toml.")]
+Run it on the operator's machine, and protect the folder: its CA key can grant cluster membership. Running
+it again updates the hosts' folders to match the specification, and keeps all keys and every node.toml.")]
 pub struct InitArguments {
     /// Name of the cluster
     #[arg(long, default_value = "meet", value_name = "NAME")]
@@ -107,7 +107,7 @@ pub enum Distance {
   twinsite invite sbg-1 --folder meet --listen 10.1.0.1
   twinsite invite sbg-1 --folder meet --listen 10.1.0.1:7109 --for 1h
 
-It prints the command to type on the new host, and waits for it. The host makes its private key itself.")]
+Prints the command to run on the new host, and waits for that host. The host generates its own private key.")]
 pub struct InviteArguments {
     /// Node to invite, as named in `cluster.toml`
     #[arg(value_name = "NODE")]
@@ -145,8 +145,8 @@ pub struct JoinArguments {
 #[command(after_help = "Examples:
   twinsite backup --folder meet                      after each change of the specification, or every night
 
-It brings the folder in line with what the cluster agrees on. Keep a copy of the folder where the hosts are not: with the
-authority's key in it, it is all that `twinsite restore` needs.")]
+Updates the folder to the cluster's current specification. Keep a copy of the folder away from the hosts. It
+includes the CA key, and `twinsite restore` needs no other input.")]
 pub struct BackupArguments {
     /// Connection options
     #[command(flatten)]
@@ -159,10 +159,11 @@ pub struct BackupArguments {
 /// `restore`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite restore --folder meet                     and then as it says: bring the files, start the hosts
+  twinsite restore --folder meet                     then copy the files and start the hosts
 
-Only when the data of all hosts is lost: while one of them has it, `twinsite recover` there loses less. The new cluster goes on
-counting where the former one was, so that Redis and meeting instances take it for the newer.")]
+Use this only if all hosts have lost their data. If one still has it, `twinsite recover` on that host loses
+less. The new cluster starts in the next generation, so that Redis and the meeting instances accept it as
+newer.")]
 pub struct RestoreArguments {
     /// Cluster folder as saved by the last `twinsite backup`
     #[arg(long, value_name = "FOLDER", default_value = "meet")]
@@ -172,11 +173,11 @@ pub struct RestoreArguments {
 /// `certify`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite certify eva --role viewer --folder meet   may look at everything, and change nothing
+  twinsite certify eva --role viewer --folder meet   has read-only access
   twinsite certify ada --role operator --folder meet may move addresses, drain, pause and rehearse
   twinsite certify bob --role admin --folder meet    may also change the specification and the members
 
-Give the person the folder that it prints; every command finds the cluster with `--client FOLDER/client.toml`.")]
+Give the printed folder to the user, who passes `--client FOLDER/client.toml` to every command.")]
 pub struct CertifyArguments {
     /// Name of the user or program, as recorded in the journal
     #[arg(value_name = "NAME")]

@@ -19,7 +19,7 @@ pub enum LabCommand {
   twinsite lab status
   twinsite lab status --json | jq '.hosts[].processes[] | select(.state != \"running\")'
 
-The exit code is 4 if there is no lab, or if nobody keeps it any more.")]
+The exit code is 4 if there is no lab, or if its supervisor process has exited.")]
     Status(LabQueryArguments),
     /// Open a shell or run a command on a lab host
     Shell(ShellArguments),
@@ -71,14 +71,14 @@ pub struct LabQueryArguments {
   twinsite lab up --foreground
   twinsite lab up --meeting-program 'node meeting.mjs'     rehearse with your own server
 
-The program of --meeting-program is started here, on a host for each instance, with these options after its own words:
+The --meeting-program runs once per instance, on that instance's host, with these options appended:
   --exit-with-stdin --listen ADDRESS:PORT --name NAME --announced-file FILE --answers-file FILE
-It answers GET /health with 200 as soon as it serves, and announces the address that is in the announced file at that
-moment. --exit-with-stdin and --answers-file (how to answer: `well`, `slow`, `errors`, `wrong` or `truncated`) may be ignored;
-a script can turn the others into what a server wants.
+It must answer GET /health with 200 as soon as it serves, and announce the address currently in the
+announced file. It may ignore --exit-with-stdin and --answers-file (response mode: `well`, `slow`, `errors`,
+`wrong` or `truncated`). A wrapper script can translate the other options for your server.
 
-Needs root, iproute2 and /dev/net/tun. Nothing outside the lab is touched: every host is a network namespace of its own,
-called twinsite-lab-PID-HOST.")]
+Needs root, iproute2 and /dev/net/tun. The machine's own network is not changed: every host is a separate
+network namespace, named twinsite-lab-PID-HOST.")]
 pub struct UpArguments {
     /// Timing profile
     #[arg(long, value_enum, default_value_t = ProfileArgument::Wan)]
@@ -129,8 +129,8 @@ pub struct UpArguments {
   twinsite lab shell clients -- curl -s http://10.88.0.10:8080/health
   twinsite lab shell clients -- twinsite status
 
-The exit code is that of the shell or command. TWINSITE_LAB and TWINSITE_LAB_HOST say where it runs, and commands of
-twinsite find the lab's cluster there.")]
+The exit code is that of the shell or command. TWINSITE_LAB and TWINSITE_LAB_HOST name the lab and the host,
+and twinsite commands there use the lab's cluster.")]
 pub struct ShellArguments {
     /// Host to enter: a node, a meeting instance, `redis` or `clients`
     #[arg(value_name = "NODE")]
@@ -148,12 +148,12 @@ pub struct ShellArguments {
 #[command(after_help = "Examples:
   twinsite lab link gra sbg --delay 30ms --jitter 5ms
   twinsite lab link gra sbg --loss 20
-  twinsite lab link sbg gra --rate 125000                  a megabit a second
-  twinsite lab link gra wit --cut                          the way back stays open
+  twinsite lab link sbg gra --rate 125000                  1 Mbit/s
+  twinsite lab link gra wit --cut                          the reverse direction stays open
   twinsite lab link gra wit --heal
   twinsite lab link --heal --all
 
-What is not named stays as it is. Clients reach every site whatever becomes of the links.")]
+Settings that you omit stay unchanged. Clients reach every site regardless of these links.")]
 pub struct LinkArguments {
     /// Sending site
     #[arg(required_unless_present = "all")]
@@ -238,8 +238,8 @@ pub struct ProcessArguments {
   twinsite lab down --name fast
   twinsite lab down --all
 
-Ends what runs in the lab's namespaces too, shells included. Done again, or after the process that keeps the lab was
-killed, it removes what is left.")]
+Also stops all processes in the lab's namespaces, including shells. Run it again to remove leftovers, for
+example after the lab's supervisor process was killed.")]
 pub struct DownArguments {
     /// Name of the lab [default: the only one]
     #[arg(long, value_name = "NAME", conflicts_with = "all")]

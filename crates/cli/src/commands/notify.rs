@@ -15,7 +15,8 @@ pub enum NotifyCommand {
   twinsite notify test
   twinsite notify test --config node.toml
 
-As root, or whoever may read the files that it names. The exit code is 1 if somebody cannot be told.")]
+Run it as root, or as a user who can read the files named in [notify]. The exit code is 1 if a delivery
+fails.")]
     Test(NotifyArguments),
 }
 

@@ -15,7 +15,8 @@ use twinsite_model::ClusterSpec;
   twinsite schema node > node.schema.json
   twinsite schema scenario > scenario.schema.json
 
-With `#:schema ./cluster.schema.json` in its first line, editors that know TOML check and complete a file.")]
+Put `#:schema ./cluster.schema.json` in a file's first line to get validation and completion in TOML
+editors.")]
 pub struct SchemaArguments {
     /// File format whose schema to print
     #[arg(value_enum)]

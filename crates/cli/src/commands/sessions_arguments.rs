@@ -38,8 +38,8 @@ pub enum SessionsCommand {
   twinsite sessions move --to sbg --within 2h && twinsite switchover --to sbg
   twinsite sessions move --to sbg --within 0s --over 5m
 
-Nobody is disturbed before the time is over. Interrupt it whenever you like: the instances go on taking no new rooms, the same
-command goes on where it was, and `twinsite sessions stay` undoes it.")]
+No meeting is interrupted before --within has elapsed. You can interrupt the command at any time: the
+instances keep draining, the same command resumes the work, and `twinsite sessions stay` ends the drains.")]
     Move(SessionsMoveArguments),
     /// End all drains, so that every instance accepts new rooms again
     #[command(after_help = "Examples:

@@ -14,9 +14,9 @@ use twinsite_model::spec::HumanDuration;
   twinsite shadow cluster.toml                     until Ctrl-C, then a comparison
   twinsite shadow cluster.toml --for 7d --json > shadow.jsonl
 
-Best run where the witness will be. A host counts as alive if it answers at its `peer` address, be it that nobody listens
-there: a firewall that drops packets to that port makes it look dead. Nothing is bound, written or changed; instances
-are probed as a node would.")]
+Run it where the witness will be, if possible. A host counts as up if its `peer` address responds, even with
+a refused connection. A firewall that drops packets to that port makes the host look down. The command only
+opens connections, and probes instances as a node would.")]
 pub struct ShadowArguments {
     /// Specification of the planned cluster
     pub file: PathBuf,

@@ -9,10 +9,10 @@ use twinsite_provider_simulator::{Status, TimeScale};
 /// `simulate-provider`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite simulate-provider ovh                           an example; says how a node uses it, and what to try
+  twinsite simulate-provider ovh                           run the example and print the node settings
   twinsite simulate-provider ovh --print-config > simulator.toml
   twinsite simulate-provider ovh --config simulator.toml --time-scale 10
-  twinsite simulate-provider status                        in another terminal: routes, tasks, troubles
+  twinsite simulate-provider status                        in another terminal: routes, tasks, faults
   twinsite simulate-provider trouble down for=10m")]
 pub struct SimulateProviderArguments {
     /// Folder with the simulator's client files, through which the other subcommands reach it [default: one
@@ -34,17 +34,17 @@ pub enum SimulateProviderCommand {
   twinsite simulate-provider ovh --config simulator.toml --time-scale 10 --seed 7
   sudo twinsite lab shell clients -- twinsite simulate-provider ovh --config simulator.toml
 
-It refuses what OVH refuses: a wrong signature, a clock too far off, unknown fields, destinations that are not legal,
-missing permissions. Moves are tasks that take 20 to 90 seconds. Where a [[server]] has `via`, routed addresses really
-go there, by routes of the kernel, which needs root.")]
+Like OVH, it rejects a wrong signature, too much clock skew, unknown fields, illegal destinations and
+missing permissions. Moves are tasks that take 20 to 90 seconds. If a [[server]] has `via`, the simulator
+sets real kernel routes to it, which needs root.")]
     Ovh(SimulatorArguments),
     /// Simulate the Hetzner Robot API until Ctrl-C
     #[command(after_help = "Examples:
   twinsite simulate-provider hetzner-robot
   twinsite simulate-provider hetzner-robot --config simulator.toml --time-scale 10
 
-As at Hetzner a move is answered when the address is routed, and only 50 are taken in an hour; --time-scale makes that
-hour pass faster too.")]
+As at Hetzner, a move call returns once the address is routed, and the limit is 50 moves per hour.
+--time-scale also shortens that hour.")]
     HetznerRobot(SimulatorArguments),
     /// Show the routing of addresses, the tasks and the injected faults
     #[command(after_help = "Examples:
@@ -67,7 +67,7 @@ hour pass faster too.")]
     /// Clear one injected fault, or all
     #[command(after_help = "Examples:
   twinsite simulate-provider heal                          all
-  twinsite simulate-provider heal 3                        as `status` numbers them")]
+  twinsite simulate-provider heal 3                        one fault, by its number in `status`")]
     Heal {
         /// Number of the fault, as shown by `status` [default: all]
         number: Option<u64>,
@@ -88,7 +88,7 @@ hour pass faster too.")]
 /// Help text that lists the kinds of fault. The simulator crate's `OVERVIEW.md` has the same list.
 const TROUBLES: &str = "Kinds:
   unreachable          clients get no answer at all: from=10.88.1.0/24[,...], how=silent|refused
-  down                 the gateway answers 503 for everybody
+  down                 the gateway answers every call with 503
   silence              calls are read and not answered: percent=30, calls=all|reads|writes
   lost-answers         calls are carried out, and the answer is lost: percent, calls
   errors               status=403|409|429|460|500|502|503|504, percent, calls
@@ -99,9 +99,9 @@ const TROUBLES: &str = "Kinds:
   clock                ahead=5m, or behind=5m
   task-times           takes=5m, or as for `slow`
   task-ends            how=customer-error|ovh-error|cancelled|stuck|late|not-routed|routed-later, percent, delay
-  move-by-hand         address=198.51.100.7, to=SERVER; as by somebody at the provider's console
+  move-by-hand         address=198.51.100.7, to=SERVER; like a manual move in the provider's console
 
-Each takes after=5m (when it begins) and for=10m (how long it lasts).
+Every kind accepts after=5m (delay until it starts) and for=10m (duration).
 
 Examples:
   twinsite simulate-provider trouble unreachable from=10.88.1.0/24 for=10m      one site does not reach the provider

@@ -34,14 +34,14 @@ use std::path::PathBuf;
     version,
     max_term_width = 110,
     after_help = "Examples:
-  twinsite demo                                    a whole cluster on this machine, to look at and to break
-  twinsite drill run owner-killed                  kill the owner of the floating IP and measure what clients see
-  twinsite lab up                                  the same on a network of its own, which stays (needs root)
-  twinsite status                                  who owns what, and whether it could fail over now
-  twinsite switchover --to sbg --plan              what a planned move would do, without doing it
+  twinsite demo                                    run a whole cluster on this machine
+  twinsite drill run owner-killed                  kill the floating IP's owner and measure the outage
+  twinsite lab up                                  start a persistent test cluster (needs root)
+  twinsite status                                  show the owners and whether failover is possible
+  twinsite switchover --to sbg --plan              preview a planned move
 
-Exit codes: 0 done; 1 refused or failed; 2 wrong usage; 3 no quorum (the answer is this node's own, and old);
-4 nobody answered; 5 the machine that measured a drill stood still: run it again."
+Exit codes: 0 success; 1 refused or failed; 2 invalid usage; 3 no quorum (the output is one node's stale
+view); 4 no node responded; 5 the machine stalled during a drill: run it again."
 )]
 pub struct Arguments {
     /// Command to run

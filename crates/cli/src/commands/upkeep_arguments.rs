@@ -54,8 +54,8 @@ pub enum MembersCommand {
     #[command(after_help = "Examples:
   twinsite members remove sbg-2
 
-Refused if the nodes that remain and are heard would be no quorum. At a terminal it asks before it removes the owner of an
-address.")]
+Refused if the remaining reachable voters would not form a quorum. At a terminal, the command asks for
+confirmation before it removes the owner of a floating IP.")]
     Remove(RemoveArguments),
     /// Replace a dead host with a new machine, which gets a new id, certificate and files
     Replace(ReplaceArguments),
@@ -93,11 +93,11 @@ pub struct RemoveArguments {
 /// `members replace`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host takes its files from here
-  twinsite members replace gra-1 --folder meet --address 10.1.0.7      it has another address
+  twinsite members replace gra-1 --folder meet --listen 10.1.0.9       the new host fetches its files from here
+  twinsite members replace gra-1 --folder meet --address 10.1.0.7      the new host has another address
 
-Run it where the cluster's folder is. The new machine has the package and an empty /var/lib/twinsite. Typed again after an
-interruption, the command goes on where it was.")]
+Run it on the machine with the cluster folder. The new host needs the package and an empty
+/var/lib/twinsite. After an interruption, run the same command again to resume.")]
 pub struct ReplaceArguments {
     /// Connection options [default: an admin certificate from the folder]
     #[command(flatten)]
