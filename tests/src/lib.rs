@@ -4,21 +4,21 @@
 
 #![allow(clippy::panic, reason = "a test's tools end the test")]
 
-mod lab_ground;
+mod lab_support;
 mod lone;
 mod machine;
 mod managed_redis;
+mod persistent_lab;
 mod probe;
 mod socketio;
-mod standing_lab;
 
-pub use lab_ground::{connections_noted, in_namespace, lab_is_possible, lab_namespaces, metric};
+pub use lab_support::{in_namespace, lab_is_possible, lab_namespaces, metric, tracked_connections};
 pub use lone::LoneNode;
-pub use machine::Machine;
+pub use machine::DebianContainer;
 pub use managed_redis::{PATIENCE, RedisClient, admitted};
+pub use persistent_lab::PersistentLab;
 pub use probe::{http_get, http_ok, retry, wait_until};
 pub use socketio::SocketIo;
-pub use standing_lab::StandingLab;
 
 use serde_json::Value;
 use std::fs;
@@ -28,7 +28,7 @@ use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 use twinsite_api::{Client, ClientOptions, ClientTls};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{Layout, NodePlace, Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, Layout, NodeLayout, StoreChoice};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher, ProcessName};
 
 /// Path of the program, built in the same profile as this test.
@@ -67,7 +67,7 @@ pub fn left_out(what: &str, why: &str) {
 
 /// Output and exit code of a command.
 #[derive(Debug)]
-pub struct Said {
+pub struct CommandOutput {
     /// Standard output.
     pub out: String,
     /// Standard error.
@@ -76,7 +76,7 @@ pub struct Said {
     pub code: i32,
 }
 
-impl Said {
+impl CommandOutput {
     fn new(output: &Output) -> Self {
         Self {
             out: String::from_utf8_lossy(&output.stdout).into_owned(),
@@ -130,7 +130,7 @@ impl Said {
 ///
 /// # Panics
 /// If it cannot be started or times out.
-pub fn run(arguments: &[&str]) -> Said {
+pub fn run(arguments: &[&str]) -> CommandOutput {
     let mut command = Command::new(program());
     command.args(arguments);
     run_command(command)
@@ -140,7 +140,7 @@ pub fn run(arguments: &[&str]) -> Said {
 ///
 /// # Panics
 /// If it cannot be started or times out.
-pub fn run_command(mut command: Command) -> Said {
+pub fn run_command(mut command: Command) -> CommandOutput {
     command.env("RUST_LOG", "error").env_remove("TWINSITE_CLIENT");
     let child = command
         .stdin(Stdio::null())
@@ -154,22 +154,22 @@ pub fn run_command(mut command: Command) -> Said {
         rustix::process::kill_process(pid, rustix::process::Signal::KILL).ok();
         panic!("{command:?} did not end within three minutes");
     };
-    Said::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
+    CommandOutput::new(&output.unwrap_or_else(|error| panic!("{command:?}: {error}")))
 }
 
 /// A running cluster with an operator's client file.
-pub struct Lab {
+pub struct TestCluster {
     /// The cluster.
     pub cluster: Cluster,
     client: PathBuf,
 }
 
-impl Lab {
+impl TestCluster {
     /// Starts the standard cluster and waits until it is healthy.
     ///
     /// # Panics
     /// If it does not become healthy.
-    pub async fn start(store: Store) -> Self {
+    pub async fn start(store: StoreChoice) -> Self {
         Self::start_with(store, Profile::Lan).await
     }
 
@@ -177,15 +177,15 @@ impl Lab {
     ///
     /// # Panics
     /// If it does not become healthy.
-    pub async fn start_with(store: Store, profile: Profile) -> Self {
-        Self::start_shaped(store, profile, Shape::default()).await
+    pub async fn start_with(store: StoreChoice, profile: Profile) -> Self {
+        Self::start_shaped(store, profile, ClusterShape::default()).await
     }
 
     /// Starts a cluster of the given shape.
     ///
     /// # Panics
     /// If it does not become healthy.
-    pub async fn start_shaped(store: Store, profile: Profile, shape: Shape) -> Self {
+    pub async fn start_shaped(store: StoreChoice, profile: Profile, shape: ClusterShape) -> Self {
         let options = ClusterOptions {
             launcher: Launcher::new(program()),
             directory: None,
@@ -225,7 +225,7 @@ impl Lab {
     }
 
     /// Runs a CLI command against the cluster.
-    pub fn ask(&self, arguments: &[&str]) -> Said {
+    pub fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.client.display().to_string();
         run(&[arguments, &["--client", &client]].concat())
     }
@@ -251,7 +251,7 @@ impl Lab {
     ///
     /// # Panics
     /// If its certificates are unusable.
-    pub fn client(&self, nodes: &[NodePlace]) -> Client {
+    pub fn client(&self, nodes: &[NodeLayout]) -> Client {
         let endpoints = nodes.iter().map(|node| self.cluster.layout().api(node)).collect();
         let options = ClientOptions::new(endpoints, self.tls(), self.domain());
         Client::new(options).unwrap_or_else(|error| panic!("{error}"))
@@ -267,8 +267,8 @@ impl Lab {
     ///
     /// # Panics
     /// If it times out.
-    pub fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&Value) -> bool) -> Value {
-        retry(what, within, || self.ask(&["status", "--json"]).json_if(&wanted))
+    pub fn wait(&self, what: &str, timeout: Duration, wanted: impl Fn(&Value) -> bool) -> Value {
+        retry(what, timeout, || self.ask(&["status", "--json"]).json_if(&wanted))
     }
 
     /// Waits until `status` meets a condition, and restarts exited processes like a supervisor.
@@ -278,10 +278,10 @@ impl Lab {
     pub fn wait_supervised(
         &mut self,
         what: &str,
-        within: Duration,
+        timeout: Duration,
         wanted: impl Fn(&Value) -> bool,
     ) -> Value {
-        retry(what, within, || {
+        retry(what, timeout, || {
             self.start_missing();
             self.ask(&["status", "--json"]).json_if(&wanted)
         })
@@ -309,13 +309,13 @@ pub fn owner(status: &Value) -> Option<String> {
 }
 
 /// Whether a node's reports reach the leader.
-pub fn is_heard(status: &Value, name: &str) -> bool {
+pub fn is_reporting(status: &Value, name: &str) -> bool {
     let mut nodes = status["nodes"].as_array().into_iter().flatten();
     nodes.any(|node| node["name"] == name && node["heard"] == true)
 }
 
 /// Whether every node's reports reach the leader.
-pub fn all_are_heard(status: &Value) -> bool {
+pub fn all_are_reporting(status: &Value) -> bool {
     status["nodes"].as_array().is_some_and(|nodes| nodes.iter().all(|node| node["heard"] == true))
 }
 
@@ -327,7 +327,7 @@ fn write_client_file(directory: &Path, layout: &Layout) -> PathBuf {
 }
 
 /// Returns the text of a client file for these nodes.
-fn client_file(layout: &Layout, nodes: &[NodePlace]) -> String {
+fn client_file(layout: &Layout, nodes: &[NodeLayout]) -> String {
     let endpoints: Vec<_> = nodes.iter().map(|node| format!("\"{}\"", layout.api(node))).collect();
     format!(
         "cluster = \"{}\"\nendpoints = [{}]\n\n[tls]\nca = \"ca.pem\"\ncert = \"operator.pem\"\nkey = \"operator.key\"\n",

@@ -1,14 +1,14 @@
 //! A single node without a cluster, for tests of its error messages.
 
-use crate::{Said, client_file, program, retry, run};
+use crate::{CommandOutput, client_file, program, retry, run};
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Child, Command};
 use std::time::Duration;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{PersonName, Profile, Role};
-use twinsite_testbed::layout::{Layout, Shape, Store};
-use twinsite_testbed::process::Block;
+use twinsite_testbed::layout::{ClusterShape, Layout, StoreChoice};
+use twinsite_testbed::process::LoopbackBlock;
 
 /// The files of one stopped node, which a test can corrupt before running it.
 pub struct LoneNode {
@@ -17,19 +17,19 @@ pub struct LoneNode {
     /// The layout that the files follow.
     pub layout: Layout,
     /// Keeps other tests off the loopback addresses of the layout.
-    _block: Block,
+    _block: LoopbackBlock,
 }
 
 impl LoneNode {
     /// Writes valid files for the first node of a standard cluster.
     pub fn standard() -> Self {
-        Self::of(|block| Layout::paired(block, Profile::Lan, &Shape::default(), Store::Embedded))
+        Self::of(|block| Layout::paired(block, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded))
     }
 
     /// Writes valid files for a cluster of one node and one instance.
     pub fn single(profile: Profile) -> Self {
         Self::of(|block| {
-            let mut layout = Layout::paired(block, profile, &Shape::default(), Store::Embedded);
+            let mut layout = Layout::paired(block, profile, &ClusterShape::default(), StoreChoice::Embedded);
             layout.nodes.truncate(1);
             layout.instances.truncate(1);
             layout
@@ -38,10 +38,10 @@ impl LoneNode {
 
     /// Writes valid files for the first node of a layout in a free block of addresses.
     pub fn of(layout: impl FnOnce(u8) -> Layout) -> Self {
-        let block = Block::claim().unwrap_or_else(|error| panic!("{error}"));
+        let block = LoopbackBlock::claim().unwrap_or_else(|error| panic!("{error}"));
         let layout = layout(block.number());
         let folder = tempfile::tempdir().unwrap_or_else(|error| panic!("{error}"));
-        let authority = Authority::new(&layout.cluster).unwrap_or_else(|error| panic!("{error}"));
+        let authority = CertificateAuthority::new(&layout.cluster).unwrap_or_else(|error| panic!("{error}"));
         let this = Self { folder, layout, _block: block };
         let node = &this.layout.nodes[0];
         let identity = authority.node(node.id, &this.layout.addresses_of(node));
@@ -103,7 +103,7 @@ impl LoneNode {
     }
 
     /// Runs the node, which is expected to exit unprompted.
-    pub fn run(&self) -> Said {
+    pub fn run(&self) -> CommandOutput {
         run(&["node", "--config", &self.path("node.toml").display().to_string()])
     }
 

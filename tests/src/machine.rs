@@ -1,6 +1,6 @@
 //! A small Debian container with its own systemd, for testing the package.
 
-use crate::{Said, retry, run_command};
+use crate::{CommandOutput, retry, run_command};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -12,12 +12,12 @@ const SOON: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// A booted container. Its changes are discarded when it stops.
-pub struct Machine {
+pub struct DebianContainer {
     container: Child,
     init: u32,
 }
 
-impl Machine {
+impl DebianContainer {
     /// Returns the Debian root that `cargo xtask test` created, if it exists and this process runs as root.
     pub fn root() -> Option<PathBuf> {
         let program = crate::program();
@@ -66,7 +66,7 @@ impl Machine {
     }
 
     /// Runs a shell command in the container.
-    pub fn run(&self, script: &str) -> Said {
+    pub fn run(&self, script: &str) -> CommandOutput {
         run_command(Self::enter(self.init, script))
     }
 
@@ -121,7 +121,7 @@ impl Machine {
     }
 }
 
-impl Drop for Machine {
+impl Drop for DebianContainer {
     fn drop(&mut self) {
         // systemd-nspawn shuts the container down and discards its changes.
         let pid = Pid::from_child(&self.container);

@@ -1,12 +1,12 @@
 //! Clusters that manage the Redis of their meeting servers.
 
-use crate::{Lab, left_out, retry};
+use crate::{TestCluster, left_out, retry};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::Launcher;
 
 /// How long a command waits for its response while there is no primary.
@@ -52,15 +52,15 @@ impl RedisClient {
     }
 }
 
-impl Lab {
+impl TestCluster {
     /// Starts a cluster with a Redis at each site. Without `redis-server`, records the test as skipped and returns `None`.
     pub async fn start_with_managed_redis(what: &str) -> Option<Self> {
         if !Launcher::new("").has_redis() {
             left_out(what, "redis-server is not installed");
             return None;
         }
-        let shape = Shape { managed_redis: true, instances_per_site: 1, ..Shape::default() };
-        Some(Self::start_shaped(Store::Embedded, Profile::Lan, shape).await)
+        let shape = ClusterShape { managed_redis: true, instances_per_site: 1, ..ClusterShape::default() };
+        Some(Self::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await)
     }
 
     /// Returns the Redis endpoint for the meeting servers on this node's host.

@@ -9,7 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_testbed::layout::METRICS_PORT;
-use twinsite_tests::{LoneNode, Said, left_out, retry, run};
+use twinsite_tests::{CommandOutput, LoneNode, left_out, retry, run};
 
 const SOON: Duration = Duration::from_secs(30);
 /// A stand-in for the meeting server: loads `config.js` the same way, and reads it for each transport.
@@ -69,7 +69,7 @@ impl Site {
         Self { files, processes, endpoint }
     }
 
-    fn ask(&self, arguments: &[&str]) -> Said {
+    fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.files.path("client.toml").display().to_string();
         run(&[arguments, &["--client", &client]].concat())
     }
@@ -200,7 +200,7 @@ echo $! >server.pid
 "#;
 
 #[test]
-fn a_server_that_learns_it_only_at_its_start_is_restarted() {
+fn a_server_without_live_updates_is_restarted() {
     if Command::new("node").arg("--version").output().is_err() {
         left_out("restarts of real Node", "`node` is not installed");
         return;
@@ -231,7 +231,7 @@ fn a_server_that_learns_it_only_at_its_start_is_restarted() {
 }
 
 #[test]
-fn an_invalid_announcement_is_shown_in_the_words_of_the_instance() {
+fn an_invalid_announcement_is_shown_verbatim() {
     if Command::new("node").arg("--version").output().is_err() {
         return left_out("invalid announcements", "node is not installed");
     }

@@ -9,8 +9,8 @@ use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse
 use twinsite_api::v1::{self, operation_service_client::OperationServiceClient};
 use twinsite_api::{Client, WatchMessage};
 use twinsite_model::{Event, Revision};
-use twinsite_testbed::layout::{NodePlace, Store};
-use twinsite_tests::{Lab, all_are_heard, count};
+use twinsite_testbed::layout::{NodeLayout, StoreChoice};
+use twinsite_tests::{TestCluster, all_are_reporting, count};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -38,8 +38,8 @@ async fn collect(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
-    let mut lab = Lab::start(Store::Embedded).await;
+async fn a_watch_delivers_each_change_once_while_nodes_die() {
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let nodes = lab.cluster.layout().nodes.clone();
     let all = lab.client(&nodes);
     let begin = Revision(all.state().await.unwrap().revision);
@@ -50,12 +50,12 @@ async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
     // The witness is never killed, so its history is the reference.
     let mortal: Vec<_> = nodes.iter().filter(|node| node.kind.serves()).cloned().collect();
     for round in 0..count("TWINSITE_WATCH_ROUNDS", 8) {
-        let victim = Lab::node(&mortal[round % mortal.len()].name);
+        let victim = TestCluster::node(&mortal[round % mortal.len()].name);
         lab.cluster.kill_all(std::slice::from_ref(&victim)).await.unwrap();
         last = all.set_drain(&upstream, round % 2 == 0, None).await.unwrap().max(last);
         collect(&mut messages, last, &mut seen).await;
         lab.cluster.start_process(&victim).unwrap();
-        lab.wait("the node is back", SOON, all_are_heard);
+        lab.wait("the node is back", SOON, all_are_reporting);
     }
     last = all.set_drain(&upstream, true, None).await.unwrap().max(last);
     collect(&mut messages, last, &mut seen).await;
@@ -69,16 +69,16 @@ async fn a_watch_misses_and_repeats_nothing_while_nodes_die() {
 /// The cases share one cluster. The last one destroys it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_api_answers_with_and_without_a_quorum() {
-    let mut lab = Lab::start(Store::Embedded).await;
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     reflection_lists_every_service(&lab).await;
-    a_move_that_is_asked_for_twice_is_one_move(&lab).await;
+    a_repeated_move_request_is_idempotent(&lab).await;
     evidence_follows_the_probes_while_the_verdict_stays(&mut lab).await;
-    status_answers_without_a_quorum_and_says_so_first(lab).await;
+    status_reports_a_missing_quorum_first(lab).await;
 }
 
-async fn status_answers_without_a_quorum_and_says_so_first(mut lab: Lab) {
+async fn status_reports_a_missing_quorum_first(mut lab: TestCluster) {
     let all = lab.cluster.layout().nodes.clone();
-    let victims: Vec<_> = all.iter().skip(2).map(|node| Lab::node(&node.name)).collect();
+    let victims: Vec<_> = all.iter().skip(2).map(|node| TestCluster::node(&node.name)).collect();
     lab.cluster.kill_all(&victims).await.unwrap();
     // Even the first request after the loss gets a response.
     let said = lab.ask(&["status"]);
@@ -107,13 +107,16 @@ async fn status_answers_without_a_quorum_and_says_so_first(mut lab: Lab) {
     let refused = lab.ask(&["pause", "--for", "1m"]);
     assert!(matches!(refused.code, 3 | 4), "a change without a quorum: {refused:?}");
 
-    lab.cluster.kill_all(&all.iter().map(|node| Lab::node(&node.name)).collect::<Vec<_>>()).await.unwrap();
+    lab.cluster
+        .kill_all(&all.iter().map(|node| TestCluster::node(&node.name)).collect::<Vec<_>>())
+        .await
+        .unwrap();
     let nobody = lab.ask(&["status"]);
     assert_eq!(nobody.code, 4, "{nobody:?}");
     lab.cluster.stop().await;
 }
 
-async fn channel(lab: &Lab, node: &NodePlace) -> Channel {
+async fn channel(lab: &TestCluster, node: &NodeLayout) -> Channel {
     let tls = lab.tls();
     let config = ClientTlsConfig::new()
         .identity(Identity::from_pem(&tls.cert, &tls.key))
@@ -124,7 +127,7 @@ async fn channel(lab: &Lab, node: &NodePlace) -> Channel {
 }
 
 /// A client that lost the response retries with the same request ID, and gets the move that it started.
-async fn a_move_that_is_asked_for_twice_is_one_move(lab: &Lab) {
+async fn a_repeated_move_request_is_idempotent(lab: &TestCluster) {
     let nodes = lab.cluster.layout().nodes.clone();
     let request = v1::SwitchoverRequest {
         mutation: Some(v1::Mutation { request_id: "asked-twice".to_owned(), expected_revision: None }),
@@ -149,7 +152,7 @@ async fn a_move_that_is_asked_for_twice_is_one_move(lab: &Lab) {
     assert_eq!(by_hand, 1, "{moves:?}");
 }
 
-async fn reflection_lists_every_service(lab: &Lab) {
+async fn reflection_lists_every_service(lab: &TestCluster) {
     let node = lab.cluster.layout().nodes[0].clone();
     let mut reflection = ServerReflectionClient::new(channel(lab, &node).await);
     let request = ServerReflectionRequest {
@@ -176,7 +179,7 @@ async fn reflection_lists_every_service(lab: &Lab) {
     assert_eq!(services, expected);
 }
 
-async fn evidence_follows_the_probes_while_the_verdict_stays(lab: &mut Lab) {
+async fn evidence_follows_the_probes_while_the_verdict_stays(lab: &mut TestCluster) {
     let instance =
         twinsite_testbed::process::ProcessName::Instance(lab.cluster.layout().instances[0].name.clone());
     lab.cluster.freeze(&instance).unwrap();

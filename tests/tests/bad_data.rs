@@ -5,10 +5,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::ClusterName;
-use twinsite_testbed::layout::{METRICS_PORT, Store};
-use twinsite_tests::{Lab, LoneNode, http_get, left_out, wait_until};
+use twinsite_testbed::layout::{METRICS_PORT, StoreChoice};
+use twinsite_tests::{LoneNode, TestCluster, http_get, left_out, wait_until};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
@@ -22,7 +22,7 @@ fn a_data_directory_of_another_cluster() {
     let other = ClusterName::new("other").unwrap();
     let old = format!("cluster = \"{}\"", node.layout.cluster);
     node.replace("cluster.toml", &old, "cluster = \"other\"");
-    let authority = Authority::new(&other).unwrap();
+    let authority = CertificateAuthority::new(&other).unwrap();
     let place = &node.layout.nodes[0];
     let identity = authority.node(place.id, &node.layout.addresses_of(place)).unwrap();
     node.write("ca.pem", authority.pem());
@@ -119,7 +119,7 @@ fn a_full_disk() {
 }
 
 #[test]
-fn a_damaged_or_missing_count_of_lives() {
+fn a_damaged_or_missing_incarnation_counter() {
     let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     let path = node.path("data/lives");
@@ -146,13 +146,13 @@ fn ready(node: SocketAddr) -> String {
 /// The node receives all messages, but its peers reject it because it has lost acknowledged state.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_emptied_disk_under_the_old_id() {
-    let mut lab = Lab::start(Store::Embedded).await;
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let node = lab.cluster.layout().nodes.iter().find(|node| !node.kind.serves()).unwrap().clone();
     let metrics = SocketAddr::new(node.ip, METRICS_PORT);
     assert!(ready(metrics).ends_with("\r\n\r\nready\n"), "{}", ready(metrics));
-    lab.cluster.kill_all(&[Lab::node(&node.name)]).await.unwrap();
+    lab.cluster.kill_all(&[TestCluster::node(&node.name)]).await.unwrap();
     fs::remove_dir_all(lab.cluster.directory().join(node.name.as_str()).join("data")).unwrap();
-    lab.cluster.start_process(&Lab::node(&node.name)).unwrap();
+    lab.cluster.start_process(&TestCluster::node(&node.name)).unwrap();
     wait_until("the node names the cause", SOON, || ready(metrics).contains("another disk"));
     let said = ready(metrics);
     assert!(said.starts_with("HTTP/1.1 503 ") && said.contains("new node id"), "{said}");
@@ -160,7 +160,7 @@ async fn an_emptied_disk_under_the_old_id() {
 }
 
 #[test]
-fn a_damaged_note_of_a_recovery() {
+fn a_damaged_recovery_note() {
     let node = LoneNode::standard();
     assert_eq!(node.start_and_stop(), 0);
     fs::write(node.path("data/recovery.json"), "{}\n").unwrap();
@@ -171,9 +171,9 @@ fn a_damaged_note_of_a_recovery() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_data_directory_from_an_old_backup_is_named_as_the_cause() {
-    let mut lab = Lab::start(Store::Embedded).await;
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let node = lab.cluster.layout().nodes.last().unwrap().clone();
-    let process = Lab::node(&node.name);
+    let process = TestCluster::node(&node.name);
     let data = lab.cluster.directory().join(node.name.as_str()).join("data");
     let life = |status: &serde_json::Value| {
         status["nodes"].as_array().unwrap().last().unwrap()["incarnation"].clone()

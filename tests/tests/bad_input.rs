@@ -5,12 +5,12 @@ use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{PersonName, Role};
 use twinsite_tests::{LoneNode, program, run_command};
 
 #[test]
-fn a_configuration_that_is_not_there() {
+fn a_missing_configuration() {
     let node = LoneNode::standard();
     fs::remove_file(node.path("cluster.toml")).unwrap();
     node.run().assert_one_line(&["cluster.toml", "check that the path"]);
@@ -57,9 +57,9 @@ fn a_timing_inequality_that_does_not_hold() {
 }
 
 #[test]
-fn somebody_elses_certificate() {
+fn another_nodes_certificate() {
     let node = LoneNode::standard();
-    let authority = Authority::new(&node.layout.cluster).unwrap();
+    let authority = CertificateAuthority::new(&node.layout.cluster).unwrap();
     let other = &node.layout.nodes[1];
     let identity = authority.node(other.id, &node.layout.addresses_of(other)).unwrap();
     node.write("node.pem", &identity.certificate);
@@ -133,7 +133,7 @@ fn a_file_that_this_user_may_not_read() {
 #[test]
 fn an_operator_without_a_valid_certificate() {
     let node = LoneNode::standard();
-    let stranger = Authority::new(&node.layout.cluster)
+    let stranger = CertificateAuthority::new(&node.layout.cluster)
         .unwrap()
         .person(Role::Admin, &PersonName::new("eve").unwrap())
         .unwrap();
@@ -156,7 +156,7 @@ fn an_operator_without_a_valid_certificate() {
 }
 
 #[test]
-fn nonsense_on_the_command_line() {
+fn invalid_command_line_arguments() {
     let said = twinsite_tests::run(&["switchover", "--client", "/nowhere/client.toml"]);
     said.assert_one_line(&["/nowhere/client.toml", "check that the path"]);
     let said = twinsite_tests::run(&["demo", "--exercise", "no-such-thing"]);

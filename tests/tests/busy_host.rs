@@ -4,14 +4,14 @@ use serde_json::Value;
 use std::process::Command;
 use std::time::Duration;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::Store;
-use twinsite_tests::{Lab, count, http_ok, left_out};
+use twinsite_testbed::layout::StoreChoice;
+use twinsite_tests::{TestCluster, count, http_ok, left_out};
 
 /// Number of busy processes for each processor.
 const WORKERS_PER_PROCESSOR: usize = 4;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(50);
 
-fn token(lab: &Lab) -> Value {
+fn token(lab: &TestCluster) -> Value {
     let status = lab.wait("a status", Duration::from_secs(30), |_| true);
     status["floating_ips"][0]["owner"]["token"].clone()
 }
@@ -26,8 +26,8 @@ async fn the_owner_keeps_its_address_while_all_processors_are_busy() {
         return;
     }
     let labs = [
-        Lab::start_with(Store::Embedded, Profile::Lan).await,
-        Lab::start_with(Store::Embedded, Profile::Wan).await,
+        TestCluster::start_with(StoreChoice::Embedded, Profile::Lan).await,
+        TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await,
     ];
     // The links between the sites run in this process. They model a network, which a busy host does not slow down.
     assert!(succeeds(&[

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use twinsite_model::{Profile, Timing};
-use twinsite_testbed::layout::{Layout, METRICS_PORT, Shape, Store};
-use twinsite_testbed::process::Block;
+use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, StoreChoice};
+use twinsite_testbed::process::LoopbackBlock;
 use twinsite_tests::{
-    Said, count, http_get, http_ok, left_out, owner, program, retry, run_command, wait_until,
+    CommandOutput, count, http_get, http_ok, left_out, owner, program, retry, run_command, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -21,19 +21,19 @@ fn faketime() -> PathBuf {
 }
 
 /// A cluster whose processes all read the same clock, which the test sets.
-struct Years {
+struct FakeClockCluster {
     folder: tempfile::TempDir,
     layout: Layout,
     processes: Vec<(String, Child)>,
-    _block: Block,
+    _block: LoopbackBlock,
 }
 
-impl Years {
+impl FakeClockCluster {
     /// Creates a cluster as an operator would, and starts it on copies of its hosts' files.
     fn begin() -> Self {
-        let shape = Shape { nodes_per_site: 1, instances_per_site: 1, ..Shape::default() };
-        let block = Block::claim().unwrap();
-        let layout = Layout::paired(block.number(), Profile::Wan, &shape, Store::Embedded);
+        let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 1, ..ClusterShape::default() };
+        let block = LoopbackBlock::claim().unwrap();
+        let layout = Layout::paired(block.number(), Profile::Wan, &shape, StoreChoice::Embedded);
         let mut this =
             Self { folder: tempfile::tempdir().unwrap(), layout, processes: Vec::new(), _block: block };
         this.set_clock(0);
@@ -102,7 +102,7 @@ impl Years {
         self.processes.retain(|(known, _)| !known.starts_with(name));
     }
 
-    fn ask(&self, arguments: &[&str]) -> Said {
+    fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.path("meet/people/admin/client.toml").display().to_string();
         run_command(self.command(&[arguments, &["--client", &client]].concat()))
     }
@@ -139,7 +139,7 @@ impl Years {
     }
 }
 
-impl Drop for Years {
+impl Drop for FakeClockCluster {
     fn drop(&mut self) {
         for (_, process) in &mut self.processes {
             process.kill().ok();
@@ -163,7 +163,7 @@ fn a_cluster_outlives_its_certificates_and_its_authority() {
         left_out("certificates over the years", "the Debian package faketime is not installed");
         return;
     }
-    let mut years = Years::begin();
+    let mut years = FakeClockCluster::begin();
     let status = years.wait_until_served(3);
     assert_eq!(status["certificates_due"].as_array().map(Vec::len), Some(0), "{status:#}");
 
@@ -214,7 +214,7 @@ fn renewal_at_the_alarm_keeps_failover_working_on_day_900() {
     }
     let limit = Timing::of(Profile::Wan).takeover_limit();
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
-        let mut years = Years::begin();
+        let mut years = FakeClockCluster::begin();
         let address = years.layout.floating;
         let mut renewals = Vec::new();
         for day in (0..=900).step_by(90) {

@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
-use twinsite_tests::{Said, program, retry, run};
+use twinsite_tests::{CommandOutput, program, retry, run};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -48,7 +48,7 @@ impl Demo {
         address.unwrap().1.split('.').next().unwrap().parse().unwrap()
     }
 
-    fn ask(&self, arguments: &[&str]) -> Said {
+    fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let client = self.directory().join("client.toml").display().to_string();
         run(&[arguments, &["--client", &client]].concat())
     }
@@ -94,19 +94,19 @@ impl Drop for Demo {
 }
 
 #[test]
-fn every_command_answers_for_people_and_for_programs() {
+fn every_command_prints_text_and_json() {
     let demo = Demo::start();
     let first = &demo.introduction[0];
     for part in ["gra with 2 proxies and 3 meeting instances", "wit as witness", "embedded"] {
         assert!(first.contains(part), "{part:?} is not in {first:?}");
     }
-    looking(&demo);
-    moving(&demo);
-    configuring(&demo);
-    keeping(&demo);
+    check_read_commands(&demo);
+    check_move_commands(&demo);
+    check_apply(&demo);
+    check_maintenance_commands(&demo);
 }
 
-fn looking(demo: &Demo) {
+fn check_read_commands(demo: &Demo) {
     assert!(demo.text(&["status"]).contains("gra-1"));
     let status = demo.json(&["status"]);
     assert_eq!(status["nodes"].as_array().map(Vec::len), Some(5), "{status:#}");
@@ -139,7 +139,7 @@ fn looking(demo: &Demo) {
     }
 }
 
-fn moving(demo: &Demo) {
+fn check_move_commands(demo: &Demo) {
     let from = demo.owner_site();
     let to = if from == "gra" { "sbg" } else { "gra" };
     assert!(demo.text(&["switchover", "--to", to, "--plan"]).contains("nothing is done"));
@@ -172,7 +172,7 @@ fn moving(demo: &Demo) {
     demo.ask(&["abort", "--json"]).assert_one_line(&["twinsite: "]);
 }
 
-fn configuring(demo: &Demo) {
+fn check_apply(demo: &Demo) {
     let file = demo.directory().join("cluster.toml");
     let name = file.display().to_string();
     assert!(demo.text(&["apply", &name]).contains("nothing changes"));
@@ -208,7 +208,7 @@ fn configuring(demo: &Demo) {
     demo.ask(&["apply", "/nonexistent.toml"]).assert_one_line(&["/nonexistent.toml", "No such file"]);
 }
 
-fn keeping(demo: &Demo) {
+fn check_maintenance_commands(demo: &Demo) {
     assert!(demo.text(&["pause", "--for", "5m", "--reason", "a test"]).contains("paused"));
     assert!(demo.text(&["status"]).contains("a test"));
     assert!(demo.json(&["pause", "--for", "6m"])["revision"].is_u64());
@@ -305,7 +305,7 @@ fn every_command_has_help_with_examples() {
 }
 
 #[test]
-fn ctrl_c_leaves_nothing_behind() {
+fn ctrl_c_cleans_up_completely() {
     let mut demo = Demo::start();
     let (directory, block) = (demo.directory(), demo.block());
     assert!(directory.starts_with(demo.temporary.path()), "{}", directory.display());

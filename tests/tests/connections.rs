@@ -5,31 +5,32 @@ use std::net::{SocketAddr, TcpStream};
 use std::thread;
 use std::time::{Duration, Instant};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
-use twinsite_tests::{StandingLab, connections_noted, in_namespace, lab_is_possible, owner, wait_until};
+use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, owner, tracked_connections, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 /// A close frame with the status 1012, "Service Restart", as a server sends it.
 const SERVICE_RESTART: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
 /// A cluster in a lab, with its addresses.
-struct Running {
-    lab: StandingLab,
+struct LabFixture {
+    lab: PersistentLab,
     layout: Layout,
 }
 
 /// How a connection ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum End {
+enum CloseKind {
     Reset,
     /// The peer closed the connection normally.
     Finished,
 }
 
-impl Running {
+impl LabFixture {
     fn start(environment: &[(&str, &str)]) -> Self {
-        let layout = Layout::on(Ground::Lab, 0, Profile::Wan, &Shape::default(), Store::Embedded);
-        Self { lab: StandingLab::up("connections", &[], environment), layout }
+        let layout =
+            Layout::on(NetworkMode::Lab, 0, Profile::Wan, &ClusterShape::default(), StoreChoice::Embedded);
+        Self { lab: PersistentLab::up("connections", &[], environment), layout }
     }
 
     /// Runs a closure in the clients' namespace.
@@ -66,15 +67,15 @@ impl Running {
         for node in others {
             let metrics = SocketAddr::new(node.ip, METRICS_PORT);
             wait_until("the others know the connection", SOON, || {
-                self.as_client(move || connections_noted(metrics)).is_some_and(|noted| noted > 0.0)
+                self.as_client(move || tracked_connections(metrics)).is_some_and(|noted| noted > 0.0)
             });
         }
     }
 }
 
-/// Returns all data that a participant receives, and how its connection ends; `None` if it stays open for `within`.
-fn listen(mut stream: TcpStream, within: Duration) -> (Vec<u8>, Option<End>) {
-    let (mut heard, deadline) = (Vec::new(), Instant::now() + within);
+/// Returns all data that a participant receives, and how its connection ends; `None` if it stays open for `timeout`.
+fn listen(mut stream: TcpStream, timeout: Duration) -> (Vec<u8>, Option<CloseKind>) {
+    let (mut heard, deadline) = (Vec::new(), Instant::now() + timeout);
     loop {
         let rest = deadline.saturating_duration_since(Instant::now());
         if rest.is_zero() {
@@ -83,9 +84,11 @@ fn listen(mut stream: TcpStream, within: Duration) -> (Vec<u8>, Option<End>) {
         stream.set_read_timeout(Some(rest)).unwrap();
         let mut bytes = [0; 4_096];
         match stream.read(&mut bytes) {
-            Ok(0) => return (heard, Some(End::Finished)),
+            Ok(0) => return (heard, Some(CloseKind::Finished)),
             Ok(count) => heard.extend(&bytes[..count]),
-            Err(error) if error.kind() == ErrorKind::ConnectionReset => return (heard, Some(End::Reset)),
+            Err(error) if error.kind() == ErrorKind::ConnectionReset => {
+                return (heard, Some(CloseKind::Reset));
+            }
             Err(error) => assert!(
                 matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted),
                 "{error}"
@@ -101,8 +104,8 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
     if !lab_is_possible("clients of a lost host") {
         return;
     }
-    for (setting, end) in [("on", Some(End::Reset)), ("off", None)] {
-        let running = Running::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
+    for (setting, end) in [("on", Some(CloseKind::Reset)), ("off", None)] {
+        let running = LabFixture::start(&[("TWINSITE_TICKLE_ACKS", setting)]);
         let lost = running.lab.owner();
         let participant = running.participant();
         running.wait_until_known(&lost);
@@ -123,11 +126,11 @@ fn a_participant_of_a_lost_host_is_reset_by_the_next_owner() {
 /// In a planned move the client gets all data, the Service Restart close frame and a normal close. Only then
 /// is the old host blocked.
 #[test]
-fn a_participant_is_told_of_a_planned_move() {
+fn a_participant_is_notified_of_a_planned_move() {
     if !lab_is_possible("a planned move in a lab") {
         return;
     }
-    let running = Running::start(&[]);
+    let running = LabFixture::start(&[]);
     let before = running.lab.owner();
     let participant = running.participant();
     let listening = thread::spawn(move || listen(participant, SOON));
@@ -135,7 +138,7 @@ fn a_participant_is_told_of_a_planned_move() {
     running.lab.ask(&["switchover", "--to", to]).assert_success();
     let (heard, end) = listening.join().unwrap();
     assert!(heard.ends_with(&SERVICE_RESTART), "{heard:x?}");
-    assert_eq!(end, Some(End::Finished), "nothing was cut off");
+    assert_eq!(end, Some(CloseKind::Finished), "nothing was cut off");
     running.lab.wait("the other site owns the address", |status| {
         owner(status).is_some_and(|owner| owner.starts_with(to))
     });
@@ -143,11 +146,11 @@ fn a_participant_is_told_of_a_planned_move() {
 
 /// A host outside the cluster has the address. The conflict is reported with its hardware address, and has no other effect.
 #[test]
-fn an_address_that_another_host_has_too_is_said() {
+fn an_address_conflict_is_reported() {
     if !lab_is_possible("an address that another host has too") {
         return;
     }
-    let running = Running::start(&[]);
+    let running = LabFixture::start(&[]);
     let owner = running.lab.owner();
     let stranger = running.layout.instances[0].name.to_string();
     let floating = format!("{}/32", running.layout.floating.ip());

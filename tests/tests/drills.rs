@@ -9,8 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
-use twinsite_testbed::lab::life::Life;
-use twinsite_tests::{Said, lab_is_possible, lab_namespaces, left_out, program, retry, run, run_command};
+use twinsite_testbed::lab::process_identity::ProcessIdentity;
+use twinsite_tests::{
+    CommandOutput, lab_is_possible, lab_namespaces, left_out, program, retry, run, run_command,
+};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(60);
@@ -28,18 +30,18 @@ impl Reports {
     }
 
     /// `twinsite drill VERB ... --reports HERE`.
-    fn ask(&self, arguments: &[&str]) -> Said {
+    fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let here = self.path().to_str().unwrap();
         run(&[&["drill"], arguments, &["--reports", here]].concat())
     }
 
     /// Starts a drill in the background, with its stderr in a file.
-    fn begin(&self, arguments: &[&str]) -> Running {
+    fn begin(&self, arguments: &[&str]) -> DrillProcess {
         let words = self.path().join("words.txt");
         let mut command = Command::new(program());
         command.args(["drill", "run"]).args(arguments).arg("--reports").arg(self.path());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(fs::File::create(&words).unwrap());
-        Running { child: command.spawn().unwrap(), words }
+        DrillProcess { child: command.spawn().unwrap(), words }
     }
 
     fn history(&self) -> Vec<Value> {
@@ -49,12 +51,12 @@ impl Reports {
     }
 }
 
-struct Running {
+struct DrillProcess {
     child: Child,
     words: PathBuf,
 }
 
-impl Running {
+impl DrillProcess {
     /// Waits until the drill's output contains this text.
     #[track_caller]
     fn wait_for(&self, what: &str) {
@@ -72,7 +74,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for DrillProcess {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -80,7 +82,7 @@ impl Drop for Running {
 }
 
 /// Returns all descendants of a process.
-fn descendants(of: u32) -> Vec<Life> {
+fn descendants(of: u32) -> Vec<ProcessIdentity> {
     let parent = |pid: u32| -> Option<u32> {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()
@@ -95,7 +97,7 @@ fn descendants(of: u32) -> Vec<Life> {
         found.extend(all.iter().filter(|pid| parent(**pid) == Some(one)));
         looked += 1;
     }
-    found.into_iter().skip(1).filter_map(Life::of).collect()
+    found.into_iter().skip(1).filter_map(ProcessIdentity::of).collect()
 }
 
 #[track_caller]
@@ -104,7 +106,7 @@ fn gone(what: &str, still: impl Fn() -> Vec<String>) {
 }
 
 /// Writes a scenario with a long wait, during which the drill can be inspected.
-fn patient(folder: &Path, topology: &str) -> PathBuf {
+fn slow_scenario(folder: &Path, topology: &str) -> PathBuf {
     let path = folder.join("patient.toml");
     let text = format!(
         "version = 1\nname = \"patient\"\ndescription = \"Waits for what never comes\"\n\
@@ -213,7 +215,7 @@ fn xml_is_right(file: &Path, passed: bool) {
 /// A guardian that thaws with its node finds the lease expired and kills the node. A drill restarts it
 /// without an explicit step, as a real host's supervisor would.
 #[test]
-fn a_node_that_its_guardian_had_to_end_is_started_again() {
+fn a_node_killed_by_its_guardian_is_restarted() {
     if !lab_is_possible("a whole host that stands still and wakes") {
         return;
     }
@@ -238,7 +240,7 @@ fn a_node_that_its_guardian_had_to_end_is_started_again() {
 }
 
 #[test]
-fn what_is_wrong_with_files_is_said_with_line_and_key() {
+fn scenario_errors_name_line_and_key() {
     let folder = tempfile::tempdir().unwrap();
     let right = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios/site-loss.toml");
     let wrong = folder.path().join("wrong.toml");
@@ -274,7 +276,7 @@ fn what_is_wrong_with_files_is_said_with_line_and_key() {
 }
 
 #[test]
-fn what_there_is_and_what_is_drawn_can_be_printed() {
+fn built_in_and_random_scenarios_can_be_printed() {
     let list = run(&["drill", "list", "--json"]).json();
     let names: Vec<_> =
         list.as_array().unwrap().iter().map(|entry| entry["name"].as_str().unwrap()).collect();
@@ -299,10 +301,10 @@ fn what_there_is_and_what_is_drawn_can_be_printed() {
 }
 
 #[test]
-fn a_running_drill_is_found_kept_from_a_second_one_and_ended() {
+fn a_running_drill_excludes_others_and_can_be_aborted() {
     let reports = Reports::new();
     reports.ask(&["abort"]).assert_one_line(&["no drill runs"]);
-    let scenario = patient(reports.path(), "");
+    let scenario = slow_scenario(reports.path(), "");
     let mut running = reports.begin(&[scenario.to_str().unwrap(), "--no-lab", "--embedded"]);
     running.wait_for("kill -9");
     let second = reports.ask(&["run", "owner-killed", "--no-lab", "--embedded"]);
@@ -315,7 +317,7 @@ fn a_running_drill_is_found_kept_from_a_second_one_and_ended() {
     assert_eq!(aborted.code, 0, "{aborted:?}");
     assert_eq!(running.code(), Some(1));
     gone("processes of the drill", || {
-        processes.iter().filter(|life| life.goes_on()).map(|life| format!("{life:?}")).collect()
+        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
     });
     let report = reports.ask(&["report", "--format", "json"]).json();
     assert_eq!(report["verdict"], "aborted", "{report:#}");
@@ -328,10 +330,11 @@ fn a_running_drill_is_found_kept_from_a_second_one_and_ended() {
 }
 
 #[test]
-fn ctrl_c_goes_the_way_back_and_a_second_one_just_ends() {
+fn ctrl_c_aborts_cleanly_and_a_second_one_exits() {
     let reports = Reports::new();
-    let scenario = patient(reports.path(), "");
-    let interrupt = |running: &Running| kill_process(Pid::from_child(&running.child), Signal::INT).unwrap();
+    let scenario = slow_scenario(reports.path(), "");
+    let interrupt =
+        |running: &DrillProcess| kill_process(Pid::from_child(&running.child), Signal::INT).unwrap();
     let mut running = reports.begin(&[scenario.to_str().unwrap(), "--no-lab", "--embedded"]);
     running.wait_for("kill -9");
     interrupt(&running);
@@ -346,17 +349,17 @@ fn ctrl_c_goes_the_way_back_and_a_second_one_just_ends() {
     interrupt(&running);
     assert_eq!(running.code(), Some(1));
     gone("processes", || {
-        processes.iter().filter(|life| life.goes_on()).map(|life| format!("{life:?}")).collect()
+        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
     });
 }
 
 #[test]
-fn a_runner_that_is_killed_in_a_lab_leaves_nothing() {
+fn a_lab_is_cleaned_up_after_a_killed_runner() {
     if !lab_is_possible("what the killed runner of a drill leaves") {
         return;
     }
     let reports = Reports::new();
-    let scenario = patient(reports.path(), "disk_mib = 32\n[guards]\nnetwork = \"lab\"");
+    let scenario = slow_scenario(reports.path(), "disk_mib = 32\n[guards]\nnetwork = \"lab\"");
     let mut running = reports.begin(&[scenario.to_str().unwrap(), "--embedded"]);
     running.wait_for("kill -9");
     let pid = running.child.id();
@@ -375,7 +378,7 @@ fn a_runner_that_is_killed_in_a_lab_leaves_nothing() {
     kill_process(Pid::from_child(&running.child), Signal::KILL).unwrap();
     running.child.wait().unwrap();
     gone("processes", || {
-        processes.iter().filter(|life| life.goes_on()).map(|life| format!("{life:?}")).collect()
+        processes.iter().filter(|life| life.is_alive()).map(|life| format!("{life:?}")).collect()
     });
     gone("namespaces", || lab_namespaces(pid));
     gone("mounts", mounts);
@@ -404,7 +407,7 @@ fn as_root_a_drill_runs_in_a_lab() {
 }
 
 #[test]
-fn without_root_it_is_said_what_to_do() {
+fn without_root_the_error_gives_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("twinsite");
     fs::copy(program(), &own).unwrap();

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Family, Ground, Layout, Shape, Store};
-use twinsite_tests::{LoneNode, Said, lab_is_possible, program, run_command};
+use twinsite_testbed::layout::{ClusterShape, Family, Layout, NetworkMode, StoreChoice};
+use twinsite_tests::{CommandOutput, LoneNode, lab_is_possible, program, run_command};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -22,8 +22,8 @@ impl Host {
         if !lab_is_possible(&format!("a host that lacks something: {name}")) {
             return None;
         }
-        let shape = Shape { family, ..Shape::default() };
-        let layout = |block| Layout::on(Ground::Lab, block, Profile::Lan, &shape, Store::Embedded);
+        let shape = ClusterShape { family, ..ClusterShape::default() };
+        let layout = |block| Layout::on(NetworkMode::Lab, block, Profile::Lan, &shape, StoreChoice::Embedded);
         let namespace = format!("twhost{}-{name}", std::process::id());
         ip(&["netns", "add", &namespace]);
         let host = Self { namespace, node: LoneNode::of(layout), guardian: None };
@@ -57,7 +57,7 @@ impl Host {
     }
 
     /// Runs the node, which is expected to exit unprompted.
-    fn run(&mut self, without: &[&str]) -> Said {
+    fn run(&mut self, without: &[&str]) -> CommandOutput {
         let config = self.node.path("node.toml").display().to_string();
         let program = program().display().to_string();
         let mut guardian = self.command(&[], &[&program, "guardian", "--config", &config]);
@@ -68,7 +68,7 @@ impl Host {
         said
     }
 
-    fn check(&self, without: &[&str]) -> Said {
+    fn check(&self, without: &[&str]) -> CommandOutput {
         let config = self.node.path("node.toml").display().to_string();
         run_command(self.command(without, &[&program().display().to_string(), "check", "--config", &config]))
     }
@@ -105,7 +105,7 @@ fn ip(arguments: &[&str]) {
 }
 
 #[test]
-fn an_interface_that_is_not_there() {
+fn a_missing_interface() {
     for family in [Family::Ipv4, Family::Ipv6] {
         let Some(mut host) = Host::new("interface", family) else { return };
         host.node.replace("cluster.toml", "interface = \"eth0\"", "interface = \"eth7\"");

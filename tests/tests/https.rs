@@ -10,9 +10,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{HTTPS_PORT, METRICS_PORT, Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, HTTPS_PORT, METRICS_PORT, StoreChoice};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{Lab, metric, owner, retry, wait_until};
+use twinsite_tests::{TestCluster, metric, owner, retry, wait_until};
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -55,8 +55,8 @@ fn unable(status: &serde_json::Value) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_session_is_resumed_with_the_node_that_took_over() {
-    let shape = Shape { https: true, ..Shape::default() };
-    let mut lab = Lab::start_shaped(Store::Embedded, Profile::Lan, shape).await;
+    let shape = ClusterShape { https: true, ..ClusterShape::default() };
+    let mut lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
     let root = lab.cluster.directory().to_owned();
     let config = trusting(&root.join("ca.pem"));
     let at = SocketAddr::new(lab.cluster.layout().floating.ip(), HTTPS_PORT);
@@ -104,8 +104,8 @@ async fn a_session_is_resumed_with_the_node_that_took_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_the_specification_was_before_is_listed_and_comes_back() {
-    let lab = Lab::start(Store::Embedded).await;
+async fn earlier_specifications_are_listed_and_can_be_restored() {
+    let lab = TestCluster::start(StoreChoice::Embedded).await;
     let agreed = lab.ask(&["spec", "show"]);
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("cluster.toml");

@@ -8,9 +8,9 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use twinsite_api::{Client, v1};
 use twinsite_model::UpstreamName;
-use twinsite_testbed::layout::Store;
+use twinsite_testbed::layout::StoreChoice;
 use twinsite_testbed::process::{Launcher, ProcessName};
-use twinsite_tests::{Lab, count, left_out, owner};
+use twinsite_tests::{TestCluster, count, left_out, owner};
 
 /// Timeout for the cluster to recover.
 const BACK: Duration = Duration::from_secs(30);
@@ -18,21 +18,21 @@ const BACK: Duration = Duration::from_secs(30);
 const KILL_WITHIN_MS: u64 = 80;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_lose_nothing_that_was_acknowledged() {
-    kill_again_and_again(Store::Embedded, 0x7415_17e5).await;
+async fn kills_lose_no_acknowledged_command() {
+    kill_again_and_again(StoreChoice::Embedded, 0x7415_17e5).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn kills_lose_nothing_that_was_acknowledged_with_redis() {
+async fn kills_lose_no_acknowledged_command_with_redis() {
     if !Launcher::new("").has_redis() {
         left_out("kill -9 of processes, Redis among them", "redis-server is not installed");
         return;
     }
-    kill_again_and_again(Store::OwnRedis, 0x7265_6469).await;
+    kill_again_and_again(StoreChoice::OwnRedis, 0x7265_6469).await;
 }
 
-async fn kill_again_and_again(store: Store, seed: u64) {
-    let mut lab = Lab::start(store).await;
+async fn kill_again_and_again(store: StoreChoice, seed: u64) {
+    let mut lab = TestCluster::start(store).await;
     let mut random = fastrand::Rng::with_seed(seed);
     let client = lab.client(&lab.cluster.layout().nodes);
     let upstreams: Vec<_> =
@@ -44,7 +44,7 @@ async fn kill_again_and_again(store: Store, seed: u64) {
         // Every fifth round kills all processes with no commands in flight, so the whole state must come back unchanged.
         let quiet = round % 5 == 4;
         let stop = Arc::new(AtomicBool::new(false));
-        let commands = if quiet { Vec::new() } else { ask_on(&client, &drains, &stop) };
+        let commands = if quiet { Vec::new() } else { toggle_drains(&client, &drains, &stop) };
         if !quiet {
             tokio::time::sleep(Duration::from_millis(random.u64(..KILL_WITHIN_MS))).await;
         }
@@ -92,7 +92,7 @@ struct Drain {
 }
 
 /// Toggles the drain of every upstream, one command at a time each, until stopped or a command fails.
-fn ask_on(
+fn toggle_drains(
     client: &Client,
     drains: &BTreeMap<UpstreamName, Drain>,
     stop: &Arc<AtomicBool>,
@@ -126,7 +126,7 @@ async fn state(client: &Client) -> v1::State {
     }
 }
 
-fn victims(lab: &Lab, all: bool, random: &mut fastrand::Rng) -> Vec<ProcessName> {
+fn victims(lab: &TestCluster, all: bool, random: &mut fastrand::Rng) -> Vec<ProcessName> {
     let mut victims = lab.cluster.processes();
     if !all && random.u8(..4) > 0 {
         random.shuffle(&mut victims);

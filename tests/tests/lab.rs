@@ -4,14 +4,14 @@ use rustix::process::{Pid, Signal, kill_process};
 use std::fs;
 use std::process::{Command, Stdio};
 use std::time::Duration;
-use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::lab::process_identity::ProcessIdentity;
 use twinsite_tests::{
-    Said, lab_is_possible, lab_namespaces, left_out, program, run, run_command, wait_until,
+    CommandOutput, lab_is_possible, lab_namespaces, left_out, program, run, run_command, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
 
-fn exercise(name: &str) -> Said {
+fn exercise(name: &str) -> CommandOutput {
     run(&["demo", "--lab", "--embedded", "--json", "--exercise", name])
 }
 
@@ -47,7 +47,7 @@ fn an_address_moves_between_hosts() {
 
 /// twinsite uses netlink directly, so `nft` need not be installed.
 #[test]
-fn no_program_of_nftables_is_needed() {
+fn the_nft_program_is_not_needed() {
     if !lab_is_possible("a lab without `nft`") {
         return;
     }
@@ -81,7 +81,7 @@ fn compared(system: &str, cause: &str) -> serde_json::Value {
 /// Runs `cargo xtask bench failover`'s comparison once for each kind of system. A killed keepalived leaves
 /// its address behind, and the audit for two answering hosts must detect that in a foreign system.
 #[test]
-fn systems_are_compared_and_two_hosts_at_once_are_found_where_they_are() {
+fn the_comparison_detects_two_answering_hosts() {
     let what = "twinsite beside keepalived";
     if !lab_is_possible(what) {
         return;
@@ -105,7 +105,7 @@ const CODE_DISTURBED: i32 = 5;
 
 /// The next lab removes the leftovers of a killed runner.
 #[test]
-fn a_killed_lab_leaves_nothing_to_the_next_one() {
+fn the_next_lab_cleans_up_a_killed_one() {
     if !lab_is_possible("what a killed lab leaves") {
         return;
     }
@@ -125,7 +125,7 @@ fn a_killed_lab_leaves_nothing_to_the_next_one() {
     // Labs of live processes belong to other tests.
     let is_left = |name: &String| {
         let pid = name.strip_prefix("twinsite-lab-").and_then(|rest| rest.split('-').next()?.parse().ok());
-        pid.is_some_and(|pid| Life::of(pid).is_none())
+        pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
     };
     assert_eq!(names.filter(is_left).collect::<Vec<_>>(), Vec::<String>::new(), "and nothing of its own");
 }

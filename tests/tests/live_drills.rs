@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_model::spec::{BlockedWindow, ClusterSpec, from_json, to_json};
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::Store;
-use twinsite_tests::{Lab, Said, owner, program};
+use twinsite_testbed::layout::StoreChoice;
+use twinsite_tests::{CommandOutput, TestCluster, owner, program};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
@@ -23,15 +23,15 @@ const BACK: &str = "[[step]]\ndo.switchover = { to = \"owner-site\" }\n\
 /// Waits for a condition that never holds.
 const STAY: &str = "[[step]]\ndo.wait = { until = \"owner-at-owner-site\", within = \"50s\" }\n";
 
-fn scenario(lab: &Lab, name: &str, rest: &str) -> String {
+fn scenario(lab: &TestCluster, name: &str, rest: &str) -> String {
     let path: PathBuf = lab.cluster.directory().join(format!("{name}.toml"));
     let head = format!("version = 1\nname = \"{name}\"\ndescription = \"A test of drills\"\n");
     fs::write(&path, format!("{head}{rest}")).unwrap();
     path.display().to_string()
 }
 
-async fn start() -> Lab {
-    let mut lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+async fn start() -> TestCluster {
+    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     lab.wait_supervised("all is well", SOON, is_well);
     lab
 }
@@ -48,7 +48,7 @@ fn is_well(status: &Value) -> bool {
 }
 
 /// Runs a drill. Retries while it is refused for a transient reason, such as an alarm just after start-up.
-fn run(lab: &Lab, arguments: &[&str]) -> Said {
+fn run(lab: &TestCluster, arguments: &[&str]) -> CommandOutput {
     let deadline = Instant::now() + SOON;
     loop {
         let said = lab.ask(&[&["drill", "run", "--live"], arguments].concat());
@@ -64,20 +64,20 @@ fn run(lab: &Lab, arguments: &[&str]) -> Said {
 }
 
 /// Starts a drill on a node in the background.
-fn watch(lab: &Lab, file: &str, on: &str) -> Child {
+fn watch(lab: &TestCluster, file: &str, on: &str) -> Child {
     let client = lab.cluster.directory().join("client.toml");
     let mut command = Command::new(program());
     command.args(["drill", "run", "--live", file, "--on", on, "--client"]).arg(client);
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
 }
 
-fn history(lab: &Lab) -> Vec<Value> {
+fn history(lab: &TestCluster) -> Vec<Value> {
     let said = lab.ask(&["drill", "history", "--live", "--json"]);
     assert_eq!(said.code, 0, "{said:?}");
     said.json().as_array().unwrap().clone()
 }
 
-fn owner_now(lab: &Lab) -> String {
+fn owner_now(lab: &TestCluster) -> String {
     owner(&lab.status().unwrap()).unwrap()
 }
 
@@ -131,7 +131,7 @@ async fn a_drill_is_planned_run_and_remembered_by_every_node() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_must_not_be_done_to_people_is_refused_in_one_line() {
+async fn unsafe_live_drills_are_refused_in_one_line() {
     let lab = start().await;
     let refused = run(&lab, &["owner-killed"]);
     assert_eq!((refused.code, refused.out.as_str()), (1, ""), "{refused:?}");
@@ -176,7 +176,7 @@ async fn what_must_not_be_done_to_people_is_refused_in_one_line() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drill_ends_from_another_terminal_and_without_its_runner() {
+async fn a_drill_can_be_aborted_even_without_its_runner() {
     let mut lab = start().await;
     let file = scenario(&lab, "stay", &format!("{THERE}{STAY}{WIDE}"));
     let home = owner_now(&lab)[..3].to_owned();
@@ -201,7 +201,7 @@ async fn a_drill_ends_from_another_terminal_and_without_its_runner() {
     let witness = NodeName::new("wit-1").unwrap();
     let mut watching = watch(&lab, &file, "wit-1");
     lab.wait("the address is at the other site", SOON, away);
-    lab.cluster.kill_all(&[Lab::node(&witness)]).await.unwrap();
+    lab.cluster.kill_all(&[TestCluster::node(&witness)]).await.unwrap();
     let ended = watching.wait().unwrap();
     assert_eq!(ended.code(), Some(4), "who watches is told that nobody tells any more");
     let unheard = |status: &Value| {
@@ -215,7 +215,7 @@ async fn a_drill_ends_from_another_terminal_and_without_its_runner() {
     assert_eq!(stop.code, 0, "{stop:?}");
     assert_eq!(history(&lab).last().unwrap()["outcome"], "abandoned");
     assert!(lab.ask(&["status"]).out.contains("was abandoned"));
-    lab.cluster.start_process(&Lab::node(&witness)).unwrap();
+    lab.cluster.start_process(&TestCluster::node(&witness)).unwrap();
     let status = lab.wait("all is well, and the address is served where it was left", SOON, is_well);
     assert!(owner(&status).is_some_and(|owner| owner[..3] != home), "{status:#}");
     lab.cluster.stop().await;

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{Lab, PATIENCE, SocketIo, admitted, count};
+use twinsite_tests::{PATIENCE, SocketIo, TestCluster, admitted, count};
 
 /// Number of concurrent users. Each request is two or three Redis commands.
 const VISITORS: usize = 20;
@@ -17,12 +17,12 @@ const VISITORS: usize = 20;
 const PAUSE: Duration = Duration::from_millis(80);
 
 /// The login server, which must survive the whole test.
-struct Logins {
+struct LoginServer {
     process: Child,
     address: SocketAddr,
 }
 
-impl Logins {
+impl LoginServer {
     fn start(programs: &SocketIo, redis: SocketAddr) -> Self {
         let mut process = Command::new("node")
             .arg(programs.logins())
@@ -38,7 +38,7 @@ impl Logins {
     }
 }
 
-impl Drop for Logins {
+impl Drop for LoginServer {
     fn drop(&mut self) {
         drop(self.process.kill());
         drop(self.process.wait());
@@ -63,7 +63,7 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
         write!(stream.get_mut(), "GET /visit HTTP/1.1\r\nHost: meet\r\nCookie: {cookie}\r\n\r\n").unwrap();
-        let (status, set, body) = answer(&mut stream);
+        let (status, set, body) = read_response(&mut stream);
         seen.longest = seen.longest.max(began.elapsed());
         if status != 200 {
             seen.errors += 1;
@@ -82,7 +82,7 @@ fn visit(address: SocketAddr, stop: &AtomicBool) -> Visits {
 }
 
 /// Reads a response: status, cookie and body.
-fn answer(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec<u8>) {
+fn read_response(stream: &mut BufReader<TcpStream>) -> (u16, Option<String>, Vec<u8>) {
     let (mut status, mut cookie, mut length) = (0, None, 0);
     loop {
         let mut line = String::new();
@@ -116,7 +116,7 @@ enum Fault {
     CutOff,
 }
 
-async fn befall(lab: &mut Lab, fault: Fault) {
+async fn inject(lab: &mut TestCluster, fault: Fault) {
     let primary = lab.redis_pair();
     let server = ProcessName::ManagedRedis(primary.clone());
     let rest = || std::thread::sleep(Duration::from_secs(1));
@@ -141,7 +141,7 @@ async fn befall(lab: &mut Lab, fault: Fault) {
             let site = layout.node(&primary).unwrap().site.clone();
             for cut in [true, false] {
                 for other in layout.sites.iter().filter(|other| **other != site) {
-                    let shape = wan::Shape { cut, ..wan::Shape::default() };
+                    let shape = wan::LinkShape { cut, ..wan::LinkShape::default() };
                     lab.cluster.set_link(&site, other, shape).unwrap();
                     lab.cluster.set_link(other, &site, shape).unwrap();
                 }
@@ -154,29 +154,30 @@ async fn befall(lab: &mut Lab, fault: Fault) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn people_stay_logged_in_whatever_happens_to_redis() {
+async fn logins_survive_every_redis_fault() {
     let what = "people who are logged in through the loss of a Redis";
     let Some(programs) = SocketIo::installed(what) else { return };
-    let Some(mut lab) = Lab::start_with_managed_redis(what).await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis(what).await else { return };
     lab.redis_pair();
     // Use a host without a Redis server, like most hosts.
-    let mut logins = Logins::start(&programs, lab.endpoint("sbg-2"));
+    let mut logins = LoginServer::start(&programs, lab.endpoint("sbg-2"));
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         for fault in [Fault::Killed, Fault::Frozen, Fault::Restarted, Fault::Exchanged, Fault::CutOff] {
-            let moves =
-                |lab: &Lab| lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone();
+            let moves = |lab: &TestCluster| {
+                lab.ask(&["redis", "show", "--json"]).json()["moves"].as_array().unwrap().clone()
+            };
             let (before, stop) = (moves(&lab).last().cloned(), Arc::new(AtomicBool::new(false)));
-            let visitors: Vec<_> = (0..VISITORS)
+            let sim_clients: Vec<_> = (0..VISITORS)
                 .map(|_| {
                     let (address, stop) = (logins.address, Arc::clone(&stop));
                     std::thread::spawn(move || visit(address, &stop))
                 })
                 .collect();
             std::thread::sleep(Duration::from_millis(300));
-            befall(&mut lab, fault).await;
+            inject(&mut lab, fault).await;
             std::thread::sleep(Duration::from_millis(300));
             stop.store(true, Ordering::Relaxed);
-            let seen: Vec<_> = visitors.into_iter().map(|visitor| visitor.join().unwrap()).collect();
+            let seen: Vec<_> = sim_clients.into_iter().map(|visitor| visitor.join().unwrap()).collect();
             assert!(logins.process.try_wait().unwrap().is_none(), "{fault:?}: the server has ended");
 
             let longest = seen.iter().map(|visits| visits.longest).max().unwrap();

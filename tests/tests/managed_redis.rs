@@ -10,7 +10,7 @@ use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
 use twinsite_testbed::process::ProcessName;
 use twinsite_testbed::wan;
-use twinsite_tests::{Lab, PATIENCE, RedisClient, admitted, count, run, wait_until};
+use twinsite_tests::{PATIENCE, RedisClient, TestCluster, admitted, count, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Tolerance on top of the endpoints' timeout.
@@ -21,7 +21,7 @@ static SEQUENCE: AtomicU64 = AtomicU64::new(0);
 
 /// An acknowledged write.
 #[derive(Debug, Clone)]
-struct Written {
+struct AcknowledgedWrite {
     key: String,
     began: Instant,
     acknowledged: Instant,
@@ -29,7 +29,7 @@ struct Written {
 
 /// A key that was not found, although it was acknowledged before the read.
 #[derive(Debug)]
-struct Missed {
+struct MissedRead {
     key: String,
     asked: Instant,
 }
@@ -37,14 +37,14 @@ struct Missed {
 /// Clients on every host that write keys and read each other's.
 struct Clients {
     stop: Arc<AtomicBool>,
-    written: Arc<Mutex<Vec<Written>>>,
-    missed: Arc<Mutex<Vec<Missed>>>,
+    written: Arc<Mutex<Vec<AcknowledgedWrite>>>,
+    missed: Arc<Mutex<Vec<MissedRead>>>,
     errors: Arc<AtomicU64>,
     threads: Vec<JoinHandle<Duration>>,
 }
 
 impl Clients {
-    fn start(lab: &Lab) -> Self {
+    fn start(lab: &TestCluster) -> Self {
         let layout = lab.cluster.layout();
         let mut clients = Self {
             stop: Arc::default(),
@@ -72,7 +72,11 @@ impl Clients {
                 let answer = ask(&mut client, &["SET", &key, "{}", "EX", "3600"]);
                 longest = longest.max(began.elapsed());
                 if answer == "+OK" {
-                    written.lock().unwrap().push(Written { key, began, acknowledged: Instant::now() });
+                    written.lock().unwrap().push(AcknowledgedWrite {
+                        key,
+                        began,
+                        acknowledged: Instant::now(),
+                    });
                 } else {
                     assert!(answer.starts_with("-TRYAGAIN"), "{answer}");
                     errors.fetch_add(1, Ordering::Relaxed);
@@ -95,7 +99,7 @@ impl Clients {
                     let answer = ask(&mut client, &["GET", &key]);
                     longest = longest.max(asked.elapsed());
                     if answer == "$-1" {
-                        missed.lock().unwrap().push(Missed { key, asked });
+                        missed.lock().unwrap().push(MissedRead { key, asked });
                     }
                 }
                 std::thread::sleep(Duration::from_millis(3));
@@ -106,7 +110,7 @@ impl Clients {
 
     /// Stops the clients, reads back every write, and returns the number lost. Asserts that the changes of
     /// primary reported those losses.
-    fn end(self, lab: &Lab, endpoint: SocketAddr) -> usize {
+    fn end(self, lab: &TestCluster, endpoint: SocketAddr) -> usize {
         self.stop.store(true, Ordering::Relaxed);
         for thread in self.threads {
             let longest = thread.join().unwrap();
@@ -154,15 +158,15 @@ fn ask(client: &mut RedisClient, words: &[&str]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sessions_survive_everything_that_happens_to_a_redis() {
-    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+async fn sessions_survive_every_redis_fault() {
+    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     for round in 0..count("TWINSITE_ROUNDS", 1) {
         for fault in ["kill", "freeze", "node"] {
             let primary = lab.redis_pair();
             let clients = Clients::start(&lab);
             std::thread::sleep(Duration::from_millis(500));
             let server = ProcessName::ManagedRedis(primary.clone());
-            let node = Lab::node(&primary);
+            let node = TestCluster::node(&primary);
             match fault {
                 "kill" => lab.cluster.kill(&server).await.unwrap(),
                 "freeze" => lab.cluster.freeze(&server).unwrap(),
@@ -186,8 +190,8 @@ async fn sessions_survive_everything_that_happens_to_a_redis() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_site_that_is_cut_off_stops_using_its_redis_before_another_one_is_primary() {
-    let Some(lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+async fn an_isolated_site_stops_using_its_redis_before_failover() {
+    let Some(lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let layout = lab.cluster.layout();
@@ -207,8 +211,8 @@ async fn a_site_that_is_cut_off_stops_using_its_redis_before_another_one_is_prim
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_planned_change_of_the_primary_redis_loses_nothing() {
-    let Some(lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+async fn a_planned_redis_switch_loses_no_write() {
+    let Some(lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     for _ in 0..count("TWINSITE_ROUNDS", 1) {
         let primary = lab.redis_pair();
         let servers: Vec<_> =
@@ -240,9 +244,9 @@ async fn a_planned_change_of_the_primary_redis_loses_nothing() {
 }
 
 /// Disconnects or reconnects a site.
-fn cut_off(lab: &Lab, site: &SiteName, cut: bool) {
+fn cut_off(lab: &TestCluster, site: &SiteName, cut: bool) {
     for other in lab.cluster.layout().sites.iter().filter(|other| *other != site) {
-        let shape = wan::Shape { cut, ..wan::Shape::default() };
+        let shape = wan::LinkShape { cut, ..wan::LinkShape::default() };
         lab.cluster.set_link(site, other, shape).unwrap();
         lab.cluster.set_link(other, site, shape).unwrap();
     }
@@ -251,7 +255,7 @@ fn cut_off(lab: &Lab, site: &SiteName, cut: bool) {
 /// An endpoint without its node queries all other nodes in turn.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
-    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     for round in 0..count("TWINSITE_ROUNDS", 3) {
         let primary = lab.redis_pair();
         let site = lab.cluster.layout().node(&primary).unwrap().site.clone();
@@ -259,7 +263,7 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
         let orphan = format!("{site}-2");
         let mut client = RedisClient::connect(lab.endpoint(&orphan)).unwrap();
         let clients = Clients::start(&lab);
-        lab.cluster.kill(&Lab::node(&orphan.parse().unwrap())).await.unwrap();
+        lab.cluster.kill(&TestCluster::node(&orphan.parse().unwrap())).await.unwrap();
         // Longer than three permits.
         std::thread::sleep(Duration::from_millis(750));
         assert_eq!(ask(&mut client, &["SET", "before", "1"]), "+OK");
@@ -284,7 +288,7 @@ async fn an_endpoint_without_its_node_never_uses_a_second_primary_redis() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn applied_settings_reach_a_running_redis_endpoint() {
-    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     lab.redis_pair();
     let mut client = RedisClient::connect(lab.endpoint("gra-2")).unwrap();
     let mut spec = lab.cluster.layout().spec();
@@ -312,7 +316,7 @@ async fn applied_settings_reach_a_running_redis_endpoint() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_missing_redis_password_is_named_and_its_file_needs_no_setting() {
-    let Some(mut lab) = Lab::start_with_managed_redis("the managed Redis").await else { return };
+    let Some(mut lab) = TestCluster::start_with_managed_redis("the managed Redis").await else { return };
     lab.redis_pair();
     for (_, address) in lab.cluster.layout().managed_servers() {
         let mut server = RedisClient::connect(address).unwrap();

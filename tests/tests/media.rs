@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 use twinsite_model::UpstreamName;
 use twinsite_model::spec::{MediaPlan, from_toml};
-use twinsite_tests::{StandingLab, in_namespace, lab_is_possible, wait_until};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, wait_until};
 
 const SOON: Duration = Duration::from_secs(40);
 
 /// A cluster in a lab.
-struct Cluster(StandingLab);
+struct Cluster(PersistentLab);
 
 impl Cluster {
     fn apply(&self, text: &str) {
@@ -75,7 +75,7 @@ fn media_reaches_its_instance_before_and_after_a_move() {
     if !lab_is_possible("media through a floating IP") {
         return;
     }
-    let cluster = Cluster(StandingLab::up("media", &[], &[]));
+    let cluster = Cluster(PersistentLab::up("media", &[], &[]));
     let lab = &cluster.0;
     let before = lab.ask(&["spec", "show"]).out;
     let spec = from_toml(&before).unwrap();

@@ -5,9 +5,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::time::Duration;
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::{METRICS_PORT, Store};
-use twinsite_testbed::wan::Shape;
-use twinsite_tests::{Lab, Said, http_ok, owner, run, wait_until};
+use twinsite_testbed::layout::{METRICS_PORT, StoreChoice};
+use twinsite_testbed::wan::LinkShape;
+use twinsite_tests::{CommandOutput, TestCluster, http_ok, owner, run, wait_until};
 
 const SOON: Duration = Duration::from_secs(60);
 
@@ -15,13 +15,13 @@ fn name(node: &str) -> NodeName {
     NodeName::new(node).unwrap()
 }
 
-fn members(lab: &Lab) -> Vec<Value> {
+fn members(lab: &TestCluster) -> Vec<Value> {
     let said = lab.ask(&["members", "list", "--json"]);
     if said.code == 0 { said.json().as_array().unwrap().clone() } else { Vec::new() }
 }
 
 /// Runs a command with a node's certificate.
-fn ask_as(lab: &Lab, node: &str, arguments: &[&str]) -> Said {
+fn ask_as(lab: &TestCluster, node: &str, arguments: &[&str]) -> CommandOutput {
     let folder = lab.cluster.directory();
     let client = fs::read_to_string(folder.join("client.toml")).unwrap();
     let own = client.replace("operator.", &format!("{node}/node."));
@@ -30,14 +30,14 @@ fn ask_as(lab: &Lab, node: &str, arguments: &[&str]) -> Said {
     run(&[arguments, &["--client", &file.display().to_string()]].concat())
 }
 
-fn is_ready(lab: &Lab, node: &str) -> bool {
+fn is_ready(lab: &TestCluster, node: &str) -> bool {
     let place = lab.cluster.layout().nodes.iter().find(|place| place.name.as_str() == node).unwrap();
     http_ok(SocketAddr::new(place.ip, METRICS_PORT), "/ready")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
-    let mut lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+async fn a_removal_keeps_the_quorum_and_revokes_access() {
+    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     assert!(is_ready(&lab, "gra-2"));
 
     // The node keeps running after its removal. Its certificate is valid, but no longer grants access.
@@ -52,11 +52,11 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
         ask_as(&lab, "gra-2", command).assert_one_line(&["was removed from the cluster"]);
     }
     wait_until("the removed node is not ready", SOON, || !is_ready(&lab, "gra-2"));
-    let log = fs::read_to_string(lab.cluster.log(&Lab::node(&name("gra-2")))).unwrap();
+    let log = fs::read_to_string(lab.cluster.log(&TestCluster::node(&name("gra-2")))).unwrap();
     assert!(log.contains("removed from the cluster: stop this node"), "{log}");
 
     // One of the four remaining nodes is lost. Only removals that keep a quorum are allowed.
-    lab.cluster.kill(&Lab::node(&name("sbg-2"))).await.unwrap();
+    lab.cluster.kill(&TestCluster::node(&name("sbg-2"))).await.unwrap();
     wait_until("sbg-2 is not heard", SOON, || {
         members(&lab).iter().any(|member| member["name"] == "sbg-2" && member["heard"] == false)
     });
@@ -79,7 +79,7 @@ async fn a_removal_never_takes_the_quorum_and_what_is_removed_has_no_rights() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
-    let lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+    let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let fragment = lab.cluster.directory().join("copied.toml");
     let copied = "[[node]]\nid = 1\nname = \"gra-3\"\nsite = \"gra\"\npeer = \"127.0.0.1:1\"\napi = \"127.0.0.1:2\"\nhttp = [\"127.0.0.1:3\"]\n";
     fs::write(&fragment, copied).unwrap();
@@ -107,14 +107,14 @@ async fn an_id_in_use_is_refused_and_a_withdrawn_certificate_is_shut_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wrong_removal_with_two_voters_away_names_them() {
-    let lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+async fn a_refused_removal_names_the_unreachable_voters() {
+    let lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     // Clients try this node first.
     wait_until("gra-1 leads", SOON, || lab.ask(&["members", "lead", "gra-1"]).code == 0);
     let (gra, others) = lab.cluster.layout().sites.split_first().unwrap();
     for other in others {
         for (from, to) in [(gra, other), (other, gra)] {
-            lab.cluster.set_link(from, to, Shape { cut: true, ..Shape::default() }).unwrap();
+            lab.cluster.set_link(from, to, LinkShape { cut: true, ..LinkShape::default() }).unwrap();
         }
     }
     lab.wait("the failover", SOON, |status| owner(status).is_some_and(|owner| owner.starts_with("sbg")));

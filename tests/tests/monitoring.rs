@@ -7,8 +7,8 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{METRICS_PORT, Shape, Store};
-use twinsite_tests::{Lab, http_get, left_out, retry, run_command};
+use twinsite_testbed::layout::{ClusterShape, METRICS_PORT, StoreChoice};
+use twinsite_tests::{TestCluster, http_get, left_out, retry, run_command};
 
 const ALERTS: &str = include_str!("../../deploy/prometheus/alerts.yml");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/twinsite.json");
@@ -90,8 +90,8 @@ async fn alerts_and_dashboard_ask_for_what_a_node_exports() {
     let dashboard = dashboard_queries(&serde_json::from_str(DASHBOARD).unwrap());
     assert_eq!(alerts.len(), ALERTS.matches("- alert: ").count());
     assert!(dashboard.len() > 20, "{dashboard:?}");
-    let shape = Shape { https: true, managed_redis: true, ..Shape::default() };
-    let lab = Lab::start_shaped(Store::Embedded, Profile::Lan, shape).await;
+    let shape = ClusterShape { https: true, managed_redis: true, ..ClusterShape::default() };
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
     let nodes: Vec<_> =
         lab.cluster.layout().nodes.iter().map(|node| SocketAddr::new(node.ip, METRICS_PORT)).collect();
     // Nodes read certificates and probe upstreams shortly after their start, so some metrics appear late.

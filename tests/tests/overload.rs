@@ -19,7 +19,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use twinsite_model::Profile;
 use twinsite_testbed::layout::{API_PORT, HTTP_PORT, METRICS_PORT, PEER_PORT};
-use twinsite_tests::{LoneNode, Said, count, metric, program, run};
+use twinsite_tests::{CommandOutput, LoneNode, count, metric, program, run};
 
 const SOON: Duration = Duration::from_secs(20);
 /// The upstream's response time.
@@ -39,7 +39,7 @@ struct Node {
 
 /// The outcome for one client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Got {
+enum ClientOutcome {
     Answer(u16),
     /// The connection closed without a response.
     Silence,
@@ -69,7 +69,8 @@ impl Node {
         node.stderr(File::create(files.path("node.log")).unwrap());
         let node = node.spawn().unwrap();
         let this = Self { files, guardian, process: node, own, metrics };
-        this.until("it serves", async || ask(this.own, this.client(0)).await.0 == Got::Answer(200)).await;
+        this.until("it serves", async || ask(this.own, this.client(0)).await.0 == ClientOutcome::Answer(200))
+            .await;
         this
     }
 
@@ -95,7 +96,7 @@ impl Node {
     }
 
     /// Runs `status` as an operator.
-    fn status(&self) -> Said {
+    fn status(&self) -> CommandOutput {
         run(&["status", "--json", "--client", &self.files.path("client.toml").display().to_string()])
     }
 
@@ -107,7 +108,7 @@ impl Node {
     }
 
     /// Returns the process's CPU time.
-    fn on_processor(&self) -> Duration {
+    fn cpu_time(&self) -> Duration {
         let threads = fs::read_dir(format!("/proc/{}/task", self.process.id())).unwrap();
         let times = threads.filter_map(|thread| {
             let text = fs::read_to_string(thread.ok()?.path().join("schedstat")).ok()?;
@@ -118,9 +119,9 @@ impl Node {
 
     /// Returns the CPU time that the process uses during the next `time`.
     async fn busy_for(&self, time: Duration) -> Duration {
-        let before = self.on_processor();
+        let before = self.cpu_time();
         sleep(time).await;
-        self.on_processor().saturating_sub(before)
+        self.cpu_time().saturating_sub(before)
     }
 
     /// Sets the descriptor limit, and returns the previous one.
@@ -170,7 +171,7 @@ async fn connect(to: SocketAddr, from: IpAddr) -> Option<TcpStream> {
 }
 
 /// Sends one request on this connection. Returns the outcome and the response head.
-async fn ask_on(stream: &mut TcpStream) -> (Got, String) {
+async fn ask_on(stream: &mut TcpStream) -> (ClientOutcome, String) {
     let exchange = async {
         stream.write_all(REQUEST).await.ok()?;
         read_head(stream).await
@@ -179,23 +180,23 @@ async fn ask_on(stream: &mut TcpStream) -> (Got, String) {
         Ok(Some(head)) => {
             let head = String::from_utf8_lossy(&head).into_owned();
             let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
-            (Got::Answer(status.unwrap_or_default()), head)
+            (ClientOutcome::Answer(status.unwrap_or_default()), head)
         }
-        Ok(None) => (Got::Silence, String::new()),
-        Err(_) => (Got::Nothing, String::new()),
+        Ok(None) => (ClientOutcome::Silence, String::new()),
+        Err(_) => (ClientOutcome::Nothing, String::new()),
     }
 }
 
 /// Sends one request on a new connection.
-async fn ask(to: SocketAddr, from: IpAddr) -> (Got, String) {
+async fn ask(to: SocketAddr, from: IpAddr) -> (ClientOutcome, String) {
     match connect(to, from).await {
         Some(mut stream) => ask_on(&mut stream).await,
-        None => (Got::Nothing, String::new()),
+        None => (ClientOutcome::Nothing, String::new()),
     }
 }
 
 /// Starts new clients at a fixed rate, regardless of the response times.
-async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(Got, Duration)> {
+async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(ClientOutcome, Duration)> {
     const TICKS: usize = 200;
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / TICKS as u32);
     let (began, mut clients, mut sent) = (Instant::now(), JoinSet::new(), 0);
@@ -214,7 +215,7 @@ async fn storm(node: &Node, per_second: usize, lasts: Duration) -> Vec<(Got, Dur
 }
 
 /// Returns count, median and 99th percentile of the latencies with this outcome.
-fn waited(of: &[(Got, Duration)], wanted: Got) -> (usize, Duration, Duration) {
+fn waited(of: &[(ClientOutcome, Duration)], wanted: ClientOutcome) -> (usize, Duration, Duration) {
     let mut times: Vec<_> = of.iter().filter(|(got, _)| *got == wanted).map(|(_, took)| *took).collect();
     times.sort_unstable();
     let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
@@ -231,7 +232,7 @@ fn note(numbers: &Value) {
 
 /// Resource use stays within its limits, admitted clients are served as usual, and the others are rejected quickly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn ten_times_as_many_clients_as_there_is_room_for() {
+async fn tenfold_overload_is_shed() {
     const ROOM: u32 = 20;
     /// Number of concurrent overload responses with 4,096 descriptors.
     const GOODBYES: u32 = 256;
@@ -243,7 +244,7 @@ async fn ten_times_as_many_clients_as_there_is_room_for() {
     let before = node.memory("VmRSS");
     let all = storm(&node, 10 * capacity, Duration::from_secs(seconds as u64)).await;
     let ((good, good_50, good_99), (told, told_50, told_99)) =
-        (waited(&all, Got::Answer(200)), waited(&all, Got::Answer(503)));
+        (waited(&all, ClientOutcome::Answer(200)), waited(&all, ClientOutcome::Answer(503)));
     let grown = node.memory("VmHWM") - before;
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     let numbers = json!({
@@ -255,14 +256,14 @@ async fn ten_times_as_many_clients_as_there_is_room_for() {
     assert!(good_99 < WORK + Duration::from_secs(1), "who is let in waits: {numbers}");
     assert!(told > (all.len() - good) * 8 / 10, "most of the others are not told: {numbers}");
     assert!(told_99 < Duration::from_secs(1), "they are told late: {numbers}");
-    assert_eq!(waited(&all, Got::Nothing).0, 0, "some wait for nothing: {numbers}");
+    assert_eq!(waited(&all, ClientOutcome::Nothing).0, 0, "some wait for nothing: {numbers}");
     assert!(grown < u64::from(ROOM + GOODBYES) * KB_EACH, "memory: {numbers}");
     let refused = node.metric("twinsite_proxy_connections_refused_total{why=\"connections_max\"}");
     assert!(refused >= told as f64, "{refused} were counted: {numbers}");
     assert_eq!(node.log().matches("the node is full").count(), 1 + seconds / 30, "{}", node.log());
 
     let asked = Instant::now();
-    assert_eq!(ask(node.own, node.client(1)).await.0, Got::Answer(200), "it is over");
+    assert_eq!(ask(node.own, node.client(1)).await.0, ClientOutcome::Answer(200), "it is over");
     assert!(asked.elapsed() < 5 * WORK, "{:?} when it was over", asked.elapsed());
     node.until("nothing is left of it", async || node.metric("twinsite_proxy_open_connections") == 0.0).await;
 }
@@ -283,7 +284,7 @@ async fn clients_leave_descriptors_to_the_node() {
     })
     .await;
     let (got, head) = ask(node.own, node.client(1)).await;
-    assert_eq!(got, Got::Answer(503), "{head}");
+    assert_eq!(got, ClientOutcome::Answer(503), "{head}");
     assert!(head.contains("retry-after: 1\r\n") && head.contains("connection: close\r\n"), "{head}");
     assert!(node.busy_for(Duration::from_secs(1)).await < Duration::from_millis(300));
     assert!(node.metric("process_open_fds") < DESCRIPTORS as f64 * 0.75, "the rest is the node's");
@@ -296,8 +297,10 @@ async fn clients_leave_descriptors_to_the_node() {
         "{log}"
     );
     drop(held);
-    node.until("there is room again", async || ask(node.own, node.client(1)).await.0 == Got::Answer(200))
-        .await;
+    node.until("there is room again", async || {
+        ask(node.own, node.client(1)).await.0 == ClientOutcome::Answer(200)
+    })
+    .await;
 }
 
 /// With no descriptor left the node does not spin, and it recovers when descriptors are available again.
@@ -305,8 +308,10 @@ async fn clients_leave_descriptors_to_the_node() {
 async fn clients_wait_when_no_descriptor_is_left() {
     let mut node = Node::start(400, 10_000).await;
     let floating = node.files.layout.floating;
-    node.until("the address is served", async || ask(floating, node.client(1)).await.0 == Got::Answer(200))
-        .await;
+    node.until("the address is served", async || {
+        ask(floating, node.client(1)).await.0 == ClientOutcome::Answer(200)
+    })
+    .await;
     let token = node.status().json()["floating_ips"][0]["held_by"].clone();
     let open = fs::read_dir(format!("/proc/{}/fd", node.process.id())).unwrap().count() as u64;
     let usual = node.set_descriptors(Rlimit { current: Some(open), maximum: Some(400) });
@@ -329,7 +334,8 @@ async fn clients_wait_when_no_descriptor_is_left() {
     node.set_descriptors(usual);
     drop(waiting);
     for to in [node.own, floating] {
-        node.until("all goes on", async || ask(to, node.client(1)).await.0 == Got::Answer(200)).await;
+        node.until("all goes on", async || ask(to, node.client(1)).await.0 == ClientOutcome::Answer(200))
+            .await;
     }
     assert!(node.metric("twinsite_accept_failures_total{at=\"api\"}") > 0.0);
     assert_eq!(node.status().json()["floating_ips"][0]["held_by"], token, "the address was given up");

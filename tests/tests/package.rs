@@ -5,9 +5,9 @@ use std::collections::HashSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
-use twinsite_tests::{Machine, left_out, program, run_command};
+use twinsite_tests::{DebianContainer, left_out, program, run_command};
 
 /// A cluster of one node, with the names of the example's `node.toml`.
 const CLUSTER: &str = r#"
@@ -97,7 +97,7 @@ pub(crate) fn pack(to: &Path) -> PathBuf {
 /// Writes the files that an operator adds to the example.
 fn write_configuration(folder: &Path) {
     let cluster = ClusterName::new("meet").unwrap();
-    let authority = Authority::new(&cluster).unwrap();
+    let authority = CertificateAuthority::new(&cluster).unwrap();
     let node = authority.node(NodeId(1), &["10.1.0.1".parse().unwrap()]).unwrap();
     fs::create_dir(folder.join("credentials")).unwrap();
     for (file, text) in [
@@ -113,8 +113,8 @@ fn write_configuration(folder: &Path) {
 }
 
 #[test]
-fn the_package_installs_runs_upgrades_and_leaves_nothing() {
-    let Some(root) = Machine::root() else {
+fn the_package_installs_runs_upgrades_and_purges_cleanly() {
+    let Some(root) = DebianContainer::root() else {
         left_out(
             "the Debian package",
             "there is no Debian to try it in; `cargo xtask test` makes one, as root",
@@ -131,21 +131,22 @@ fn the_package_installs_runs_upgrades_and_leaves_nothing() {
     let said = run_command(lintian);
     assert!(said.code == 0, "{}{}", said.out, said.err);
 
-    let machine = Machine::boot("gra-1", &root, shared.path());
+    let machine = DebianContainer::boot("gra-1", &root, shared.path());
     let before = machine.must(FILES);
     installed_without_a_start(&machine, &package);
     runs_the_demo_without_the_tools(&machine);
     configured_and_started(&machine);
-    is_the_redis_of_the_host(&machine);
-    stays_through_the_end_of_its_guardian(&machine);
-    ended_by_its_guardian_when_it_hangs(&machine);
-    stays_through_an_upgrade(&machine, &package);
+    serves_as_the_local_redis(&machine);
+    survives_a_guardian_crash(&machine);
+    killed_by_its_guardian_when_it_hangs(&machine);
+    survives_an_upgrade(&machine, &package);
     removed_and_purged(&machine, &before);
 }
 
 #[test]
 fn the_image_runs_the_demo() {
-    let Some(root) = Machine::root().filter(|_| Command::new("buildah").arg("--version").output().is_ok())
+    let Some(root) =
+        DebianContainer::root().filter(|_| Command::new("buildah").arg("--version").output().is_ok())
     else {
         return left_out(
             "the container image",
@@ -181,12 +182,12 @@ fn the_image_runs_the_demo() {
     buildah(&["run", "demo", "sh", "-c", DEMO]);
 }
 
-fn runs_the_demo_without_the_tools(machine: &Machine) {
+fn runs_the_demo_without_the_tools(machine: &DebianContainer) {
     machine.must(DEMO);
     machine.run("twinsite sim --seeds 1").assert_one_line(&["install the package twinsite-tools"]);
 }
 
-fn installed_without_a_start(machine: &Machine, package: &str) {
+fn installed_without_a_start(machine: &DebianContainer, package: &str) {
     let said = machine.must(&format!("dpkg --install {package}"));
     assert!(said.contains("nothing runs yet"), "{said}");
     for service in SERVICES.into_iter().chain([REDIS_ENDPOINT]) {
@@ -203,7 +204,7 @@ fn installed_without_a_start(machine: &Machine, package: &str) {
     assert_eq!(owners, "root:twinsite 750\nroot:root 700");
 }
 
-fn configured_and_started(machine: &Machine) {
+fn configured_and_started(machine: &DebianContainer) {
     for arguments in [
         &["link", "add", "eth0", "type", "veth", "peer", "name", "switch"][..],
         &["link", "set", "switch", "up"],
@@ -232,7 +233,7 @@ fn configured_and_started(machine: &Machine) {
 
 /// Every user can reach the Redis endpoint, by socket and by port. The socket's folder persists for
 /// containers that mount it.
-fn is_the_redis_of_the_host(machine: &Machine) {
+fn serves_as_the_local_redis(machine: &DebianContainer) {
     machine.must("cp --archive /etc/twinsite /var/tmp/before");
     for (file, lines) in [
         ("cluster.toml", "url = \"redis://10.1.0.9:6379\""),
@@ -252,7 +253,7 @@ fn is_the_redis_of_the_host(machine: &Machine) {
 }
 
 /// The node is not root: capabilities grant the port, the address and its rules.
-fn holds_the_address(machine: &Machine) {
+fn holds_the_address(machine: &DebianContainer) {
     let status = "twinsite status --json | tr --delete ' \\n' | grep --quiet";
     machine.wait(&format!("{status} '\"quorum\":true'"));
     machine.wait(&format!("{status} '\"held_by\":\\[{{\"node\":\"gra-1\"'"));
@@ -260,11 +261,11 @@ fn holds_the_address(machine: &Machine) {
     assert_eq!(machine.must(&format!("stat --format=%U /proc/{node}")), "twinsite");
 }
 
-fn process(machine: &Machine, service: &str) -> String {
+fn process(machine: &DebianContainer, service: &str) -> String {
     machine.must(&format!("systemctl show --property=MainPID --value {service}"))
 }
 
-fn stays_through_the_end_of_its_guardian(machine: &Machine) {
+fn survives_a_guardian_crash(machine: &DebianContainer) {
     let (node, guardian) = (process(machine, "twinsite-node"), process(machine, "twinsite-guardian"));
     machine.must(&format!("kill -KILL {guardian}"));
     machine.wait(&format!(
@@ -275,21 +276,21 @@ fn stays_through_the_end_of_its_guardian(machine: &Machine) {
     holds_the_address(machine);
 }
 
-fn ended_by_its_guardian_when_it_hangs(machine: &Machine) {
+fn killed_by_its_guardian_when_it_hangs(machine: &DebianContainer) {
     let node = process(machine, "twinsite-node");
     machine.must(&format!("kill -STOP {node}"));
     machine.wait(&format!("test ! -e /proc/{node} && systemctl is-active twinsite-node"));
     holds_the_address(machine);
 }
 
-fn stays_through_an_upgrade(machine: &Machine, package: &str) {
+fn survives_an_upgrade(machine: &DebianContainer, package: &str) {
     let processes = SERVICES.map(|service| process(machine, service));
     let said = machine.must(&format!("dpkg --install {package}"));
     assert!(said.contains("goes on with the former version"), "{said}");
     assert_eq!(SERVICES.map(|service| process(machine, service)), processes);
 }
 
-fn removed_and_purged(machine: &Machine, before: &str) {
+fn removed_and_purged(machine: &DebianContainer, before: &str) {
     machine.must("systemctl stop meet; dpkg --remove twinsite");
     for service in SERVICES {
         assert_ne!(machine.run(&format!("systemctl is-active {service}")).out.trim(), "active");

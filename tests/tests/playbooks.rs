@@ -10,9 +10,9 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{ClusterName, NodeId};
-use twinsite_tests::{Machine, Said, in_namespace, left_out, run_command};
+use twinsite_tests::{CommandOutput, DebianContainer, in_namespace, left_out, run_command};
 
 const PLAYBOOKS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/ansible");
 const CLUSTER: &str = include_str!("../../deploy/example/cluster.toml");
@@ -53,7 +53,7 @@ fn the_playbooks_are_well_formed() {
 
 /// The machines on one switch, which runs in a network namespace.
 struct Network {
-    machines: Vec<(&'static str, Machine)>,
+    machines: Vec<(&'static str, DebianContainer)>,
     switch: String,
 }
 
@@ -67,7 +67,7 @@ impl Network {
         this.on_switch(&["address", "add", "10.9.9.9/8", "dev", "switch"]);
         this.on_switch(&["route", "add", &format!("{FLOATING}/32"), "dev", "switch"]);
         for (name, addresses) in HOSTS {
-            let machine = Machine::boot(name, root, shared);
+            let machine = DebianContainer::boot(name, root, shared);
             let init = machine.init().to_string();
             this.on_switch(&["link", "add", name, "type", "veth", "peer", "name", "eth0", "netns", &init]);
             this.on_switch(&["link", "set", name, "master", "switch", "up"]);
@@ -86,7 +86,7 @@ impl Network {
         ip(&[&["-n", &self.switch], arguments].concat());
     }
 
-    fn machine(&self, name: &str) -> &Machine {
+    fn machine(&self, name: &str) -> &DebianContainer {
         &self.machines.iter().find(|(known, _)| *known == name).unwrap().1
     }
 }
@@ -113,7 +113,7 @@ fn write_files(shared: &Path) {
 
     let (before, _redis) = CLUSTER.split_once("[sessions]").unwrap();
     fs::write(shared.join("cluster.toml"), format!("{before}[sessions]\nstore = \"embedded\"\n")).unwrap();
-    let authority = Authority::new(&ClusterName::new("meet").unwrap()).unwrap();
+    let authority = CertificateAuthority::new(&ClusterName::new("meet").unwrap()).unwrap();
     for (id, (name, addresses)) in (1..).zip(HOSTS) {
         let folder = shared.join("credentials").join(name);
         fs::create_dir_all(&folder).unwrap();
@@ -132,7 +132,7 @@ fn write_files(shared: &Path) {
 
 /// Runs a playbook to completion.
 #[track_caller]
-fn play(playbook: &str, shared: &Path) -> Said {
+fn play(playbook: &str, shared: &Path) -> CommandOutput {
     let path = |file: &str| shared.join(file).display().to_string();
     let variables = serde_json::json!({
         "twinsite_package": path("twinsite.deb"),
@@ -150,7 +150,7 @@ fn play(playbook: &str, shared: &Path) -> Said {
         .env("ANSIBLE_PIPELINING", "1")
         .stdin(Stdio::null());
     let output = command.output().unwrap();
-    let said = Said {
+    let said = CommandOutput {
         out: String::from_utf8_lossy(&output.stdout).into_owned(),
         err: String::from_utf8_lossy(&output.stderr).into_owned(),
         code: output.status.code().unwrap_or(-1),
@@ -173,7 +173,7 @@ fn ask() -> io::Result<String> {
 #[test]
 fn five_bare_machines_become_a_cluster_and_are_upgraded_while_it_serves() {
     let what = "the playbooks on five machines";
-    let Some(root) = Machine::root() else {
+    let Some(root) = DebianContainer::root() else {
         left_out(what, "there is no Debian to try them on; `cargo xtask test` makes one, as root");
         return;
     };

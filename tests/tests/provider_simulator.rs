@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use twinsite_tests::{Said, program, run, wait_until};
+use twinsite_tests::{CommandOutput, program, run, wait_until};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -32,7 +32,7 @@ impl Simulator {
         Self { process, folder, said }
     }
 
-    fn ask(&self, arguments: &[&str]) -> Said {
+    fn ask(&self, arguments: &[&str]) -> CommandOutput {
         let folder = self.folder.path().to_str().unwrap();
         run(&[&["simulate-provider", "--directory", folder], arguments].concat())
     }
@@ -52,7 +52,7 @@ impl Drop for Simulator {
 }
 
 #[test]
-fn trouble_is_made_seen_and_healed_without_curl() {
+fn faults_are_injected_shown_and_cleared_from_the_cli() {
     for provider in ["ovh", "hetzner-robot"] {
         let simulator = Simulator::start(provider);
         assert_eq!(simulator.said["provider"], provider);
@@ -89,7 +89,7 @@ fn trouble_is_made_seen_and_healed_without_curl() {
 }
 
 #[test]
-fn ctrl_c_ends_it_and_who_asks_then_is_told_what_to_do() {
+fn after_ctrl_c_commands_fail_with_a_remedy() {
     let mut simulator = Simulator::start("ovh");
     let pid = Pid::from_raw(simulator.process.id().try_into().unwrap()).unwrap();
     kill_process(pid, Signal::INT).unwrap();
@@ -100,7 +100,7 @@ fn ctrl_c_ends_it_and_who_asks_then_is_told_what_to_do() {
 }
 
 #[test]
-fn the_configuration_that_is_printed_is_good_and_a_wrong_one_is_explained() {
+fn the_printed_configuration_is_valid_and_errors_are_explained() {
     let folder = tempfile::tempdir().unwrap();
     let printed = run(&["simulate-provider", "ovh", "--print-config"]);
     let (good, wrong) = (folder.path().join("good.toml"), folder.path().join("wrong.toml"));

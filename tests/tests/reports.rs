@@ -5,14 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use twinsite_model::{NodeName, Profile};
-use twinsite_testbed::layout::Store;
-use twinsite_tests::{Lab, owner, retry};
+use twinsite_testbed::layout::StoreChoice;
+use twinsite_tests::{TestCluster, owner, retry};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(30);
 
 /// Returns a node's reports with their folders.
-fn reports(lab: &Lab, node: &NodeName) -> Vec<(PathBuf, Value)> {
+fn reports(lab: &TestCluster, node: &NodeName) -> Vec<(PathBuf, Value)> {
     let folder = lab.cluster.directory().join(node.as_str()).join("data/reports");
     let Ok(entries) = fs::read_dir(folder) else { return Vec::new() };
     let report = |entry: fs::DirEntry| {
@@ -23,7 +23,7 @@ fn reports(lab: &Lab, node: &NodeName) -> Vec<(PathBuf, Value)> {
     entries.filter_map(|entry| report(entry.unwrap())).collect()
 }
 
-fn wait_for_failover(lab: &Lab, node: &NodeName) -> (PathBuf, Value) {
+fn wait_for_failover(lab: &TestCluster, node: &NodeName) -> (PathBuf, Value) {
     retry(&format!("a report of the failover at {node}"), SOON, || {
         let found = reports(lab, node);
         found.iter().find(|(_, report)| report["scenario"] == "failover").cloned().ok_or(format!("{found:?}"))
@@ -35,8 +35,8 @@ fn page(folder: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_failover_is_reported_by_every_node_that_is_left_and_a_planned_move_is_not() {
-    let mut lab = Lab::start_with(Store::Embedded, Profile::Wan).await;
+async fn survivors_report_a_failover_but_not_a_planned_move() {
+    let mut lab = TestCluster::start_with(StoreChoice::Embedded, Profile::Wan).await;
     let settled = |status: &Value| status["floating_ips"][0]["moving"].is_null();
     let status = lab.wait_supervised("an owner", SOON, |status| owner(status).is_some() && settled(status));
     let home: NodeName = owner(&status).unwrap().parse().unwrap();
@@ -51,7 +51,7 @@ async fn a_failover_is_reported_by_every_node_that_is_left_and_a_planned_move_is
         settled(status) && owner(status).is_some_and(|owner| owner.starts_with(there))
     });
     let victim: NodeName = owner(&status).unwrap().parse().unwrap();
-    lab.cluster.kill_all(&[Lab::node(&victim)]).await.unwrap();
+    lab.cluster.kill_all(&[TestCluster::node(&victim)]).await.unwrap();
     lab.wait("another owner", SOON, |status| owner(status).is_some_and(|owner| owner != victim.as_str()));
 
     let nodes: Vec<_> = lab.cluster.layout().nodes.iter().map(|node| node.name.clone()).collect();
@@ -75,8 +75,8 @@ async fn a_failover_is_reported_by_every_node_that_is_left_and_a_planned_move_is
         assert!(planned.is_none(), "{node} reports what was planned and went well: {planned:?}");
     }
 
-    let ledger = lab.ask(&["rto", "--json"]).json();
-    let row = |way: &str| ledger.as_array().unwrap().iter().find(|row| row["way"] == way).unwrap();
+    let failover_stats = lab.ask(&["rto", "--json"]).json();
+    let row = |way: &str| failover_stats.as_array().unwrap().iter().find(|row| row["way"] == way).unwrap();
     assert_eq!(row("planned")["handover"]["count"], 1);
     assert_eq!(row("released")["handover"]["count"], 1);
     let text = lab.ask(&["status"]).out;

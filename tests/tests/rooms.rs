@@ -32,7 +32,7 @@ fn run_for_long(arguments: &[&str]) -> serde_json::Value {
 }
 
 #[test]
-fn a_scenario_file_that_makes_no_sense_is_refused_in_words() {
+fn an_invalid_scenario_file_is_refused_with_a_message() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("bad.toml");
     std::fs::write(&path, "version = 1\nname = \"x\"\n[[step]]\ndo.fly = true\n").unwrap();

@@ -14,7 +14,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, ProviderKind, ServerName};
-use twinsite_tests::{StandingLab, in_namespace, lab_is_possible, retry};
+use twinsite_tests::{PersistentLab, in_namespace, lab_is_possible, retry};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(60);
@@ -22,7 +22,7 @@ const ADDRESS: &str = "198.51.100.7";
 
 /// Waits until the status of the routed address meets a condition.
 #[track_caller]
-fn wait_for_address(lab: &StandingLab, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+fn wait_for_address(lab: &PersistentLab, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
     let find = |status: &Value| {
         status["floating_ips"].as_array()?.iter().find(|ip| ip["name"] == "routed" && wanted(ip)).cloned()
     };
@@ -37,7 +37,7 @@ struct Provider {
 }
 
 impl Provider {
-    fn start(lab: &StandingLab) -> Self {
+    fn start(lab: &PersistentLab) -> Self {
         let program = lab.directory().join("provider");
         let text = r#"#!/bin/sh
 read -r question
@@ -83,7 +83,7 @@ impl Drop for Provider {
 }
 
 /// Returns the node that responds to a new connection at the address.
-fn who() -> Option<String> {
+fn responding_node() -> Option<String> {
     let address = SocketAddr::new(ADDRESS.parse().unwrap(), 8080);
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(2)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
@@ -101,14 +101,14 @@ struct Client {
 }
 
 impl Client {
-    fn start(lab: &StandingLab) -> Self {
+    fn start(lab: &PersistentLab) -> Self {
         let (over, namespace) = (Arc::new(AtomicBool::new(false)), lab.namespace("clients"));
         let ends = Arc::clone(&over);
         let asks = std::thread::spawn(move || {
             in_namespace(&namespace, move || {
                 let (mut answered, mut silent) = (Vec::new(), 0);
                 while !ends.load(Ordering::Relaxed) {
-                    match who() {
+                    match responding_node() {
                         Some(node) if answered.last() != Some(&node) => answered.push(node),
                         Some(_) => {}
                         None => silent += 1,
@@ -128,7 +128,7 @@ impl Client {
 }
 
 /// Adds the address to the specification, with each host's main address as its server name.
-fn add_address(lab: &StandingLab) -> ClusterSpec {
+fn add_address(lab: &PersistentLab) -> ClusterSpec {
     let shown = lab.ask(&["spec", "show"]);
     let mut spec = spec::from_toml(&shown.out).unwrap();
     for node in spec.nodes.iter_mut().filter(|node| node.kind.may_own()) {
@@ -170,7 +170,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     if !lab_is_possible("an address that a provider routes") {
         return;
     }
-    let lab = StandingLab::up(
+    let lab = PersistentLab::up(
         "routed",
         &["--nodes-per-site", "1", "--instances-per-site", "1", "--profile", "lan"],
         &[],
@@ -198,7 +198,7 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
 
     let placed = wait_for_address(&lab, "the address is placed and routed", is_routed_to_its_owner);
     let (first, ask) = (owner(&placed).to_owned(), lab.namespace("clients"));
-    assert_eq!(in_namespace(&ask, who), Some(first.clone()));
+    assert_eq!(in_namespace(&ask, responding_node), Some(first.clone()));
     assert_eq!(placed["provider"][0]["asked_by"], "wit-1", "{placed:#}");
     let other = spec.nodes.iter().find(|node| node.kind.may_own() && *node.name.as_str() != first).unwrap();
     let other = other.name.to_string();
@@ -232,5 +232,5 @@ fn a_routed_address_is_served_while_it_moves_and_without_a_quorum() {
     lab.done("kill", &[&format!("{other}/guardian")]);
     lab.done("kill", &[&other]);
     wait_for_address(&lab, "the other one has it", |ip| owner(ip) == first && is_routed_to_its_owner(ip));
-    assert_eq!(in_namespace(&ask, who), Some(first));
+    assert_eq!(in_namespace(&ask, responding_node), Some(first));
 }

@@ -11,9 +11,9 @@ use twinsite_tests::{LoneNode, RedisClient, left_out};
 const SOON: Duration = Duration::from_secs(20);
 
 /// A process that is killed on drop.
-struct Running(Child);
+struct ChildGuard(Child);
 
-impl Drop for Running {
+impl Drop for ChildGuard {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -24,11 +24,11 @@ fn free_port() -> u16 {
     TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
 }
 
-fn redis(arguments: &[&str], port: u16) -> Running {
+fn redis(arguments: &[&str], port: u16) -> ChildGuard {
     let port = port.to_string();
     let mut command = Command::new("redis-server");
     command.args(arguments).args(["--port", &port, "--bind", "127.0.0.1"]).stdout(Stdio::null());
-    let running = Running(command.spawn().unwrap());
+    let running = ChildGuard(command.spawn().unwrap());
     wait("a Redis that listens", || TcpStream::connect(format!("127.0.0.1:{port}")).is_ok());
     running
 }
@@ -42,7 +42,7 @@ fn wait(what: &str, so: impl Fn() -> bool) {
 }
 
 #[test]
-fn the_endpoint_goes_where_the_sentinels_say() {
+fn the_endpoint_follows_the_sentinels() {
     if !Launcher::new("").has_redis() {
         return left_out("an endpoint that follows Sentinels", "redis-server is not installed");
     }
@@ -79,7 +79,7 @@ fn the_endpoint_goes_where_the_sentinels_say() {
     );
     let socket = lone.path("redis.sock");
     drop(UnixListener::bind(&socket).unwrap()); // a stale socket, as a killed endpoint leaves it
-    let _endpoint = Running(lone.spawn("redis-endpoint"));
+    let _endpoint = ChildGuard(lone.spawn("redis-endpoint"));
     let address: SocketAddr = ([127, 0, 0, 1], listen).into();
     wait("an endpoint", || TcpStream::connect(address).is_ok());
 

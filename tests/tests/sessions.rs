@@ -4,9 +4,9 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Shape, Store};
-use twinsite_testbed::load::{Entry, Load, LoadPlan};
-use twinsite_tests::Lab;
+use twinsite_testbed::layout::{ClusterShape, StoreChoice};
+use twinsite_testbed::load::{LoadGenerator, LoadPlan, ParticipantEntry};
+use twinsite_tests::TestCluster;
 
 const ROOMS: usize = 8;
 const PARTICIPANTS: usize = 24;
@@ -25,13 +25,13 @@ fn participants() -> LoadPlan {
         silence_max: ms(2_000),
         reconnect: ms(50),
         reconnect_max: ms(500),
-        entry: Entry::AllNodes,
+        entry: ParticipantEntry::AllNodes,
         logins: false,
     }
 }
 
 /// Returns the numbers of participants and rooms that `sessions` shows at a site.
-fn seen(lab: &Lab, site: &str) -> (u64, usize) {
+fn seen(lab: &TestCluster, site: &str) -> (u64, usize) {
     let shown = lab.ask(&["sessions", "--json"]).json();
     let rooms = shown["rooms"].as_array().unwrap().iter();
     let there: Vec<_> = rooms
@@ -43,9 +43,9 @@ fn seen(lab: &Lab, site: &str) -> (u64, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rooms_go_to_the_other_site_one_after_the_other() {
-    let shape = Shape { nodes_per_site: 1, instances_per_site: 2, ..Shape::default() };
-    let lab = Lab::start_shaped(Store::Embedded, Profile::Lan, shape).await;
-    let load = Load::start(&participants(), lab.cluster.layout());
+    let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
+    let lab = TestCluster::start_shaped(StoreChoice::Embedded, Profile::Lan, shape).await;
+    let load = LoadGenerator::start(&participants(), lab.cluster.layout());
     let whole = (PARTICIPANTS as u64, ROOMS);
     let begun = Instant::now();
     while seen(&lab, "gra") != whole {

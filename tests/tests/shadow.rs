@@ -46,7 +46,7 @@ async fn line_about(lines: &mut Lines<BufReader<ChildStdout>>, kind: &str, part:
 }
 
 #[tokio::test]
-async fn it_says_what_a_cluster_would_have_done_and_compares_at_the_end() {
+async fn reports_hypothetical_moves_and_a_final_comparison() {
     let folder = tempfile::tempdir().unwrap();
     let (gra, sbg, public) = (free(), free(), free());
     let nodes = (1..=5).map(|id| {

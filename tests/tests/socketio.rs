@@ -16,9 +16,9 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Ground, Layout, METRICS_PORT, Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, Layout, METRICS_PORT, NetworkMode, StoreChoice};
 use twinsite_tests::{
-    SocketIo, StandingLab, connections_noted, in_namespace, lab_is_possible, retry, wait_until,
+    PersistentLab, SocketIo, in_namespace, lab_is_possible, retry, tracked_connections, wait_until,
 };
 
 const SOON: Duration = Duration::from_secs(60);
@@ -34,12 +34,12 @@ struct Event {
     peer: usize,
     room: usize,
     #[serde(flatten)]
-    what: What,
+    what: EventKind,
 }
 
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "event")]
-enum What {
+enum EventKind {
     Connected { instance: String },
     Heard { from: usize, instance: String },
     Disconnected { reason: String },
@@ -48,19 +48,19 @@ enum What {
 impl Event {
     fn instance(&self) -> Option<&str> {
         match &self.what {
-            What::Connected { instance } | What::Heard { instance, .. } => Some(instance),
-            What::Disconnected { .. } => None,
+            EventKind::Connected { instance } | EventKind::Heard { instance, .. } => Some(instance),
+            EventKind::Disconnected { .. } => None,
         }
     }
 
     fn is_connected(&self) -> bool {
-        matches!(self.what, What::Connected { .. })
+        matches!(self.what, EventKind::Connected { .. })
     }
 }
 
 /// A lab whose meeting instances are on Socket.IO.
 struct Service {
-    lab: StandingLab,
+    lab: PersistentLab,
     layout: Layout,
 }
 
@@ -68,14 +68,14 @@ impl Service {
     fn start(programs: &SocketIo, tickle_acks: &str) -> Self {
         let options =
             ["--nodes-per-site", "1", "--instances-per-site", "2", "--meeting-program", &programs.meeting()];
-        let lab = StandingLab::up("socketio", &options, &[("TWINSITE_TICKLE_ACKS", tickle_acks)]);
-        let shape = Shape { nodes_per_site: 1, instances_per_site: 2, ..Shape::default() };
-        Self { lab, layout: Layout::on(Ground::Lab, 0, Profile::Wan, &shape, Store::Embedded) }
+        let lab = PersistentLab::up("socketio", &options, &[("TWINSITE_TICKLE_ACKS", tickle_acks)]);
+        let shape = ClusterShape { nodes_per_site: 1, instances_per_site: 2, ..ClusterShape::default() };
+        Self { lab, layout: Layout::on(NetworkMode::Lab, 0, Profile::Wan, &shape, StoreChoice::Embedded) }
     }
 
     /// Number of other nodes' connections that a node tracks.
     fn noted_at(&self, metrics: SocketAddr) -> f64 {
-        in_namespace(&self.lab.namespace("clients"), move || connections_noted(metrics)).unwrap_or_default()
+        in_namespace(&self.lab.namespace("clients"), move || tracked_connections(metrics)).unwrap_or_default()
     }
 
     fn participants(&self, programs: &SocketIo) -> Participants {
@@ -112,8 +112,8 @@ impl Participants {
     }
 
     /// Waits until the events so far meet a condition.
-    fn wait(&self, what: &str, within: Duration, wanted: impl Fn(&[Event]) -> bool) {
-        retry(what, within, || {
+    fn wait(&self, what: &str, timeout: Duration, wanted: impl Fn(&[Event]) -> bool) {
+        retry(what, timeout, || {
             wanted(&self.events()).then_some(()).ok_or_else(|| format!("{:#?}", self.last()))
         });
     }
@@ -122,13 +122,13 @@ impl Participants {
     fn last(&self) -> BTreeMap<usize, Event> {
         let events = self.events().into_iter();
         events
-            .filter(|event| !matches!(event.what, What::Heard { .. }))
+            .filter(|event| !matches!(event.what, EventKind::Heard { .. }))
             .map(|event| (event.peer, event))
             .collect()
     }
 
     /// Has every participant send messages until each has received one from its whole room.
-    fn roll_call(&mut self) {
+    fn sync_message(&mut self) {
         let since = now_ms();
         let deadline = Instant::now() + SOON;
         loop {
@@ -140,7 +140,7 @@ impl Participants {
                 .iter()
                 .filter(|event| event.at_ms >= since)
                 .filter_map(|event| match event.what {
-                    What::Heard { from, .. } => Some((event.peer, from)),
+                    EventKind::Heard { from, .. } => Some((event.peer, from)),
                     _ => None,
                 })
                 .collect();
@@ -200,7 +200,7 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let lost = service.lab.owner();
     let mut participants = service.participants(programs);
     participants.wait("all are in their rooms", SOON, |events| returns(events, 0).len() == PARTICIPANTS);
-    participants.roll_call();
+    participants.sync_message();
     let others = service.layout.nodes.iter().filter(|node| node.kind.may_own() && node.name.as_str() != lost);
     for node in others {
         let metrics = SocketAddr::new(node.ip, METRICS_PORT);
@@ -213,7 +213,7 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     service.lab.done("cut", &[&lost]);
     participants
         .wait("all are back in their rooms", SOON, |events| returns(events, cut).len() == PARTICIPANTS);
-    participants.roll_call();
+    participants.sync_message();
 
     assert_ne!(service.lab.owner(), lost);
     let events = participants.events();
@@ -223,7 +223,7 @@ fn lost_host(programs: &SocketIo, tickle_acks: &str) -> Vec<u64> {
     let reasons: BTreeMap<_, _> = events
         .iter()
         .filter_map(|event| match &event.what {
-            What::Disconnected { reason } => Some((event.peer, reason.as_str())),
+            EventKind::Disconnected { reason } => Some((event.peer, reason.as_str())),
             _ => None,
         })
         .collect();

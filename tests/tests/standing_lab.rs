@@ -12,9 +12,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use twinsite_model::spec::{self, ClusterSpec};
-use twinsite_testbed::lab::life::{Life, ProcessState};
+use twinsite_testbed::lab::process_identity::{ProcessIdentity, ProcessState};
 use twinsite_tests::{
-    StandingLab as Lab, is_heard, lab_is_possible, lab_namespaces, program, run, run_command, wait_until,
+    PersistentLab as Lab, is_reporting, lab_is_possible, lab_namespaces, program, run, run_command,
+    wait_until,
 };
 
 /// Timeout for any expected effect.
@@ -32,7 +33,7 @@ fn lab_status(lab: &Lab) -> Value {
 }
 
 /// The processes that the status of the lab lists.
-fn lives(lab: &Lab) -> Vec<Life> {
+fn process_ids(lab: &Lab) -> Vec<ProcessIdentity> {
     processes(&lab_status(lab)).iter().map(|process| life(&process["pid"])).collect()
 }
 
@@ -43,8 +44,8 @@ fn assert_whole(lab: &Lab) {
     lab.ask(&["status"]).assert_success();
 }
 
-fn life(pid: &Value) -> Life {
-    Life::of(u32::try_from(pid.as_u64().unwrap()).unwrap()).unwrap()
+fn life(pid: &Value) -> ProcessIdentity {
+    ProcessIdentity::of(u32::try_from(pid.as_u64().unwrap()).unwrap()).unwrap()
 }
 
 fn processes(status: &Value) -> Vec<&Value> {
@@ -70,9 +71,9 @@ fn link<'a>(status: &'a Value, from: &str, to: &str) -> &'a Value {
 
 /// Asserts that no process, namespace or file of a lab remains.
 #[track_caller]
-fn assert_gone(name: &str, pid: u32, lived: &[Life]) {
+fn assert_gone(name: &str, pid: u32, lived: &[ProcessIdentity]) {
     assert_eq!(lab_namespaces(pid), Vec::<String>::new());
-    let alive: Vec<_> = lived.iter().filter(|life| life.goes_on()).collect();
+    let alive: Vec<_> = lived.iter().filter(|life| life.is_alive()).collect();
     assert!(alive.is_empty(), "{alive:?}");
     assert_eq!(ProcessState::of(pid), ProcessState::Gone);
     for path in [Path::new(ROOT).join(name), Path::new(ROOT).join(format!("{name}.log"))] {
@@ -81,7 +82,7 @@ fn assert_gone(name: &str, pid: u32, lived: &[Life]) {
 }
 
 #[test]
-fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
+fn a_lab_is_created_inspected_entered_broken_and_removed() {
     if !lab_is_possible("a lab that stands by itself") {
         return;
     }
@@ -107,10 +108,10 @@ fn a_lab_is_made_looked_at_entered_broken_and_taken_down() {
     it_is_entered(&lab);
     its_processes_are_broken(&lab);
     its_links_are_changed(&lab);
-    nonsense_hurts_nobody(&lab);
+    invalid_control_requests_are_refused(&lab);
     files_are_applied(&lab);
 
-    let lived = lives(&lab);
+    let lived = process_ids(&lab);
     // A shell that a user has left open in the lab.
     let mut shell = Command::new(program());
     shell.args(["lab", "shell", "--name", &name, "sbg-1", "--", "sleep", "1000"]);
@@ -206,7 +207,7 @@ fn its_processes_are_broken(lab: &Lab) {
         now.iter().any(|(name, holding)| *name != owner && holding["gate"] == "light")
     });
     lab.done("start", &[owner]);
-    lab.wait("it is back", |status| is_heard(status, owner));
+    lab.wait("it is back", |status| is_reporting(status, owner));
     assert_whole(lab);
 }
 
@@ -228,20 +229,20 @@ fn its_links_are_changed(lab: &Lab) {
     lab.done("link", &["gra", "sbg", "--heal"]);
     assert_eq!(link(&lab_status(lab), "gra", "sbg")["rate"], Value::Null);
 
-    lab.wait("the witness is heard", |status| is_heard(status, "wit-1"));
+    lab.wait("the witness is heard", |status| is_reporting(status, "wit-1"));
     for site in ["gra", "sbg"] {
         lab.done("link", &["wit", site, "--cut"]);
     }
-    lab.wait("the witness is not heard", |status| !is_heard(status, "wit-1"));
+    lab.wait("the witness is not heard", |status| !is_reporting(status, "wit-1"));
     assert_eq!(link(&lab_status(lab), "wit", "gra")["cut"], true);
     lab.done("link", &["--heal", "--all"]);
-    lab.wait("the witness is heard again", |status| is_heard(status, "wit-1"));
+    lab.wait("the witness is heard again", |status| is_reporting(status, "wit-1"));
 
     assert!(lab.done("cut", &["wit-1"]).contains("wit-1: cut off"));
-    lab.wait("the witness's host is cut off", |status| !is_heard(status, "wit-1"));
+    lab.wait("the witness's host is cut off", |status| !is_reporting(status, "wit-1"));
     assert!(lab.done("status", &[]).contains("CUT OFF"));
     lab.done("cut", &["wit-1", "--heal"]);
-    lab.wait("the witness is on the network again", |status| is_heard(status, "wit-1"));
+    lab.wait("the witness is on the network again", |status| is_reporting(status, "wit-1"));
     let hosts = lab_status(lab)["hosts"].as_array().unwrap().clone();
     assert!(hosts.iter().all(|host| host["cut"] == false), "{hosts:#?}");
     lab.control("cut", &["clients"]).assert_one_line(&[
@@ -265,7 +266,7 @@ fn its_links_are_changed(lab: &Lab) {
     }
 }
 
-fn nonsense_hurts_nobody(lab: &Lab) {
+fn invalid_control_requests_are_refused(lab: &Lab) {
     let control = Path::new(ROOT).join(&lab.name).join("control");
     assert_eq!(fs::metadata(&control).unwrap().permissions().mode() & 0o777, 0o600);
     let long = vec![b'{'; 1_000_000];
@@ -290,14 +291,14 @@ fn nonsense_hurts_nobody(lab: &Lab) {
 }
 
 #[test]
-fn a_lab_whose_keeper_was_killed_says_so_and_is_removed() {
+fn a_killed_lab_is_reported_and_can_be_removed() {
     if !lab_is_possible("a lab whose keeper was killed") {
         return;
     }
     let lab = Lab::up("killed", &["--nodes-per-site", "1", "--instances-per-site", "1"], &[]);
-    let (name, pid, lived) = (lab.name.clone(), keeper_pid(&lab), lives(&lab));
+    let (name, pid, lived) = (lab.name.clone(), keeper_pid(&lab), process_ids(&lab));
     kill_process(Pid::from_raw(i32::try_from(pid).unwrap()).unwrap(), Signal::KILL).unwrap();
-    wait_until("all its processes have ended with it", SOON, || lived.iter().all(|life| !life.goes_on()));
+    wait_until("all its processes have ended with it", SOON, || lived.iter().all(|life| !life.is_alive()));
     assert!(!lab_namespaces(pid).is_empty(), "nobody was there to remove them");
     let said = lab.control("status", &[]);
     said.assert_one_line(&[&name, "is gone", "lab down"]);
@@ -314,7 +315,7 @@ fn a_lab_whose_keeper_was_killed_says_so_and_is_removed() {
 
 /// An interrupted start and a failed start are both cleaned up completely.
 #[test]
-fn a_lab_that_does_not_come_up_leaves_nothing() {
+fn a_failed_start_is_cleaned_up() {
     if !lab_is_possible("a lab that does not come up") {
         return;
     }
@@ -375,7 +376,7 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
         assert_whole(lab);
         assert_eq!(lab.ask(&["status", "--json"]).json()["cluster"], *lab.name);
     }
-    let lived = lives(&one);
+    let lived = process_ids(&one);
     assert!(one.done("down", &[]).contains("is down"));
     assert_gone(&one.name, keeper_pid(&one), &lived);
     assert_whole(&two);
@@ -388,7 +389,7 @@ fn two_labs_and_a_demo_do_not_touch_each_other() {
 }
 
 #[test]
-fn without_root_it_is_said_what_to_do() {
+fn without_root_the_error_gives_the_remedy() {
     let folder = tempfile::tempdir().unwrap();
     let own = folder.path().join("twinsite");
     fs::copy(program(), &own).unwrap();

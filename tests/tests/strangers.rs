@@ -11,10 +11,10 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status};
 use tonic_prost::ProstCodec;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{NodeId, PersonName, Role};
-use twinsite_testbed::layout::{PEER_PORT, Store};
-use twinsite_tests::{Lab, all_are_heard, owner};
+use twinsite_testbed::layout::{PEER_PORT, StoreChoice};
+use twinsite_tests::{TestCluster, all_are_reporting, owner};
 
 const SOON: Duration = Duration::from_secs(20);
 /// Duration of the connection flood.
@@ -25,7 +25,12 @@ const OF_NODES: [&str; 2] =
 const OF_PEOPLE: &str = "/twinsite.v1.ClusterService/GetState";
 
 /// Calls a gRPC method with an empty message.
-async fn ask(lab: &Lab, at: SocketAddr, who: Option<Identity>, what: &'static str) -> Result<(), Status> {
+async fn ask(
+    lab: &TestCluster,
+    at: SocketAddr,
+    who: Option<Identity>,
+    what: &'static str,
+) -> Result<(), Status> {
     let mut tls =
         ClientTlsConfig::new().ca_certificate(Certificate::from_pem(lab.tls().ca)).domain_name(lab.domain());
     if let Some(who) = who {
@@ -42,20 +47,21 @@ async fn ask(lab: &Lab, at: SocketAddr, who: Option<Identity>, what: &'static st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_get_nothing_and_the_cluster_holds() {
-    let lab = Lab::start(Store::Embedded).await;
+async fn unauthorised_clients_are_rejected_and_the_cluster_holds() {
+    let lab = TestCluster::start(StoreChoice::Embedded).await;
     foreign_certificates_get_no_answer(&lab).await;
     a_replayed_call_has_no_effect(&lab).await;
     a_flood_of_connections_keeps_no_operator_out(&lab).await;
     lab.cluster.stop().await;
 }
 
-async fn foreign_certificates_get_no_answer(lab: &Lab) {
+async fn foreign_certificates_get_no_answer(lab: &TestCluster) {
     let node = lab.cluster.layout().nodes[0].clone();
     let (api, peer) = (lab.cluster.layout().api(&node), SocketAddr::new(node.ip, PEER_PORT));
     // The names are correct, but the CA is unknown.
-    let stranger = Authority::new(&lab.cluster.layout().cluster).unwrap();
-    let identity = |made: twinsite_certificates::Identity| Identity::from_pem(made.certificate, made.key);
+    let stranger = CertificateAuthority::new(&lab.cluster.layout().cluster).unwrap();
+    let identity =
+        |made: twinsite_certificates::IssuedCertificate| Identity::from_pem(made.certificate, made.key);
     let node_elsewhere = || identity(stranger.node(NodeId(1), &[node.ip]).unwrap());
     let admin_elsewhere =
         || identity(stranger.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap());
@@ -83,7 +89,7 @@ async fn foreign_certificates_get_no_answer(lab: &Lab) {
 }
 
 /// Relays one connection, and records the client's bytes.
-async fn overheard(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
+async fn recording_relay(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap();
     let said = Arc::new(Mutex::new(Vec::new()));
@@ -108,11 +114,11 @@ async fn overheard(to: SocketAddr) -> (SocketAddr, Arc<Mutex<Vec<u8>>>) {
     (at, said)
 }
 
-async fn a_replayed_call_has_no_effect(lab: &Lab) {
+async fn a_replayed_call_has_no_effect(lab: &TestCluster) {
     let leader = lab.wait("somebody leads", SOON, |status| status["leader"].is_string());
     let leader = leader["leader"].as_str().unwrap().parse().unwrap();
     let api = lab.cluster.layout().api(lab.cluster.layout().node(&leader).unwrap());
-    let (relay, said) = overheard(api).await;
+    let (relay, said) = recording_relay(api).await;
     let client = lab.cluster.directory().join("overheard.toml");
     let text = std::fs::read_to_string(lab.cluster.directory().join("client.toml")).unwrap();
     let endpoints = text.lines().find(|line| line.starts_with("endpoints")).unwrap();
@@ -153,7 +159,7 @@ async fn flood(from: SocketAddr, to: Vec<SocketAddr>, until: Instant) -> usize {
     opened
 }
 
-async fn a_flood_of_connections_keeps_no_operator_out(lab: &Lab) {
+async fn a_flood_of_connections_keeps_no_operator_out(lab: &TestCluster) {
     let before = lab.wait("somebody owns the address", SOON, |status| owner(status).is_some());
     let layout = lab.cluster.layout();
     let at = |port| layout.nodes.iter().map(move |node| SocketAddr::new(node.ip, port)).collect::<Vec<_>>();
@@ -174,5 +180,5 @@ async fn a_flood_of_connections_keeps_no_operator_out(lab: &Lab) {
         let opened = stranger.await.unwrap();
         assert!(opened > 1_000, "that is no flood: {opened}");
     }
-    lab.wait("everybody hears everybody", SOON, all_are_heard);
+    lab.wait("everybody hears everybody", SOON, all_are_reporting);
 }

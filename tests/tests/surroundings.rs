@@ -7,10 +7,10 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
-use twinsite_certificates::Authority;
-use twinsite_testbed::layout::{NodePlace, Store};
+use twinsite_certificates::CertificateAuthority;
+use twinsite_testbed::layout::{NodeLayout, StoreChoice};
 use twinsite_testbed::process::ProcessName;
-use twinsite_tests::{Lab, all_are_heard, is_heard, left_out, owner, retry};
+use twinsite_tests::{TestCluster, all_are_reporting, is_reporting, left_out, owner, retry};
 
 /// Timeout for any expected effect.
 const SOON: Duration = Duration::from_secs(20);
@@ -21,7 +21,7 @@ fn incarnation(status: &Value, name: &str) -> String {
     node["incarnation"].as_str().unwrap().to_owned()
 }
 
-fn log(lab: &Lab, node: &NodePlace) -> PathBuf {
+fn log(lab: &TestCluster, node: &NodeLayout) -> PathBuf {
     lab.cluster.directory().join(node.name.as_str()).join("node.log")
 }
 
@@ -46,8 +46,8 @@ fn length(path: &Path) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_floating_port_that_somebody_else_has() {
-    let mut lab = Lab::start(Store::Embedded).await;
+async fn a_floating_port_in_use() {
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
     let all = lab.cluster.processes();
     lab.cluster.kill_all(&all).await.unwrap();
@@ -57,7 +57,7 @@ async fn a_floating_port_that_somebody_else_has() {
     lab.start_missing();
     let address = layout.floating.to_string();
     let said = retry("a report of the port in use", SOON, || {
-        let find = |(node, before): (&&NodePlace, &usize)| {
+        let find = |(node, before): (&&NodeLayout, &usize)| {
             find_line(&log(&lab, node), *before, &["cannot hold", &address]).ok()
         };
         holders.iter().zip(&before).find_map(find).ok_or("no log has one")
@@ -67,25 +67,25 @@ async fn a_floating_port_that_somebody_else_has() {
     }
     drop(taken);
     // Freeing the port is the only repair needed.
-    lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_heard(status));
+    lab.wait("the address is held", SOON, |status| owner(status).is_some() && all_are_reporting(status));
     retry(&address, SOON, || std::net::TcpStream::connect(layout.floating));
     lab.cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_without_a_valid_certificate() {
-    let mut lab = Lab::start(Store::Embedded).await;
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
     let place = layout.nodes.iter().rfind(|node| node.kind.serves()).unwrap().clone();
-    let process = Lab::node(&place.name);
-    let before = lab.wait("all is well", SOON, all_are_heard);
+    let process = TestCluster::node(&place.name);
+    let before = lab.wait("all is well", SOON, all_are_reporting);
     lab.cluster.kill_all(std::slice::from_ref(&process)).await.unwrap();
 
     // The right name and ID, signed by another CA.
     let home = lab.cluster.directory().join(place.name.as_str());
     let files = ["ca.pem", "node.pem", "node.key"];
     let good: Vec<_> = files.iter().map(|file| fs::read(home.join(file)).unwrap()).collect();
-    let stranger = Authority::new(&layout.cluster).unwrap();
+    let stranger = CertificateAuthority::new(&layout.cluster).unwrap();
     let identity = stranger.node(place.id, &layout.addresses_of(&place)).unwrap();
     for (file, text) in files.iter().zip([stranger.pem(), &identity.certificate, &identity.key]) {
         fs::write(home.join(file), text).unwrap();
@@ -93,12 +93,12 @@ async fn a_node_without_a_valid_certificate() {
     let beyond = length(&log(&lab, &place));
     lab.cluster.start_process(&process).unwrap();
     wait_for_line(&log(&lab, &place), beyond, &["starting"]);
-    lab.wait("it is not heard", SOON, |status| !is_heard(status, place.name.as_str()));
+    lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
     // Wait for many election timeouts, so that the node has every chance to join.
     let until = Instant::now() + 20 * twinsite_model::Timing::of(layout.profile).election_max;
     while Instant::now() < until {
         let status = lab.wait("the others go on", SOON, |_| true);
-        assert!(!is_heard(&status, place.name.as_str()), "a stranger is heard: {status:#}");
+        assert!(!is_reporting(&status, place.name.as_str()), "a stranger is heard: {status:#}");
         assert_eq!(status["generation"], before["generation"]);
     }
     let said = lab.ask(&["upstream", "drain", layout.instances[0].name.as_str()]);
@@ -109,7 +109,7 @@ async fn a_node_without_a_valid_certificate() {
         fs::write(home.join(file), text).unwrap();
     }
     lab.cluster.start_process(&process).unwrap();
-    lab.wait("it is one of them again", SOON, all_are_heard);
+    lab.wait("it is one of them again", SOON, all_are_reporting);
     lab.cluster.stop().await;
 }
 
@@ -144,17 +144,17 @@ impl Drop for SmallDisk {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_disk_that_fills_while_the_node_runs() {
-    let mut lab = Lab::start(Store::Embedded).await;
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
-    let before = lab.wait("all is well", SOON, all_are_heard);
+    let before = lab.wait("all is well", SOON, all_are_reporting);
     let holder = owner(&before).unwrap();
     let mut others = layout.nodes.iter().filter(|node| node.kind.serves() && node.name.as_str() != holder);
     let place = others.next().unwrap().clone();
-    let process = Lab::node(&place.name);
+    let process = TestCluster::node(&place.name);
     // Kill the guardian too, because its socket is in the data directory.
     let guardian = ProcessName::Guardian(place.name.clone());
     lab.cluster.kill_all(&[guardian.clone(), process.clone()]).await.unwrap();
-    lab.wait("it is not heard", SOON, |status| !is_heard(status, place.name.as_str()));
+    lab.wait("it is not heard", SOON, |status| !is_reporting(status, place.name.as_str()));
 
     // Move the data to a disk with little spare room.
     let data = lab.cluster.directory().join(place.name.as_str()).join("data");
@@ -170,7 +170,7 @@ async fn a_disk_that_fills_while_the_node_runs() {
     for process in [&guardian, &process] {
         lab.cluster.start_process(process).unwrap();
     }
-    lab.wait("it is back", SOON, all_are_heard);
+    lab.wait("it is back", SOON, all_are_reporting);
 
     let beyond = length(&log(&lab, &place));
     let filler = disk.fill();
@@ -190,12 +190,12 @@ async fn a_disk_that_fills_while_the_node_runs() {
         assert!(line.contains(part), "{part:?} is not in {line}");
     }
     assert!(!log_text.contains("panicked"), "{log_text}");
-    let status = lab.wait("the others see it", SOON, |status| !is_heard(status, place.name.as_str()));
+    let status = lab.wait("the others see it", SOON, |status| !is_reporting(status, place.name.as_str()));
     assert_eq!(owner(&status).as_deref(), Some(&*holder), "the owner had nothing to do with it");
 
     fs::remove_file(filler).unwrap();
     lab.cluster.start_process(&process).unwrap();
-    let status = lab.wait("it is back with all its data", SOON, all_are_heard);
+    let status = lab.wait("it is back with all its data", SOON, all_are_reporting);
     let found = status["upstreams"].as_array().unwrap().iter().find(|one| one["name"] == upstream).unwrap();
     assert_eq!(found["drain"], drain, "{status:#}");
     lab.cluster.stop().await;
@@ -216,12 +216,12 @@ fn copy(from: &Path, to: &Path) {
 
 /// The first linearizable read after a recovery already has the new generation.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_recovery_is_rejected_while_a_quorum_lives_and_raises_the_generation_otherwise() {
-    let mut lab = Lab::start(Store::Embedded).await;
+async fn recovery_needs_a_lost_quorum_and_raises_the_generation() {
+    let mut lab = TestCluster::start(StoreChoice::Embedded).await;
     let layout = lab.cluster.layout().clone();
     let survivor = layout.nodes.iter().find(|node| node.site != layout.nodes[0].site).unwrap().clone();
     let before = incarnation(&lab.status().unwrap(), survivor.name.as_str());
-    lab.cluster.terminate(&Lab::node(&survivor.name)).await.unwrap();
+    lab.cluster.terminate(&TestCluster::node(&survivor.name)).await.unwrap();
     let others = layout.nodes.iter().filter(|node| node.name != survivor.name);
     let lost: Vec<_> = others.map(|node| node.name.clone()).collect();
     let refused = lab.cluster.recover(&survivor.name, &lost, false).await.unwrap_err().to_string();
@@ -229,16 +229,16 @@ async fn a_recovery_is_rejected_while_a_quorum_lives_and_raises_the_generation_o
     lab.start_missing();
     // The state may still hold the report of the previous incarnation.
     lab.wait("the cluster is whole again", SOON, |status| {
-        all_are_heard(status) && incarnation(status, survivor.name.as_str()) != before
+        all_are_reporting(status) && incarnation(status, survivor.name.as_str()) != before
     });
     lab.cluster
-        .kill_all(&layout.nodes.iter().map(|node| Lab::node(&node.name)).collect::<Vec<_>>())
+        .kill_all(&layout.nodes.iter().map(|node| TestCluster::node(&node.name)).collect::<Vec<_>>())
         .await
         .unwrap();
     lab.cluster.recover(&survivor.name, &lost, false).await.unwrap();
     // Readers retry at different times, so that some read just after the election.
     let mut readers = tokio::task::JoinSet::new();
-    lab.cluster.start_process(&Lab::node(&survivor.name)).unwrap();
+    lab.cluster.start_process(&TestCluster::node(&survivor.name)).unwrap();
     for _ in 0..100 {
         let client = lab.client(std::slice::from_ref(&survivor));
         readers.spawn(async move { client.state().await.unwrap().state.unwrap().generation });

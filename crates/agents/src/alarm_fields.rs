@@ -97,7 +97,7 @@ mod tests {
     use twinsite_model::WallTime;
 
     #[test]
-    fn a_time_is_a_time_and_a_list_is_a_list() {
+    fn times_and_node_lists_are_formatted_for_the_log() {
         let alarm = Alarm::BreakerOpen { until: WallTime(1_797_915_805_070) };
         assert_eq!(AlarmFields::of(&alarm).detail.as_deref(), Some("until 2026-12-22T05:03:25.070Z"));
         let alarm = Alarm::RedundancyLost { missing: vec![NodeId(2), NodeId(5)], tolerated: 0 };

@@ -1,9 +1,9 @@
 //! Keeps the `announcedIp` of this site's meeting instances up to date. The value follows the observed
 //! location of an address, never the intended one.
 
-use crate::appoint::AllHands;
-use crate::errands::Errands;
-use crate::machine::Machine;
+use crate::floating_ip_supervisor::FloatingIpHandles;
+use crate::machine::NodeRuntime;
+use crate::provider_calls::ProviderStatusMap;
 use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
 use std::collections::BTreeMap;
@@ -12,29 +12,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_announce::{Announcement, FloatingObserved, Reconciled, Seen, decide};
+use twinsite_announce::{Announcement, FloatingIpObservation, ObservedLocation, ReconcileResult, decide};
 use twinsite_consensus::Consensus;
 use twinsite_controller::OutsideView;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{
-    ClusterName, ClusterSpec, Fault, Faults, FloatingIpName, NodeId, SiteName, State, Token, UpstreamName,
+    ClusterName, ClusterSpec, DisabledRule, DisabledRules, FloatingIpName, NodeId, SiteName, State, Token,
+    UpstreamName,
 };
 
 /// Interval between comparisons of the announced and the desired address when no event triggers one.
 const COMPARE_EVERY: Duration = Duration::from_secs(1);
 
 /// Client for the meeting instances of this node's site.
-pub trait Instances: Send + 'static {
+pub trait InstanceClient: Send + 'static {
     /// Compares each instance's announcement with `wanted` and writes the differences. Returns `None` if the
     /// process is shutting down.
-    fn deliver(&mut self, wanted: Announcement) -> impl Future<Output = Option<Vec<Reconciled>>> + Send;
+    fn deliver(&mut self, wanted: Announcement) -> impl Future<Output = Option<Vec<ReconcileResult>>> + Send;
 
     /// Requests an immediate read-back, because this node or another node of the site has changed the announcement.
     fn read_soon(&self);
 }
 
 /// Probes of the floating IPs from outside.
-pub trait Outside: Send + 'static {
+pub trait ExternalProbes: Send + 'static {
     /// Returns the latest probe result of each address, interpreted for this cluster.
     fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView>;
 
@@ -43,7 +44,7 @@ pub trait Outside: Send + 'static {
 }
 
 /// Task that delivers the announced address to the meeting instances.
-pub struct Announcing<M: Machine, I: Instances, O: Outside> {
+pub struct AnnouncementTask<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> {
     /// This node.
     pub me: NodeId,
     /// Raft handle.
@@ -51,9 +52,9 @@ pub struct Announcing<M: Machine, I: Instances, O: Outside> {
     /// Time of the last known quorum.
     pub quorum: QuorumWatch,
     /// Drivers of the floating IPs that this node may hold.
-    pub hands: AllHands,
+    pub ip_driver: FloatingIpHandles,
     /// Provider routing as observed by this node.
-    pub errands: Errands,
+    pub errands: ProviderStatusMap,
     /// Provider routing as reported by the leader. Used when this node has no observation of its own.
     pub routes: Routes,
     /// The instances that receive the announcement.
@@ -66,15 +67,15 @@ pub struct Announcing<M: Machine, I: Instances, O: Outside> {
     pub again: Arc<Notify>,
 }
 
-impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
+impl<M: NodeRuntime, I: InstanceClient, O: ExternalProbes> AnnouncementTask<M, I, O> {
     /// Delivers announcements until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut told = self.routes.changes();
         let mut failures = BTreeMap::new();
         loop {
-            if let Some(wanted) = self.wanted() {
+            if let Some(wanted) = self.desired_announcement() {
                 let Some(done) = self.instances.deliver(wanted).await else { return };
-                self.note(&wanted, &done, &mut failures);
+                self.record_delivery(&wanted, &done, &mut failures);
             }
             tokio::select! {
                 biased;
@@ -89,10 +90,10 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
 
     /// Records and logs the result of a delivery. `failures` holds the current error of each instance, so
     /// that an error is logged only once.
-    fn note(
+    fn record_delivery(
         &self,
         wanted: &Announcement,
-        done: &[Reconciled],
+        done: &[ReconcileResult],
         failures: &mut BTreeMap<UpstreamName, String>,
     ) {
         let before =
@@ -120,11 +121,13 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
         }
     }
 
-    fn wanted(&mut self) -> Option<Announcement> {
+    fn desired_announcement(&mut self) -> Option<Announcement> {
         let state = self.raft.state();
         let spec = state.spec.as_ref()?;
-        let seen = Sight {
-            held: |ip: &FloatingIpName| self.hands.of(ip).and_then(|hands| hands.observe().attached),
+        let seen = AddressObservations {
+            held: |ip: &FloatingIpName| {
+                self.ip_driver.of(ip).and_then(|ip_driver| ip_driver.observe().attached)
+            },
             outside: self.outside.answers(&spec.cluster),
             routed_to: |ip: &FloatingIpName| match self.errands.of::<M>(ip).routing {
                 Some(seen) => seen.to,
@@ -132,12 +135,12 @@ impl<M: Machine, I: Instances, O: Outside> Announcing<M, I, O> {
             },
             cut_off: self.quorum.age::<M>().is_some_and(|age| age > spec.timing().lease),
         };
-        wanted(&state, self.me, &seen)
+        desired_announcement(&state, self.me, &seen)
     }
 }
 
 /// This node's observations of the floating IPs.
-struct Sight<H, R> {
+struct AddressObservations<H, R> {
     /// Returns the token under which this node serves an address.
     held: H,
     outside: BTreeMap<FloatingIpName, OutsideView>,
@@ -149,16 +152,19 @@ struct Sight<H, R> {
 
 /// Returns the announcement for the instances of a node's site, based on current observations. Returns `None`
 /// if the observations are inconclusive.
-fn wanted(
+fn desired_announcement(
     state: &State,
     me: NodeId,
-    sight: &Sight<impl Fn(&FloatingIpName) -> Option<Token>, impl Fn(&FloatingIpName) -> Option<NodeId>>,
+    sight: &AddressObservations<
+        impl Fn(&FloatingIpName) -> Option<Token>,
+        impl Fn(&FloatingIpName) -> Option<NodeId>,
+    >,
 ) -> Option<Announcement> {
     let spec = state.spec.as_ref()?;
     let site = spec.site(&spec.node(me)?.site)?;
     let observed = spec.floating_ips.iter().map(|ip| {
-        let seen = seen(state, spec, &site.name, ip, sight);
-        FloatingObserved { address: ip.address, seen }
+        let seen = observed_location(state, spec, &site.name, ip, sight);
+        FloatingIpObservation { address: ip.address, seen }
     });
     let address = decide(site.announce, site.announced_ip, &observed.collect::<Vec<_>>())?;
     Some(Announcement { address, token: state.session_token() })
@@ -166,35 +172,41 @@ fn wanted(
 
 /// Returns the observed location of an address. Ignores a response under a token older than the committed
 /// one, because that owner is about to stop.
-fn seen(
+fn observed_location(
     state: &State,
     spec: &ClusterSpec,
     here: &SiteName,
     ip: &FloatingIpSpec,
-    sight: &Sight<impl Fn(&FloatingIpName) -> Option<Token>, impl Fn(&FloatingIpName) -> Option<NodeId>>,
-) -> Seen {
+    sight: &AddressObservations<
+        impl Fn(&FloatingIpName) -> Option<Token>,
+        impl Fn(&FloatingIpName) -> Option<NodeId>,
+    >,
+) -> ObservedLocation {
     let (is_routed, ip) = (ip.provider.is_routed(), &ip.name);
     let owner = state.owner(ip);
     let is_at = |node: NodeId| spec.node(node).is_some_and(|node| node.site == *here);
-    let at = |is_here: bool| if is_here { Seen::Here } else { Seen::Elsewhere };
+    let at = |is_here: bool| if is_here { ObservedLocation::Here } else { ObservedLocation::Elsewhere };
     let is_newest = |token: Token| {
-        owner.is_none_or(|owner| token >= owner.token) || Faults::here().has(Fault::OldAnswerCounts)
+        owner.is_none_or(|owner| token >= owner.token)
+            || DisabledRules::for_thread().has(DisabledRule::OldAnswerCounts)
     };
-    if let Some(owner) = owner.filter(|_| Faults::here().has(Fault::AnnounceFromIntention)) {
+    if let Some(owner) =
+        owner.filter(|_| DisabledRules::for_thread().has(DisabledRule::AnnounceFromIntention))
+    {
         return at(is_at(owner.node));
     }
-    let nowhere = Seen::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
+    let nowhere = ObservedLocation::Nowhere { expected_here: owner.is_some_and(|owner| is_at(owner.node)) };
     if is_routed {
         // Every candidate has a routed address bound, so holding it or probing it locally proves no location.
         // Packets go where the provider routes them.
         return (sight.routed_to)(ip).map_or(nowhere, |node| at(is_at(node)));
     }
     match ((sight.held)(ip), sight.outside.get(ip)) {
-        (Some(token), _) if is_newest(token) => Seen::Here,
+        (Some(token), _) if is_newest(token) => ObservedLocation::Here,
         (None, Some(OutsideView::Answered { node, token })) if is_newest(*token) => at(is_at(*node)),
         // An owner needs a quorum to renew. The probe got no response and no quorum was seen for a whole
         // lease, so this site is partitioned. It does not hold the address, whether or not another site does.
-        (None, Some(OutsideView::Silent { .. })) if sight.cut_off => Seen::Elsewhere,
+        (None, Some(OutsideView::Silent { .. })) if sight.cut_off => ObservedLocation::Elsewhere,
         _ => nowhere,
     }
 }
@@ -202,7 +214,7 @@ fn seen(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use twinsite_announce::{There, compare};
+    use twinsite_announce::{StoredAnnouncement, compare};
     use twinsite_model::Owner;
     use twinsite_model::spec::{AnnounceMode, ProviderKind};
     use twinsite_model::state::FloatingIpState;
@@ -259,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_answers_as_freshly_as_was_agreed_is_seen() {
+    fn responses_under_stale_tokens_are_ignored() {
         let spec = spec();
         let (here, far) = here_and_far(&spec);
         let (site, ip) = (&spec.node(here).unwrap().site, &spec.floating_ips[0]);
@@ -267,32 +279,43 @@ mod tests {
         let at = |site: &SiteName, held: Option<u64>, outside: Option<OutsideView>, cut_off| {
             let held = |_: &FloatingIpName| held.map(|epoch| Token::new(1, epoch));
             let outside = outside.map(|outside| (ip.name.clone(), outside)).into_iter().collect();
-            seen(
+            observed_location(
                 &state,
                 &spec,
                 site,
                 ip,
-                &Sight { held, outside, routed_to: |_: &FloatingIpName| None, cut_off },
+                &AddressObservations { held, outside, routed_to: |_: &FloatingIpName| None, cut_off },
             )
         };
         let of = |held, outside, cut_off| at(site, held, outside, cut_off);
-        let nowhere = Seen::Nowhere { expected_here: true };
-        assert_eq!(of(Some(4), None, false), Seen::Here);
+        let nowhere = ObservedLocation::Nowhere { expected_here: true };
+        assert_eq!(of(Some(4), None, false), ObservedLocation::Here);
         assert_eq!(of(Some(3), Some(answered(far, 4)), false), nowhere, "held, and on its way out");
-        assert_eq!(of(None, Some(answered(here, 4)), false), Seen::Here);
+        assert_eq!(of(None, Some(answered(here, 4)), false), ObservedLocation::Here);
         assert_eq!(of(None, Some(answered(here, 3)), false), nowhere);
-        assert_eq!(of(None, Some(answered(far, 5)), false), Seen::Elsewhere, "newer than is known here");
+        assert_eq!(
+            of(None, Some(answered(far, 5)), false),
+            ObservedLocation::Elsewhere,
+            "newer than is known here"
+        );
         assert_eq!(of(None, Some(answered(far, 3)), false), nowhere);
         assert_eq!(of(None, Some(silent()), false), nowhere);
-        assert_eq!(of(None, Some(silent()), true), Seen::Elsewhere, "a site that is cut off holds nothing");
+        assert_eq!(
+            of(None, Some(silent()), true),
+            ObservedLocation::Elsewhere,
+            "a site that is cut off holds nothing"
+        );
         assert_eq!(of(None, None, true), nowhere, "never asked");
         let elsewhere = &spec.node(far).unwrap().site;
-        assert_eq!(at(elsewhere, None, Some(silent()), false), Seen::Nowhere { expected_here: false });
+        assert_eq!(
+            at(elsewhere, None, Some(silent()), false),
+            ObservedLocation::Nowhere { expected_here: false }
+        );
     }
 
     /// The owner may hold the address long before the provider routes it there.
     #[test]
-    fn a_routed_address_is_where_its_provider_says() {
+    fn a_routed_address_is_located_by_provider_routing() {
         let mut spec = spec();
         spec.floating_ips[0].provider = ProviderKind::Ovh;
         spec.floating_ips[0].interface = None;
@@ -303,33 +326,46 @@ mod tests {
             let held = |_: &FloatingIpName| Some(Token::new(1, 4));
             let routed_to = |_: &FloatingIpName| to;
             let outside = BTreeMap::from([(ip.name.clone(), answered(here, 4))]);
-            seen(&state, &spec, site, ip, &Sight { held, outside, routed_to, cut_off: false })
+            observed_location(
+                &state,
+                &spec,
+                site,
+                ip,
+                &AddressObservations { held, outside, routed_to, cut_off: false },
+            )
         };
-        assert_eq!(of(Some(here)), Seen::Here);
-        assert_eq!(of(Some(far)), Seen::Elsewhere, "whoever holds it");
-        assert_eq!(of(None), Seen::Nowhere { expected_here: true });
+        assert_eq!(of(Some(here)), ObservedLocation::Here);
+        assert_eq!(of(Some(far)), ObservedLocation::Elsewhere, "whoever holds it");
+        assert_eq!(of(None), ObservedLocation::Nowhere { expected_here: true });
     }
 
     /// Tokens of two addresses are not comparable. An address that rarely moved must not wait for one that moved often.
     #[test]
-    fn the_announcement_of_one_address_is_newer_than_that_of_another_before_it() {
+    fn announcements_are_ordered_across_addresses() {
         let spec = spec();
         let (here, far) = here_and_far(&spec);
         let of = |state: &State, public: OutsideView, second: OutsideView| {
             let names = spec.floating_ips.iter().map(|ip| ip.name.clone());
             let outside = names.zip([public, second]).collect();
             let (held, routed_to) = (|_: &FloatingIpName| None, |_: &FloatingIpName| None);
-            wanted(state, here, &Sight { held, outside, routed_to, cut_off: false })
+            desired_announcement(
+                state,
+                here,
+                &AddressObservations { held, outside, routed_to, cut_off: false },
+            )
         };
         let before =
             of(&owned(&spec, 11, &[(far, 9), (far, 2)]), answered(far, 9), answered(far, 2)).unwrap();
         assert_eq!(Some(before.address), spec.site(&spec.nodes[0].site).unwrap().announced_ip);
-        let there = There { address: Some(before.address), token: Some(before.token) };
+        let there = StoredAnnouncement { address: Some(before.address), token: Some(before.token) };
 
         let moved = owned(&spec, 12, &[(far, 9), (here, 3)]);
         let after = of(&moved, silent(), answered(here, 3)).unwrap();
         assert_eq!(after.address, spec.floating_ips[1].address);
         assert!(compare(there, &after).unwrap().address, "and the other one's silence does not keep it back");
-        assert!(compare(There { address: Some(after.address), token: Some(after.token) }, &before).is_err());
+        assert!(
+            compare(StoredAnnouncement { address: Some(after.address), token: Some(after.token) }, &before)
+                .is_err()
+        );
     }
 }

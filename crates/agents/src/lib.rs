@@ -1,65 +1,65 @@
 //! The tasks that a node runs on top of Raft: controller, leases, reports and membership. This crate opens no
-//! socket or file and reads no clock. It gets the runtime and clocks from [`Machine`], other nodes from
-//! [`Peers`], address drivers from [`Tools`] and probe results from [`Observations`]. The same code therefore
+//! socket or file and reads no clock. It gets the runtime and clocks from [`NodeRuntime`], other nodes from
+//! [`PeerRpc`], address drivers from [`FloatingIpDeps`] and probe results from [`ProbeSource`]. The same code therefore
 //! runs in the simulation. See `OVERVIEW.md`.
 //!
-//! Rules: use clocks and spawn tasks only through [`Machine`]; use no unordered maps; make every `select!`
+//! Rules: use clocks and spawn tasks only through [`NodeRuntime`]; use no unordered maps; make every `select!`
 //! `biased`, so that it is deterministic.
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests live by the real clock"))]
 
 mod alarm_fields;
-#[cfg(test)]
-mod alone;
 mod announcing;
-mod appoint;
-mod brain;
 mod connections;
-mod desk;
-mod errands;
-mod follow;
-mod hand_over;
-mod hands;
-mod keeper;
-mod leases;
+mod controller_task;
+mod floating_ip_driver;
+mod floating_ip_supervisor;
+mod lease_task;
 mod machine;
+mod membership_reconciler;
 mod notices;
+mod peer_requests;
 mod peers;
 mod ping;
+mod provider_calls;
 mod quorum;
+mod reconcile;
 mod recovery;
 mod redis;
+mod release_notice;
 mod report;
 mod routes;
+#[cfg(test)]
+mod single_node;
 mod supervise;
-mod telling;
 mod timing;
+mod transfer_leadership;
 
-pub use announcing::{Announcing, Instances, Outside};
-pub use appoint::{AllHands, Employer};
-pub use brain::{Brain, Busy};
+pub use announcing::{AnnouncementTask, ExternalProbes, InstanceClient};
 pub use connections::{
-    ChangedConnections, Connections, Listeners, OpenConnections, PIECE_MAX, Piece, RollCall, RollRefused,
-    Spreading, TellRolls,
+    ChangedConnections, ConnectionReplicator, ConnectionSync, Connections, OpenConnections, PIECE_MAX,
+    SyncChunk, SyncError, SyncMessage, SyncTargets,
 };
-pub use desk::Desk;
-pub use errands::{Errands, Runner, Said};
-pub use follow::{Follower, Surroundings};
-pub use hand_over::{hand_leadership_over, wait_for_redis_handover};
-pub use hands::{DataPlane, FloatingHands, Guarded, ServedPorts, Tools};
-pub use keeper::{Keeper, Luggage};
-pub use leases::{Agent, Charge, Hands, Identity};
-pub use machine::{Machine, set_urgent_runtime, urgent_runtime};
-pub use peers::{Heard, Noted, Peers};
-pub use ping::listen_to_peers;
+pub use controller_task::{ControllerBusy, ControllerHandle};
+pub use floating_ip_driver::{DataPlane, FloatingIpDeps, FloatingIpHandle, GuardianApi, ServedPorts};
+pub use floating_ip_supervisor::{FloatingIpHandles, NodeContext};
+pub use lease_task::{AssignedDriver, FloatingIpDriver, LeaseIdentity, LeaseTask};
+pub use machine::{NodeRuntime, set_urgent_runtime, urgent_runtime};
+pub use membership_reconciler::{BootstrapInput, MembershipReconciler};
+pub use peer_requests::PeerRequestHandler;
+pub use peers::{PeerRpc, ReleaseAck, ReportAck};
+pub use ping::ping_peers;
+pub use provider_calls::{ProviderCallRunner, ProviderCallStatus, ProviderStatusMap};
 pub use quorum::QuorumWatch;
-pub use recovery::{LostNode, RecoveryNote, Unfinished, unfinished};
+pub use reconcile::{NodeHooks, StateReconciler};
+pub use recovery::{LostNode, PendingRecovery, RecoveryNote, pending_recovery};
 pub use redis::{
-    Guidance, HeldPermit, Order, PermitClient, PermitGrant, PermitHolder, Permits, RedisControl, Seen,
-    ServerBeside, ServerKeeper, renew_from_peers,
+    HeldPermit, LocalRedisStatus, PermitClient, PermitGrant, PermitHolder, PermitIssuer, RedisControl,
+    RedisObservation, RedisRoleChange, RedisRoleReconciler, RedisRouteUpdate, renew_from_peers,
 };
-pub use report::{Changed, Observations, Reporter};
+pub use release_notice::broadcast_release;
+pub use report::{ObservationChange, ProbeSource, Reporter};
 pub use routes::Routes;
-pub use supervise::{Supervisor, TaskEnded};
-pub use telling::tell;
+pub use supervise::{Supervisor, TaskFailure};
 pub use timing::timing;
+pub use transfer_leadership::{transfer_leadership, wait_for_redis_handover};

@@ -8,7 +8,7 @@ use twinsite_consensus::{AsyncRuntime, TokioRuntime};
 use twinsite_model::{BootTime, WallTime};
 
 /// An async runtime with the clocks of its machine.
-pub trait Machine: AsyncRuntime {
+pub trait NodeRuntime: AsyncRuntime {
     /// Reads the lease clock, which keeps counting during suspend.
     fn boot_now() -> BootTime;
 
@@ -39,7 +39,7 @@ pub fn urgent_runtime() -> Handle {
     URGENT.get().cloned().unwrap_or_else(Handle::current)
 }
 
-impl Machine for TokioRuntime {
+impl NodeRuntime for TokioRuntime {
     fn boot_now() -> BootTime {
         twinsite_floating_ip::boot_now()
     }

@@ -5,8 +5,8 @@ use twinsite_controller::{Alarm, Decision, Notice};
 use twinsite_model::OperationKind;
 
 /// Registers the metrics at zero, because Prometheus cannot see an increase in a series that did not exist before.
-pub(crate) fn begin() {
-    quiet();
+pub(crate) fn register_metrics() {
+    clear_alarms();
     near_failovers().increment(0);
     for kind in [
         OperationKind::Placement,
@@ -20,7 +20,7 @@ pub(crate) fn begin() {
 }
 
 /// Clears the alarm gauges after the leadership is lost. The new leader raises its own alarms.
-pub(crate) fn quiet() {
+pub(crate) fn clear_alarms() {
     for name in Alarm::NAMES {
         alarm(name).set(0.0);
     }

@@ -9,7 +9,7 @@ use twinsite_model::{FloatingIpName, NodeId, Token};
 
 /// A node's response to a report.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Heard {
+pub struct ReportAck {
     /// Whether the node is the leader.
     pub leads: bool,
     /// Whether the node is the leader and a quorum confirmed that recently.
@@ -20,7 +20,7 @@ pub struct Heard {
 
 /// A node's response to a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Noted {
+pub struct ReleaseAck {
     /// Whether the node is the leader and therefore acts on the release.
     pub leads: bool,
     /// The newest token of the address that the node knows.
@@ -28,7 +28,7 @@ pub struct Noted {
 }
 
 /// Client for the other nodes. Every call ends within its timeout; a response may be lost.
-pub trait Peers: Clone + Send + Sync + 'static {
+pub trait PeerRpc: Clone + Send + Sync + 'static {
     /// Error of a failed call.
     type Error: std::error::Error + Send + Sync + 'static;
 
@@ -36,25 +36,25 @@ pub trait Peers: Clone + Send + Sync + 'static {
     fn others(&self) -> Vec<NodeId>;
 
     /// Returns all nodes, including this one.
-    fn everybody(&self) -> Vec<NodeId>;
+    fn all_nodes(&self) -> Vec<NodeId>;
 
     /// Sends this node's report to a node.
     fn report(
         &self,
         to: NodeId,
         report: NodeReport,
-        within: Duration,
-    ) -> impl Future<Output = Result<Heard, Self::Error>> + Send;
+        timeout: Duration,
+    ) -> impl Future<Output = Result<ReportAck, Self::Error>> + Send;
 
     /// Checks whether a node responds.
-    fn ping(&self, to: NodeId, within: Duration) -> impl Future<Output = Result<(), Self::Error>> + Send;
+    fn ping(&self, to: NodeId, timeout: Duration) -> impl Future<Output = Result<(), Self::Error>> + Send;
 
     /// Sends a lease renewal to a node.
     fn renew(
         &self,
         to: NodeId,
         renewal: Renewal,
-        within: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<RenewalAnswer, Self::Error>> + Send;
 
     /// Requests a quorum-confirmed read index from the leader. A node that has applied the log up to it sees
@@ -62,7 +62,7 @@ pub trait Peers: Clone + Send + Sync + 'static {
     fn read_index(
         &self,
         to: NodeId,
-        within: Duration,
+        timeout: Duration,
     ) -> impl Future<Output = Result<LogIndex, Self::Error>> + Send;
 
     /// Notifies a node that a token was released.
@@ -70,6 +70,6 @@ pub trait Peers: Clone + Send + Sync + 'static {
         &self,
         to: NodeId,
         release: &Release,
-        within: Duration,
-    ) -> impl Future<Output = Result<Noted, Self::Error>> + Send;
+        timeout: Duration,
+    ) -> impl Future<Output = Result<ReleaseAck, Self::Error>> + Send;
 }

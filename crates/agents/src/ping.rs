@@ -1,7 +1,7 @@
 //! Pings the other nodes, to report which of them are reachable.
 
-use crate::machine::Machine;
-use crate::peers::Peers;
+use crate::machine::NodeRuntime;
+use crate::peers::PeerRpc;
 use crate::timing::timing;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -11,7 +11,7 @@ use twinsite_consensus::Consensus;
 use twinsite_model::NodeId;
 
 /// Pings all other nodes periodically, so that each node knows which peers it could reach as leader.
-pub async fn listen_to_peers<M: Machine, P: Peers>(
+pub async fn ping_peers<M: NodeRuntime, P: PeerRpc>(
     raft: Consensus<M>,
     peers: P,
     heard: Arc<Mutex<BTreeSet<NodeId>>>,

@@ -1,13 +1,13 @@
 //! Tracks whether a quorum is known to exist, either confirmed to this node or reported by the leader. See
 //! `docs/how-it-works.md`.
 
-use crate::machine::Machine;
-use crate::peers::Peers;
+use crate::machine::NodeRuntime;
+use crate::peers::PeerRpc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_consensus::{Consensus, Subscription};
+use twinsite_consensus::{Consensus, StateSubscription};
 use twinsite_model::{BootTime, NodeId, State, Timing};
 use twinsite_sessions::{ClusterView, Quorum};
 
@@ -26,25 +26,25 @@ impl QuorumWatch {
     }
 
     /// Records that the leader reported a recent quorum confirmation.
-    pub fn heard<M: Machine>(&self) {
+    pub fn record_quorum<M: NodeRuntime>(&self) {
         self.heard.store(millis(M::boot_now()), Ordering::Relaxed);
     }
 
     /// Returns the time since a quorum was last known, or `None` if this incarnation has seen none.
-    pub fn age<M: Machine>(&self) -> Option<Duration> {
+    pub fn age<M: NodeRuntime>(&self) -> Option<Duration> {
         let heard = self.heard.load(Ordering::Relaxed);
         (heard > 0).then(|| Duration::from_millis(millis(M::boot_now()).saturating_sub(heard)))
     }
 
     /// Whether a quorum is known to exist now.
-    pub fn is_known<M: Machine>(&self, timing: &Timing) -> bool {
-        self.age::<M>().is_some_and(|age| age < patience(timing))
+    pub fn is_known<M: NodeRuntime>(&self, timing: &Timing) -> bool {
+        self.age::<M>().is_some_and(|age| age < quorum_timeout(timing))
     }
 
     /// Updates the view from this node's own leadership and the current time.
-    pub fn refresh<M: Machine>(&self, raft: &Consensus<M>, timing: &Timing) {
+    pub fn refresh<M: NodeRuntime>(&self, raft: &Consensus<M>, timing: &Timing) {
         if raft.status().borrow().is_leader
-            && let Some(age) = confirmed_ago(raft).filter(|age| *age < patience(timing))
+            && let Some(age) = confirmed_ago(raft).filter(|age| *age < quorum_timeout(timing))
         {
             let at = millis(M::boot_now()).saturating_sub(u64::try_from(age.as_millis()).unwrap_or(u64::MAX));
             self.heard.fetch_max(at, Ordering::Relaxed);
@@ -69,9 +69,9 @@ impl QuorumWatch {
 }
 
 /// Waits until `is_as_before` returns false for the state.
-pub(crate) async fn differs<M: Machine>(
+pub(crate) async fn wait_for_change<M: NodeRuntime>(
     raft: &Consensus<M>,
-    changes: &mut Subscription,
+    changes: &mut StateSubscription,
     is_as_before: impl Fn(&State) -> bool,
 ) {
     while is_as_before(&raft.state()) {
@@ -85,13 +85,13 @@ pub(crate) async fn differs<M: Machine>(
 }
 
 /// Returns the state after a fresh quorum round (a linearizable read), or `None` on failure or timeout.
-pub(crate) async fn confirmed<M: Machine, P: Peers>(
+pub(crate) async fn confirmed_state<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
     me: NodeId,
-    within: Duration,
+    timeout: Duration,
 ) -> Option<Arc<State>> {
-    let until = M::boot_now() + within;
+    let until = M::boot_now() + timeout;
     let rest = || until.since(M::boot_now());
     let leader = raft.status().borrow().leader?;
     let index = if leader == me {
@@ -105,7 +105,7 @@ pub(crate) async fn confirmed<M: Machine, P: Peers>(
 
 /// Returns the time since a quorum last confirmed this leader. A sole voter, such as the survivor of a forced
 /// recovery, is its own quorum and receives no acknowledgements.
-pub(crate) fn confirmed_ago<M: Machine>(raft: &Consensus<M>) -> Option<Duration> {
+pub(crate) fn confirmed_ago<M: NodeRuntime>(raft: &Consensus<M>) -> Option<Duration> {
     let alone = {
         let status = raft.status();
         let status = status.borrow();
@@ -115,7 +115,7 @@ pub(crate) fn confirmed_ago<M: Machine>(raft: &Consensus<M>) -> Option<Duration>
 }
 
 /// Time after which the quorum counts as lost. A normal election fits within it.
-fn patience(timing: &Timing) -> Duration {
+fn quorum_timeout(timing: &Timing) -> Duration {
     2 * timing.lease + timing.election_max
 }
 
@@ -126,15 +126,15 @@ fn millis(at: BootTime) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::alone::Lead;
+    use crate::single_node::SingleNode;
     use twinsite_consensus::TokioRuntime;
     use twinsite_model::{Incarnation, Profile};
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn who_votes_alone_is_a_quorum_for_as_long_as_it_leads() {
-        let (lead, timing) = (Lead::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
+    async fn a_sole_voter_has_a_quorum_while_it_leads() {
+        let (lead, timing) = (SingleNode::start(Incarnation(1), |_| {}).await, Timing::of(Profile::Lan));
         // No proposal is made meanwhile, so no acknowledgement refreshes the quorum.
-        tokio::time::sleep(patience(&timing) + Duration::from_millis(100)).await;
+        tokio::time::sleep(quorum_timeout(&timing) + Duration::from_millis(100)).await;
         let quorum = QuorumWatch::default();
         assert!(!quorum.is_known::<TokioRuntime>(&timing));
         quorum.refresh(&lead.raft, &timing);

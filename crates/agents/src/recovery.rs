@@ -25,7 +25,7 @@ pub struct RecoveryNote {
 
 /// Steps of a forced recovery that are not committed yet. Each may fail and be retried.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Unfinished {
+pub struct PendingRecovery {
     /// The generation to announce, and the statement for the history. It must be committed before any other decision.
     pub generation: Option<(Generation, String)>,
     /// Addresses that have not moved yet and whose owner was attested to be powered off.
@@ -52,9 +52,9 @@ impl RecoveryNote {
 }
 
 /// Returns the remaining steps of the recovery that started the generation on this node's disk.
-pub fn unfinished(note: Option<&RecoveryNote>, disk: Generation, state: &State) -> Unfinished {
+pub fn pending_recovery(note: Option<&RecoveryNote>, disk: Generation, state: &State) -> PendingRecovery {
     let note = note.filter(|note| note.generation == disk);
-    let mut left = Unfinished::default();
+    let mut left = PendingRecovery::default();
     if state.generation < disk {
         let unknown = || "a forced recovery whose note is gone: what was lost is not known".to_owned();
         left.generation = Some((disk, note.map_or_else(unknown, RecoveryNote::statement)));
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_is_left_to_do_until_it_is_done() {
+    fn every_step_stays_pending_until_it_is_committed() {
         let mut state = State::default();
         let whole = spec();
         let lost = whole.nodes[1].id;
@@ -97,20 +97,20 @@ mod tests {
         };
 
         // The recovery did not take effect, so the note is ignored.
-        assert_eq!(unfinished(Some(&note), Generation(1), &state), Unfinished::default());
-        let left = unfinished(Some(&note), Generation(2), &state);
+        assert_eq!(pending_recovery(Some(&note), Generation(1), &state), PendingRecovery::default());
+        let left = pending_recovery(Some(&note), Generation(2), &state);
         assert_eq!(left.generation, Some((Generation(2), note.statement())));
         assert_eq!(left.retire, [lost]);
         // The generation was announced, and then the leader failed. The other steps remain.
         state.generation = Generation(2);
-        let left = unfinished(Some(&note), Generation(2), &state);
+        let left = pending_recovery(Some(&note), Generation(2), &state);
         assert_eq!((left.generation, left.retire), (None, vec![lost]));
         let mut without = spec();
         without.nodes.remove(1);
         state.spec = Some(Arc::new(without));
-        assert_eq!(unfinished(Some(&note), Generation(2), &state), Unfinished::default());
+        assert_eq!(pending_recovery(Some(&note), Generation(2), &state), PendingRecovery::default());
         // The generation is announced even without the note.
-        let left = unfinished(None, Generation(3), &state);
+        let left = pending_recovery(None, Generation(3), &state);
         assert!(left.generation.is_some_and(|(generation, _)| generation == Generation(3)));
         assert_eq!(left.retire, []);
     }

@@ -1,8 +1,8 @@
 //! Sends this node's observations to the leader: periodically, and immediately after a change that a failover waits for.
 
-use crate::brain::Brain;
-use crate::machine::Machine;
-use crate::peers::Peers;
+use crate::controller_task::ControllerHandle;
+use crate::machine::NodeRuntime;
+use crate::peers::PeerRpc;
 use crate::quorum::QuorumWatch;
 use crate::routes::Routes;
 use crate::timing::timing;
@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use twinsite_consensus::{Consensus, RaftStatus};
 use twinsite_controller::NodeReport;
 use twinsite_controller::report::report_interval;
-use twinsite_model::{BootTime, Fault, Faults, NodeId, State, Timing};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, State, Timing};
 
 /// Every n-th report carries the full list of upstream health votes.
 const FULL_EVERY: u64 = 10;
@@ -23,17 +23,17 @@ const FULL_EVERY: u64 = 10;
 const PAUSE_PER_OPINION: Duration = Duration::from_micros(50);
 
 /// Source of a node's observations.
-pub trait Observations: Send + 'static {
+pub trait ProbeSource: Send + 'static {
     /// Builds a report from the current observations. With `full`, it includes the health votes for all upstreams.
     fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport;
 
     /// Completes when a change needs an immediate report.
-    fn changed(&mut self) -> impl Future<Output = Changed> + Send;
+    fn changed(&mut self) -> impl Future<Output = ObservationChange> + Send;
 }
 
 /// Kind of change in the observations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Changed {
+pub enum ObservationChange {
     /// The health vote for an upstream. The leader needs the full list again.
     Opinions,
     /// Anything else.
@@ -46,10 +46,10 @@ pub enum Changed {
 /// without votes. A report that is overtaken in transit is acknowledged but not used. That is harmless,
 /// because the newer report carried the votes too.
 #[derive(Clone, Default)]
-struct Told(Arc<Mutex<Taken>>);
+struct VoteTracker(Arc<Mutex<VoteVersions>>);
 
 #[derive(Default)]
-struct Taken {
+struct VoteVersions {
     /// Incremented whenever a health vote changes.
     version: u64,
     /// The leader and term that accepted the votes, and the accepted version.
@@ -57,14 +57,14 @@ struct Taken {
 }
 
 /// A list of health votes in flight.
-struct Sent {
-    told: Told,
-    tenure: Option<(NodeId, u64)>,
+struct PendingVotes {
+    told: VoteTracker,
+    leader_term: Option<(NodeId, u64)>,
     version: u64,
 }
 
-impl Told {
-    fn taken(&self) -> MutexGuard<'_, Taken> {
+impl VoteTracker {
+    fn taken(&self) -> MutexGuard<'_, VoteVersions> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -72,27 +72,27 @@ impl Told {
         self.taken().version += 1;
     }
 
-    fn is_owed(&self, tenure: Option<(NodeId, u64)>) -> bool {
+    fn needs_sending(&self, leader_term: Option<(NodeId, u64)>) -> bool {
         let taken = self.taken();
-        if Faults::here().has(Fault::OpinionsToldOnce) {
+        if DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce) {
             return taken.by.is_none_or(|(_, version)| version != taken.version);
         }
-        tenure.is_none_or(|tenure| taken.by != Some((tenure, taken.version)))
+        leader_term.is_none_or(|leader_term| taken.by != Some((leader_term, taken.version)))
     }
 
     /// Returns a tracker for the votes that are about to be collected and sent.
-    fn sending(&self, tenure: Option<(NodeId, u64)>) -> Sent {
-        Sent { told: self.clone(), tenure, version: self.taken().version }
+    fn sending(&self, leader_term: Option<(NodeId, u64)>) -> PendingVotes {
+        PendingVotes { told: self.clone(), leader_term, version: self.taken().version }
     }
 }
 
-impl Sent {
+impl PendingVotes {
     fn taken(self) {
-        if let Some(tenure) = self.tenure {
+        if let Some(leader_term) = self.leader_term {
             let mut taken = self.told.taken();
             // An acknowledgement from an earlier term, or of an earlier version, may arrive late.
             let rank = |by: ((NodeId, u64), u64)| (by.0.1, by.1);
-            let given = (tenure, self.version);
+            let given = (leader_term, self.version);
             if taken.by.is_none_or(|by| rank(by) <= rank(given)) {
                 taken.by = Some(given);
             }
@@ -101,13 +101,13 @@ impl Sent {
 }
 
 /// Task that sends this node's reports.
-pub struct Reporter<M: Machine, P: Peers, O: Observations> {
+pub struct Reporter<M: NodeRuntime, P: PeerRpc, O: ProbeSource> {
     /// This node.
     pub me: NodeId,
     /// Raft handle.
     pub raft: Consensus<M>,
     /// The local controller, used while this node is the leader.
-    pub brain: Brain,
+    pub controller_task: ControllerHandle,
     /// Peer client, used while another node is the leader.
     pub peers: P,
     /// Time of the last known quorum.
@@ -118,25 +118,26 @@ pub struct Reporter<M: Machine, P: Peers, O: Observations> {
     pub observations: O,
 }
 
-impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
+impl<M: NodeRuntime, P: PeerRpc, O: ProbeSource> Reporter<M, P, O> {
     /// Reports until cancelled.
     pub async fn run(mut self, stop: CancellationToken) {
         let mut status = self.raft.status();
         let mut seq = 0;
-        let told = Told::default();
+        let told = VoteTracker::default();
         let mut next_full = BootTime::default();
         loop {
             let timing = timing(&self.raft);
             seq += 1;
-            let (leader, tenure) = {
+            let (leader, leader_term) = {
                 let status = status.borrow_and_update();
                 (status.leader, status.leader.map(|leader| (leader, status.term)))
             };
-            let is_due = told.is_owed(tenure)
-                || (seq % FULL_EVERY == 0 && !Faults::here().has(Fault::OpinionsToldOnce));
+            let is_due = told.needs_sending(leader_term)
+                || (seq % FULL_EVERY == 0
+                    && !DisabledRules::for_thread().has(DisabledRule::OpinionsToldOnce));
             let full = is_due && M::boot_now() >= next_full;
             // Take the version before collecting the votes, so that a change in between is sent again.
-            let sent = full.then(|| told.sending(tenure));
+            let sent = full.then(|| told.sending(leader_term));
             let report = self.observations.report(&self.raft.state(), seq, full);
             if let Some(opinions) = &report.upstreams {
                 let count = u32::try_from(opinions.len()).unwrap_or(u32::MAX);
@@ -153,11 +154,11 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
                     biased;
                     () = stop.cancelled() => return,
                     changed = self.observations.changed() => match changed {
-                        Changed::Opinions => {
+                        ObservationChange::Opinions => {
                             told.changed();
                             next = next.min(next_full);
                         }
-                        Changed::Rest => break,
+                        ObservationChange::Rest => break,
                     },
                     () = leader_changes(&mut status, leader) => break,
                     () = M::sleep(next.since(M::boot_now())) => break,
@@ -170,17 +171,17 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
     }
 
     /// Sends a report to the leader. `full` tracks the acknowledgement if the report carries all health votes.
-    fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<Sent>, timing: &Timing) {
+    fn send(&self, leader: Option<NodeId>, report: NodeReport, full: Option<PendingVotes>, timing: &Timing) {
         let Some(leader) = leader else { return };
         let (routes, requested) = (self.routes.clone(), M::boot_now());
         if leader == self.me {
-            if let (Ok(()), Some(full)) = (self.brain.report(report), full) {
+            if let (Ok(()), Some(full)) = (self.controller_task.report(report), full) {
                 full.taken();
             }
-            let (brain, raft) = (self.brain.clone(), self.raft.clone());
+            let (controller_task, raft) = (self.controller_task.clone(), self.raft.clone());
             drop(M::spawn(async move {
-                if let Ok(to) = brain.routes(&raft).await {
-                    routes.told(requested, to);
+                if let Ok(to) = controller_task.routes(&raft).await {
+                    routes.update(requested, to);
                 }
             }));
             return;
@@ -189,13 +190,13 @@ impl<M: Machine, P: Peers, O: Observations> Reporter<M, P, O> {
         drop(M::spawn(async move {
             let Ok(heard) = peers.report(leader, report, within).await else { return };
             if heard.has_quorum {
-                quorum.heard::<M>();
+                quorum.record_quorum::<M>();
             }
             if heard.leads {
                 if let Some(full) = full {
                     full.taken();
                 }
-                routes.told(requested, heard.routes);
+                routes.update(requested, heard.routes);
             }
         }));
     }
@@ -212,27 +213,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn opinions_are_owed_until_the_leader_of_this_term_took_the_newest() {
-        let told = Told::default();
+    fn votes_are_resent_until_the_current_leader_has_them() {
+        let told = VoteTracker::default();
         let (first, second) = (Some((NodeId(1), 5)), Some((NodeId(1), 6)));
-        assert!(told.is_owed(first));
+        assert!(told.needs_sending(first));
         drop(told.sending(first));
-        assert!(told.is_owed(first), "lost on its way");
+        assert!(told.needs_sending(first), "lost on its way");
         told.sending(first).taken();
-        assert!(!told.is_owed(first));
+        assert!(!told.needs_sending(first));
 
         let late = told.sending(first);
         told.changed();
         late.taken();
-        assert!(told.is_owed(first), "what was taken is older than the change");
+        assert!(told.needs_sending(first), "what was taken is older than the change");
         told.sending(first).taken();
-        assert!(!told.is_owed(first));
+        assert!(!told.needs_sending(first));
 
-        assert!(told.is_owed(second), "the same node's new tenure knows nothing");
+        assert!(told.needs_sending(second), "the same node's new tenure knows nothing");
         let late = told.sending(first);
         told.sending(second).taken();
         late.taken();
-        assert!(!told.is_owed(second), "a late answer of the term before changes nothing");
-        assert!(told.is_owed(None), "nobody leads");
+        assert!(!told.needs_sending(second), "a late answer of the term before changes nothing");
+        assert!(told.needs_sending(None), "nobody leads");
     }
 }

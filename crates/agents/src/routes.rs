@@ -1,7 +1,7 @@
 //! Provider routing for nodes that cannot query the provider. The provider may be reachable from one site
 //! only, but every site's announcement depends on the routing.
 
-use crate::machine::Machine;
+use crate::machine::NodeRuntime;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -9,17 +9,17 @@ use twinsite_model::{BootTime, FloatingIpName, NodeId};
 
 /// Provider routing that the leader collected from all reports. Clones share it.
 #[derive(Clone, Default)]
-pub struct Routes(watch::Sender<Told>);
+pub struct Routes(watch::Sender<RoutingSnapshot>);
 
 #[derive(Default)]
-struct Told {
+struct RoutingSnapshot {
     at: BootTime,
     to: BTreeMap<FloatingIpName, NodeId>,
 }
 
 impl Routes {
     /// Stores the leader's response. Its age counts from the request, because this node may have been suspended in between.
-    pub fn told(&self, requested: BootTime, to: BTreeMap<FloatingIpName, NodeId>) {
+    pub fn update(&self, requested: BootTime, to: BTreeMap<FloatingIpName, NodeId>) {
         self.0.send_if_modified(|told| {
             told.at = requested;
             let changed = told.to != to;
@@ -29,7 +29,7 @@ impl Routes {
     }
 
     /// Returns the node to which an address is routed, if that information is no older than `ago`.
-    pub fn of<M: Machine>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
+    pub fn of<M: NodeRuntime>(&self, ip: &FloatingIpName, ago: Duration) -> Option<NodeId> {
         let told = self.0.borrow();
         told.to.get(ip).copied().filter(|_| M::boot_now().since(told.at) <= ago)
     }
@@ -46,22 +46,22 @@ mod tests {
     use twinsite_consensus::TokioRuntime;
 
     #[test]
-    fn what_was_told_is_known_for_a_while_and_only_news_wake_anybody() {
+    fn routes_expire_and_only_changes_notify() {
         let (routes, ip): (_, FloatingIpName) = (Routes::default(), "public".parse().unwrap());
         let known = |ago| routes.of::<TokioRuntime>(&ip, ago);
         let long = Duration::from_secs(60);
         assert_eq!(known(long), None);
         let changes = routes.changes();
-        routes.told(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
+        routes.update(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), Some(NodeId(3)));
         std::thread::sleep(Duration::from_millis(5));
         assert_eq!(known(Duration::from_millis(1)), None, "said too long ago");
 
         let changes = routes.changes();
-        routes.told(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
+        routes.update(TokioRuntime::boot_now(), BTreeMap::from([(ip.clone(), NodeId(3))]));
         assert!(!changes.has_changed().unwrap(), "as before");
-        routes.told(TokioRuntime::boot_now(), BTreeMap::new());
+        routes.update(TokioRuntime::boot_now(), BTreeMap::new());
         assert!(changes.has_changed().unwrap());
         assert_eq!(known(long), None);
     }

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 /// An essential task of the node has ended.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{what} {how}: the node cannot continue without it and exits; restart it")]
-pub struct TaskEnded {
+pub struct TaskFailure {
     what: &'static str,
     how: String,
 }
@@ -22,7 +22,7 @@ pub struct TaskEnded {
 pub struct Supervisor {
     /// Once this is cancelled, tasks may end.
     stop: CancellationToken,
-    ended: watch::Sender<Option<TaskEnded>>,
+    ended: watch::Sender<Option<TaskFailure>>,
 }
 
 impl Supervisor {
@@ -32,7 +32,7 @@ impl Supervisor {
     }
 
     /// Wraps a task that must run as long as the node.
-    pub fn lasting<'a>(
+    pub fn permanent<'a>(
         &self,
         what: &'static str,
         task: impl Future<Output = ()> + Send + 'a,
@@ -41,14 +41,17 @@ impl Supervisor {
         async move {
             let end = AssertUnwindSafe(task).catch_unwind().await;
             if !this.stop.is_cancelled() {
-                this.tell(what, end.err().map_or_else(|| "ended".to_owned(), |panic| panicked(&*panic)));
+                this.report_failure(
+                    what,
+                    end.err().map_or_else(|| "ended".to_owned(), |panic| panicked(&*panic)),
+                );
             }
         }
         .boxed()
     }
 
     /// Wraps a task that may finish but must not panic.
-    pub fn passing<'a>(
+    pub fn transient<'a>(
         &self,
         what: &'static str,
         task: impl Future<Output = ()> + Send + 'a,
@@ -56,14 +59,14 @@ impl Supervisor {
         let (this, task) = (self.clone(), task.boxed());
         async move {
             if let Err(panic) = AssertUnwindSafe(task).catch_unwind().await {
-                this.tell(what, panicked(&*panic));
+                this.report_failure(what, panicked(&*panic));
             }
         }
         .boxed()
     }
 
     /// Resolves when a task has ended unexpectedly.
-    pub async fn failed(&self) -> TaskEnded {
+    pub async fn failed(&self) -> TaskFailure {
         let mut ended = self.ended.subscribe();
         let first = ended.wait_for(Option::is_some).await.ok().and_then(|first| first.clone());
         match first {
@@ -72,11 +75,11 @@ impl Supervisor {
         }
     }
 
-    fn tell(&self, what: &'static str, how: String) {
+    fn report_failure(&self, what: &'static str, how: String) {
         tracing::error!(task = what, how, "essential task ended");
         self.ended.send_if_modified(|first| {
             let is_first = first.is_none();
-            first.get_or_insert(TaskEnded { what, how });
+            first.get_or_insert(TaskFailure { what, how });
             is_first
         });
     }
@@ -92,34 +95,34 @@ mod tests {
     use super::*;
     use std::time::Duration;
 
-    async fn soon(supervisor: &Supervisor) -> Option<String> {
+    async fn next_failure(supervisor: &Supervisor) -> Option<String> {
         let failed = tokio::time::timeout(Duration::from_secs(5), supervisor.failed()).await.ok()?;
         Some(failed.to_string())
     }
 
     #[tokio::test]
-    async fn an_end_and_a_panic_are_told_and_the_first_one_counts() {
+    async fn the_first_exit_or_panic_is_reported() {
         for (task, said) in [
             (async { panic!("the sky fell") }.boxed(), "the brain panicked (the sky fell)"),
             (async {}.boxed(), "the brain ended"),
         ] {
             let supervisor = Supervisor::new(CancellationToken::new());
-            tokio::spawn(supervisor.lasting("the brain", task)).await.unwrap();
-            supervisor.lasting("another", async {}).await;
-            let told = soon(&supervisor).await.unwrap();
+            tokio::spawn(supervisor.permanent("the brain", task)).await.unwrap();
+            supervisor.permanent("another", async {}).await;
+            let told = next_failure(&supervisor).await.unwrap();
             assert!(told.starts_with(said), "{told}");
         }
     }
 
     #[tokio::test]
-    async fn a_task_that_is_done_or_told_to_stop_ends_in_peace() {
+    async fn a_finished_or_stopped_task_is_not_a_failure() {
         let stop = CancellationToken::new();
         let supervisor = Supervisor::new(stop.clone());
-        supervisor.passing("a drain", async {}).await;
+        supervisor.transient("a drain", async {}).await;
         stop.cancel();
-        supervisor.lasting("the brain", async {}).await;
+        supervisor.permanent("the brain", async {}).await;
         assert_eq!(*supervisor.ended.borrow(), None);
-        supervisor.passing("a drain", async { panic!("{}", "never") }).await;
-        assert!(soon(&supervisor).await.unwrap().starts_with("a drain panicked (never)"));
+        supervisor.transient("a drain", async { panic!("{}", "never") }).await;
+        assert!(next_failure(&supervisor).await.unwrap().starts_with("a drain panicked (never)"));
     }
 }

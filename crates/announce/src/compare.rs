@@ -2,11 +2,11 @@
 
 use crate::decide::Announcement;
 use std::net::IpAddr;
-use twinsite_model::{Fault, Faults, Token};
+use twinsite_model::{DisabledRule, DisabledRules, Token};
 
 /// The announcement stored for an instance. A field that cannot be parsed is `None`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct There {
+pub struct StoredAnnouncement {
     /// The address.
     pub address: Option<IpAddr>,
     /// The token stored beside the address.
@@ -16,7 +16,7 @@ pub struct There {
 /// Fields to write, token first. After a crash between the writes, the next pass writes the address, and the
 /// token already keeps older announcements out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Missing {
+pub struct AnnouncementDiff {
     /// Whether the token must be written.
     pub token: bool,
     /// Whether the address must be written.
@@ -26,7 +26,7 @@ pub struct Missing {
 /// The stored announcement has a newer token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("it was written under token {written}, which is newer than {given}")]
-pub struct Stale {
+pub struct StaleToken {
     /// The stored token.
     pub written: Token,
     /// The rejected token.
@@ -34,13 +34,16 @@ pub struct Stale {
 }
 
 /// Returns the fields of the stored announcement that differ from the wanted one.
-pub fn compare(there: There, wanted: &Announcement) -> Result<Missing, Stale> {
+pub fn compare(there: StoredAnnouncement, wanted: &Announcement) -> Result<AnnouncementDiff, StaleToken> {
     if let Some(written) = there.token.filter(|written| *written > wanted.token)
-        && !Faults::here().has(Fault::OlderAnnouncementReplaces)
+        && !DisabledRules::for_thread().has(DisabledRule::OlderAnnouncementReplaces)
     {
-        return Err(Stale { written, given: wanted.token });
+        return Err(StaleToken { written, given: wanted.token });
     }
-    Ok(Missing { token: there.token != Some(wanted.token), address: there.address != Some(wanted.address) })
+    Ok(AnnouncementDiff {
+        token: there.token != Some(wanted.token),
+        address: there.address != Some(wanted.address),
+    })
 }
 
 #[cfg(test)]
@@ -48,17 +51,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_differs_and_nothing_older() {
+    fn writes_only_differences_and_rejects_older_tokens() {
         let address = |last| IpAddr::from([192, 0, 2, last]);
         let wanted = Announcement { address: address(1), token: Token::new(1, 5) };
-        let of = |address, token| compare(There { address, token }, &wanted);
+        let of = |address, token| compare(StoredAnnouncement { address, token }, &wanted);
         let (older, newer) = (Token::new(1, 4), Token::new(2, 1));
-        assert_eq!(of(None, None), Ok(Missing { token: true, address: true }));
-        assert_eq!(of(Some(address(1)), Some(wanted.token)), Ok(Missing { token: false, address: false }));
-        assert_eq!(of(Some(address(2)), Some(wanted.token)), Ok(Missing { token: false, address: true }));
-        assert_eq!(of(Some(address(1)), Some(older)), Ok(Missing { token: true, address: false }));
+        assert_eq!(of(None, None), Ok(AnnouncementDiff { token: true, address: true }));
+        assert_eq!(
+            of(Some(address(1)), Some(wanted.token)),
+            Ok(AnnouncementDiff { token: false, address: false })
+        );
+        assert_eq!(
+            of(Some(address(2)), Some(wanted.token)),
+            Ok(AnnouncementDiff { token: false, address: true })
+        );
+        assert_eq!(of(Some(address(1)), Some(older)), Ok(AnnouncementDiff { token: true, address: false }));
         for there in [Some(address(1)), Some(address(2)), None] {
-            assert_eq!(of(there, Some(newer)), Err(Stale { written: newer, given: wanted.token }));
+            assert_eq!(of(there, Some(newer)), Err(StaleToken { written: newer, given: wanted.token }));
         }
     }
 }

@@ -6,7 +6,7 @@ use twinsite_model::spec::AnnounceMode;
 
 /// Where a floating IP was observed to be.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Seen {
+pub enum ObservedLocation {
     /// A node of this site answers for it.
     Here,
     /// A node of another site answers for it.
@@ -20,11 +20,11 @@ pub enum Seen {
 
 /// An observation of a floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FloatingObserved {
+pub struct FloatingIpObservation {
     /// The address.
     pub address: IpAddr,
     /// Its observed location.
-    pub seen: Seen,
+    pub seen: ObservedLocation,
 }
 
 /// An address to announce.
@@ -46,20 +46,24 @@ pub struct Announcement {
 pub fn decide(
     mode: AnnounceMode,
     site_address: Option<IpAddr>,
-    observed: &[FloatingObserved],
+    observed: &[FloatingIpObservation],
 ) -> Option<IpAddr> {
     if mode == AnnounceMode::Site {
         return site_address;
     }
     for floating in observed {
         match floating.seen {
-            Seen::Here => return Some(floating.address),
+            ObservedLocation::Here => return Some(floating.address),
             // Announcing another address while this one is silent would change the announcement on every short outage.
-            Seen::Nowhere { expected_here: true } => return None,
-            Seen::Elsewhere | Seen::Nowhere { .. } => {}
+            ObservedLocation::Nowhere { expected_here: true } => return None,
+            ObservedLocation::Elsewhere | ObservedLocation::Nowhere { .. } => {}
         }
     }
-    observed.iter().any(|floating| floating.seen == Seen::Elsewhere).then_some(site_address).flatten()
+    observed
+        .iter()
+        .any(|floating| floating.seen == ObservedLocation::Elsewhere)
+        .then_some(site_address)
+        .flatten()
 }
 
 #[cfg(test)]
@@ -70,46 +74,54 @@ mod tests {
         IpAddr::from([192, 0, 2, last])
     }
 
-    fn seen(last: u8, seen: Seen) -> FloatingObserved {
-        FloatingObserved { address: address(last), seen }
+    fn seen(last: u8, seen: ObservedLocation) -> FloatingIpObservation {
+        FloatingIpObservation { address: address(last), seen }
     }
 
-    const SILENT: Seen = Seen::Nowhere { expected_here: false };
-    const SILENT_HERE: Seen = Seen::Nowhere { expected_here: true };
+    const SILENT: ObservedLocation = ObservedLocation::Nowhere { expected_here: false };
+    const SILENT_HERE: ObservedLocation = ObservedLocation::Nowhere { expected_here: true };
 
     #[test]
-    fn by_default_the_sites_own_address_whatever_is_observed() {
+    fn site_mode_always_announces_the_site_address() {
         let own = Some(address(1));
-        for observed in [&[][..], &[seen(10, Seen::Here)], &[seen(10, Seen::Elsewhere)], &[seen(10, SILENT)]]
-        {
+        for observed in [
+            &[][..],
+            &[seen(10, ObservedLocation::Here)],
+            &[seen(10, ObservedLocation::Elsewhere)],
+            &[seen(10, SILENT)],
+        ] {
             assert_eq!(decide(AnnounceMode::Site, own, observed), own);
         }
-        assert_eq!(decide(AnnounceMode::Site, None, &[seen(10, Seen::Here)]), None);
+        assert_eq!(decide(AnnounceMode::Site, None, &[seen(10, ObservedLocation::Here)]), None);
     }
 
     #[test]
-    fn the_floating_address_only_while_this_site_is_freshly_seen_to_hold_it() {
+    fn floating_address_is_announced_only_while_observed_here() {
         let own = Some(address(1));
-        let of = |observed: &[FloatingObserved]| decide(AnnounceMode::Floating, own, observed);
-        assert_eq!(of(&[seen(10, Seen::Here)]), Some(address(10)));
-        assert_eq!(of(&[seen(10, Seen::Elsewhere)]), own);
+        let of = |observed: &[FloatingIpObservation]| decide(AnnounceMode::Floating, own, observed);
+        assert_eq!(of(&[seen(10, ObservedLocation::Here)]), Some(address(10)));
+        assert_eq!(of(&[seen(10, ObservedLocation::Elsewhere)]), own);
         assert_eq!(of(&[seen(10, SILENT)]), None, "silence allows no decision");
         assert_eq!(of(&[seen(10, SILENT_HERE)]), None);
         assert_eq!(of(&[]), None);
-        assert_eq!(decide(AnnounceMode::Floating, None, &[seen(10, Seen::Elsewhere)]), None);
+        assert_eq!(decide(AnnounceMode::Floating, None, &[seen(10, ObservedLocation::Elsewhere)]), None);
     }
 
     #[test]
-    fn of_several_the_first_that_is_here_and_a_moment_of_silence_changes_nothing() {
+    fn first_local_address_wins_and_brief_silence_is_ignored() {
         let own = Some(address(1));
         let of = |one, other| decide(AnnounceMode::Floating, own, &[seen(10, one), seen(11, other)]);
-        assert_eq!(of(Seen::Here, Seen::Here), Some(address(10)));
-        assert_eq!(of(Seen::Elsewhere, Seen::Here), Some(address(11)));
-        assert_eq!(of(Seen::Elsewhere, Seen::Elsewhere), own);
-        assert_eq!(of(SILENT_HERE, Seen::Elsewhere), None, "it answers again any moment");
-        assert_eq!(of(SILENT_HERE, Seen::Here), None);
-        assert_eq!(of(SILENT, Seen::Here), Some(address(11)), "nobody waits for one that belongs to others");
-        assert_eq!(of(SILENT, Seen::Elsewhere), own);
+        assert_eq!(of(ObservedLocation::Here, ObservedLocation::Here), Some(address(10)));
+        assert_eq!(of(ObservedLocation::Elsewhere, ObservedLocation::Here), Some(address(11)));
+        assert_eq!(of(ObservedLocation::Elsewhere, ObservedLocation::Elsewhere), own);
+        assert_eq!(of(SILENT_HERE, ObservedLocation::Elsewhere), None, "it answers again any moment");
+        assert_eq!(of(SILENT_HERE, ObservedLocation::Here), None);
+        assert_eq!(
+            of(SILENT, ObservedLocation::Here),
+            Some(address(11)),
+            "nobody waits for one that belongs to others"
+        );
+        assert_eq!(of(SILENT, ObservedLocation::Elsewhere), own);
         assert_eq!(of(SILENT, SILENT), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Delivers an address to this node's meeting servers, through one atomically replaced file each.
 
-use crate::compare::{Missing, Stale, There, compare};
+use crate::compare::{AnnouncementDiff, StaleToken, StoredAnnouncement, compare};
 use crate::decide::Announcement;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -36,7 +36,7 @@ pub enum AnnounceError {
         path: PathBuf,
         /// The two tokens.
         #[source]
-        why: Stale,
+        why: StaleToken,
     },
 }
 
@@ -49,7 +49,7 @@ impl AnnounceError {
 
 /// Result of reconciling the file of one instance.
 #[derive(Debug)]
-pub struct Reconciled {
+pub struct ReconcileResult {
     /// The instance.
     pub upstream: UpstreamName,
     /// Whether its file had to be written.
@@ -70,8 +70,8 @@ impl Announcer {
 
     /// Compares every file with the announcement and rewrites those that differ, with the address or its host
     /// name. Files are read each time, so that outside changes are repaired.
-    pub fn reconcile(&mut self, wanted: &Announcement, name: Option<&str>) -> Vec<Reconciled> {
-        let each = self.files.iter().map(|(upstream, path)| Reconciled {
+    pub fn reconcile(&mut self, wanted: &Announcement, name: Option<&str>) -> Vec<ReconcileResult> {
+        let each = self.files.iter().map(|(upstream, path)| ReconcileResult {
             upstream: upstream.clone(),
             result: reconcile(path, wanted, name),
         });
@@ -84,7 +84,7 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
     // and writing the file.
     let _lock = lock(path)?;
     let token_path = token_path(path);
-    let there = There {
+    let there = StoredAnnouncement {
         token: read(&token_path)?.and_then(|text| text.trim().parse().ok()),
         address: read(path)?.and_then(|text| match name {
             Some(name) => (text.trim() == name).then_some(wanted.address),
@@ -92,7 +92,7 @@ fn reconcile(path: &Path, wanted: &Announcement, name: Option<&str>) -> Result<b
         }),
     };
     let stale = |why| AnnounceError::Stale { path: path.to_owned(), why };
-    let Missing { token, address } = compare(there, wanted).map_err(stale)?;
+    let AnnouncementDiff { token, address } = compare(there, wanted).map_err(stale)?;
     if token {
         replace(&token_path, &format!("{}\n", wanted.token))?;
     }
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_that_is_founded_anew_writes_over_what_the_former_one_left() {
+    fn a_new_cluster_overwrites_the_files_of_the_old_one() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         assert!(write(&mut announcer(&path), announcement(1, 16)).unwrap());
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_that_is_not_there_is_an_error_with_its_name() {
+    fn a_missing_folder_is_named_in_the_error() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("missing").join("announced");
         let error = write(&mut announcer(&path), announcement(1, 1)).unwrap_err();
@@ -257,7 +257,7 @@ mod tests {
 
     /// Writers announce different tokens concurrently and repeatedly, as the nodes of a site may.
     #[test]
-    fn of_many_writers_the_newest_token_and_its_own_address_stay() {
+    fn the_newest_token_wins_among_concurrent_writers() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         for round in 0..25_u64 {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn another_writer_is_waited_for_but_not_for_ever() {
+    fn waiting_for_the_lock_times_out() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("announced");
         let held = lock(&path).unwrap().unwrap();

@@ -5,7 +5,7 @@
 //! the address differs from that revision, or when the wait ends. `announces=ADDRESS` reports the address
 //! that the instance announces.
 
-mod question;
+mod query;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -15,7 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use question::Question;
+use query::AnnounceQuery;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use twinsite_model::UpstreamName;
 
-pub use question::WAIT_MAX;
+pub use query::WAIT_MAX;
 
 /// The path of the endpoint.
 pub const ANNOUNCED_PATH: &str = "/v1/announced-ip";
@@ -40,26 +40,26 @@ const SILENCE_MAX: Duration = Duration::from_secs(10);
 
 /// The wanted and the reported address of each instance.
 #[derive(Debug, Clone)]
-pub struct Endpoint {
+pub struct AnnounceEndpoint {
     published: watch::Sender<BTreeMap<UpstreamName, Option<String>>>,
-    told: watch::Sender<BTreeMap<UpstreamName, Told>>,
+    told: watch::Sender<BTreeMap<UpstreamName, InstanceReport>>,
 }
 
 /// The address that an instance reported it announces.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Told {
+pub struct InstanceReport {
     announces: String,
     until: Instant,
 }
 
-impl Told {
+impl InstanceReport {
     /// The address or host name, empty if the instance announces none. `None` once the report has expired.
     pub fn announces(&self) -> Option<&str> {
         (self.until > Instant::now()).then_some(&self.announces)
     }
 }
 
-impl Endpoint {
+impl AnnounceEndpoint {
     /// Creates an endpoint for these instances, with no address published yet.
     pub fn new(instances: impl IntoIterator<Item = UpstreamName>) -> Self {
         let published = instances.into_iter().map(|upstream| (upstream, None)).collect();
@@ -84,15 +84,15 @@ impl Endpoint {
     }
 
     /// Subscribes to the instances' reports.
-    pub fn told(&self) -> watch::Receiver<BTreeMap<UpstreamName, Told>> {
+    pub fn reports(&self) -> watch::Receiver<BTreeMap<UpstreamName, InstanceReport>> {
         self.told.subscribe()
     }
 
-    /// Records the address that an instance announces. The report expires after `within`.
-    pub fn tell(&self, upstream: &UpstreamName, announces: String, within: Duration) {
-        let told = Told { announces, until: Instant::now() + within };
+    /// Records the address that an instance announces. The report expires after `timeout`.
+    pub fn record_report(&self, upstream: &UpstreamName, announces: String, timeout: Duration) {
+        let told = InstanceReport { announces, until: Instant::now() + timeout };
         self.told.send_if_modified(|all| {
-            let is_news = |before: &Told| before.announces() != Some(&*told.announces);
+            let is_news = |before: &InstanceReport| before.announces() != Some(&*told.announces);
             let news = all.get(upstream).is_none_or(is_news);
             all.insert(upstream.clone(), told.clone());
             news
@@ -119,13 +119,13 @@ impl Endpoint {
             let Ok(place) = Arc::clone(&room).try_acquire_owned() else { continue };
             let (endpoint, stop) = (self.clone(), stop.clone());
             tokio::spawn(async move {
-                stop.run_until_cancelled(endpoint.converse(stream)).await;
+                stop.run_until_cancelled(endpoint.serve_connection(stream)).await;
                 drop(place);
             });
         }
     }
 
-    async fn converse(self, stream: TcpStream) {
+    async fn serve_connection(self, stream: TcpStream) {
         let service = service_fn(move |request: Request<Incoming>| {
             let answer = self.clone().answer(read(&request));
             async move { Ok::<_, Infallible>(answer.await) }
@@ -140,7 +140,10 @@ impl Endpoint {
         }
     }
 
-    async fn answer(self, asked: Result<(Question, bool), (StatusCode, String)>) -> Response<Full<Bytes>> {
+    async fn answer(
+        self,
+        asked: Result<(AnnounceQuery, bool), (StatusCode, String)>,
+    ) -> Response<Full<Bytes>> {
         let (question, as_text) = match asked {
             Ok(asked) => asked,
             Err((status, why)) => return refuse(status, why),
@@ -151,7 +154,7 @@ impl Endpoint {
             return refuse(StatusCode::NOT_FOUND, why);
         }
         if let Some(announces) = question.announces.clone() {
-            self.tell(upstream, announces, question.wait + SILENCE_MAX);
+            self.record_report(upstream, announces, question.wait + SILENCE_MAX);
         }
         if let Some(announced) = self.newer(&question).await {
             return found(upstream, &announced, as_text);
@@ -163,7 +166,7 @@ impl Endpoint {
     }
 
     /// Waits for an address newer than the client's revision. Returns the current one when the wait ends.
-    async fn newer(&self, question: &Question) -> Option<String> {
+    async fn newer(&self, question: &AnnounceQuery) -> Option<String> {
         let mut published = self.published.subscribe();
         let is_newer = |all: &BTreeMap<_, Option<String>>| {
             all.get(&question.upstream).is_some_and(|now| now.is_some() && *now != question.after)
@@ -174,14 +177,14 @@ impl Endpoint {
 }
 
 /// Returns the query and whether the client wants plain text, or an error status and message.
-fn read<B>(request: &Request<B>) -> Result<(Question, bool), (StatusCode, String)> {
+fn read<B>(request: &Request<B>) -> Result<(AnnounceQuery, bool), (StatusCode, String)> {
     if request.uri().path() != ANNOUNCED_PATH {
         return Err((StatusCode::NOT_FOUND, format!("try {ANNOUNCED_PATH}?upstream=NAME")));
     }
     if request.method() != Method::GET {
         return Err((StatusCode::METHOD_NOT_ALLOWED, "ask with GET".to_owned()));
     }
-    let question = Question::parse(request.uri().query().unwrap_or_default());
+    let question = AnnounceQuery::parse(request.uri().query().unwrap_or_default());
     let question = question.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;
     let accept = request.headers().get(header::ACCEPT).and_then(|accept| accept.to_str().ok());
     Ok((question, accept.is_some_and(|accept| accept.contains("text/plain"))))

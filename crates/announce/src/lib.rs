@@ -10,8 +10,8 @@ mod deliver;
 mod endpoint;
 mod restart;
 
-pub use compare::{Missing, Stale, There, compare};
-pub use decide::{Announcement, FloatingObserved, Seen, decide};
-pub use deliver::{AnnounceError, Announcer, Reconciled, forget_tokens};
-pub use endpoint::{ANNOUNCED_PATH, CONNECTIONS_MAX, Endpoint, Told, WAIT_MAX};
+pub use compare::{AnnouncementDiff, StaleToken, StoredAnnouncement, compare};
+pub use decide::{Announcement, FloatingIpObservation, ObservedLocation, decide};
+pub use deliver::{AnnounceError, Announcer, ReconcileResult, forget_tokens};
+pub use endpoint::{ANNOUNCED_PATH, AnnounceEndpoint, CONNECTIONS_MAX, InstanceReport, WAIT_MAX};
 pub use restart::{Instance, next_to_restart};

@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_after_the_other_and_empty_ones_first() {
+    fn restarts_one_at_a_time_and_empty_instances_first() {
         let of = |name: &str, is_wrong, people| Instance {
             upstream: UpstreamName::new(name).unwrap(),
             is_wrong,

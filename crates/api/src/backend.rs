@@ -21,7 +21,7 @@ pub struct Mutation {
 
 /// Result of a move request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct MoveAnswer {
+pub struct MoveResponse {
     /// The operation to follow; `None` for a plan-only request.
     pub operation: Option<OperationId>,
     /// The state's revision.
@@ -32,7 +32,7 @@ pub struct MoveAnswer {
 
 /// The placement of a room.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RoomPlace {
+pub struct RoomLocation {
     /// The room's key.
     pub room: RoomKey,
     /// The upstream that serves the room.
@@ -63,7 +63,7 @@ pub type DrillMessages = tokio::sync::mpsc::Receiver<Result<v1::RunDrillResponse
 
 /// A node, as the services use it. Only the leader accepts changes; other nodes return a leader hint.
 #[tonic::async_trait]
-pub trait Backend: Send + Sync + 'static {
+pub trait ApiBackend: Send + Sync + 'static {
     /// Returns this node's id and name.
     fn me(&self) -> (NodeId, NodeName);
     /// The newest state applied here.
@@ -90,7 +90,7 @@ pub trait Backend: Send + Sync + 'static {
         mutation: Mutation,
         request: MoveRequest,
         plan_only: bool,
-    ) -> Result<MoveAnswer, ApiError>;
+    ) -> Result<MoveResponse, ApiError>;
     /// Aborts a move.
     async fn abort(
         &self,
@@ -116,7 +116,7 @@ pub trait Backend: Send + Sync + 'static {
         mutation: Mutation,
         upstream: UpstreamName,
         draining: bool,
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Revision, ApiError>;
     /// Closes the breaker.
     async fn reset_breaker(&self, caller: &str, mutation: Mutation) -> Result<Revision, ApiError>;
@@ -174,7 +174,7 @@ pub trait Backend: Send + Sync + 'static {
         reason: String,
     ) -> Result<Revision, ApiError>;
     /// Returns the rooms in this node's memory, sorted by key.
-    fn pins(&self) -> Vec<RoomPlace>;
+    fn pins(&self) -> Vec<RoomLocation>;
     /// Moves a room to another upstream. Returns the room's upstream after the call.
     async fn move_room(
         &self,

@@ -6,12 +6,12 @@ mod certificates;
 mod drills;
 mod watch;
 
-pub use calls::Begun;
-pub use drills::WantedDrill;
+pub use calls::MoveReceipt;
+pub use drills::DrillSubmission;
 pub use watch::WatchMessage;
 
 use crate::MESSAGE_BYTES_MAX;
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::Consistency;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -86,13 +86,13 @@ impl Client {
     pub fn new(options: ClientOptions) -> Result<Self, ApiError> {
         let nodes = options.endpoints.iter().map(|address| {
             let channel = channel(&options, *address).map_err(|error| {
-                ApiError::new(Reason::InvalidArgument, format!("cannot prepare a connection: {error}"))
+                ApiError::new(ErrorReason::InvalidArgument, format!("cannot prepare a connection: {error}"))
             })?;
             Ok(Node { address: *address, channel })
         });
         let nodes = nodes.collect::<Result<Vec<_>, ApiError>>()?;
         if nodes.is_empty() {
-            return Err(ApiError::new(Reason::InvalidArgument, "no API address was given"));
+            return Err(ApiError::new(ErrorReason::InvalidArgument, "no API address was given"));
         }
         Ok(Self::of(options, nodes, Consistency::Linearizable))
     }
@@ -125,7 +125,7 @@ impl Client {
     }
 
     /// Tries the nodes in turn, following leader hints, until one returns a final result.
-    async fn ask<T, F>(&self, call: impl Fn(Channel) -> F + Sync) -> Result<T, ApiError>
+    async fn call_with_retries<T, F>(&self, call: impl Fn(Channel) -> F + Sync) -> Result<T, ApiError>
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
@@ -134,14 +134,14 @@ impl Client {
         loop {
             let mut hint = None;
             for node in self.in_order() {
-                match self.ask_one(&node, deadline, &call).await {
+                match self.call_node(&node, deadline, &call).await {
                     Ok(answer) => {
                         self.set_best(Some(node.address));
                         return Ok(answer);
                     }
-                    Err(error) if goes_on(&error) => {
+                    Err(error) if should_retry(&error) => {
                         hint = error.leader.as_ref().map(|leader| leader.api).or(hint);
-                        last = Some(worse(last, error));
+                        last = Some(most_significant_error(last, error));
                     }
                     Err(error) => {
                         self.set_best(Some(node.address));
@@ -154,7 +154,9 @@ impl Client {
             }
             self.set_best(hint);
             if Instant::now() + ROUND_PAUSE >= deadline {
-                return Err(last.unwrap_or_else(|| ApiError::new(Reason::Unavailable, "no node answered")));
+                return Err(
+                    last.unwrap_or_else(|| ApiError::new(ErrorReason::Unavailable, "no node answered"))
+                );
             }
             sleep(if hint.is_some() { Duration::from_millis(2) } else { ROUND_PAUSE }).await;
         }
@@ -164,7 +166,7 @@ impl Client {
         self.inner.nodes.iter().any(|node| node.address == address)
     }
 
-    async fn ask_one<T, F>(
+    async fn call_node<T, F>(
         &self,
         node: &Node,
         deadline: Instant,
@@ -178,7 +180,7 @@ impl Client {
             Ok(answer) => answer.map_err(ApiError::from),
             Err(_) => {
                 let message = format!("{} did not answer in time", node.address);
-                Err(ApiError::new(Reason::Unavailable, message))
+                Err(ApiError::new(ErrorReason::Unavailable, message))
             }
         }
     }
@@ -186,24 +188,24 @@ impl Client {
 
 /// Whether a retry, possibly at another node, may succeed. A change with an unknown outcome is retried,
 /// because the cluster deduplicates it by its request id.
-fn goes_on(error: &ApiError) -> bool {
+fn should_retry(error: &ApiError) -> bool {
     matches!(
         error.reason,
-        Reason::NotLeader
-            | Reason::NoQuorum
-            | Reason::Unavailable
-            | Reason::Busy
-            | Reason::NoSpec
-            | Reason::OutcomeUnknown
+        ErrorReason::NotLeader
+            | ErrorReason::NoQuorum
+            | ErrorReason::Unavailable
+            | ErrorReason::Busy
+            | ErrorReason::NoSpec
+            | ErrorReason::OutcomeUnknown
     )
 }
 
 /// Picks the error to report. An unknown outcome ranks highest, then a missing quorum; an unavailable node ranks lowest.
-fn worse(known: Option<ApiError>, new: ApiError) -> ApiError {
+fn most_significant_error(known: Option<ApiError>, new: ApiError) -> ApiError {
     let rank = |error: &ApiError| match error.reason {
-        Reason::OutcomeUnknown => 3,
-        Reason::NoQuorum => 2,
-        Reason::Unavailable => 0,
+        ErrorReason::OutcomeUnknown => 3,
+        ErrorReason::NoQuorum => 2,
+        ErrorReason::Unavailable => 0,
         _ => 1,
     };
     match known {
@@ -254,7 +256,7 @@ mod tests {
         Client::of(options, nodes, Consistency::Linearizable)
     }
 
-    fn refused(reason: Reason) -> Result<u32, Status> {
+    fn refused(reason: ErrorReason) -> Result<u32, Status> {
         Err(ApiError::new(reason, "told by the test").into())
     }
 
@@ -262,10 +264,10 @@ mod tests {
     async fn a_change_whose_outcome_is_unknown_is_repeated() {
         let asked = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));
-        let answer = client.ask(|_| async {
+        let answer = client.call_with_retries(|_| async {
             match asked.fetch_add(1, Ordering::Relaxed) {
-                0 => refused(Reason::OutcomeUnknown),
-                1 => refused(Reason::NoQuorum),
+                0 => refused(ErrorReason::OutcomeUnknown),
+                1 => refused(ErrorReason::NoQuorum),
                 _ => Ok(7),
             }
         });
@@ -273,28 +275,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn that_something_may_have_happened_is_told_before_all_else() {
+    async fn an_unknown_outcome_outranks_other_errors() {
         let asked = AtomicUsize::new(0);
         let client = client(Duration::from_millis(200));
-        let answer = client.ask(|_| async {
+        let answer = client.call_with_retries(|_| async {
             match asked.fetch_add(1, Ordering::Relaxed) {
-                0 => refused(Reason::OutcomeUnknown),
-                _ => refused(Reason::NoQuorum),
+                0 => refused(ErrorReason::OutcomeUnknown),
+                _ => refused(ErrorReason::NoQuorum),
             }
         });
-        assert_eq!(answer.await.unwrap_err().reason, Reason::OutcomeUnknown);
+        assert_eq!(answer.await.unwrap_err().reason, ErrorReason::OutcomeUnknown);
         assert!(asked.load(Ordering::Relaxed) > 2, "it was not asked again");
     }
 
     #[tokio::test]
-    async fn what_was_refused_for_good_is_not_asked_again() {
+    async fn a_permanent_error_is_not_retried() {
         let asked = AtomicUsize::new(0);
         let client = client(Duration::from_secs(5));
-        let answer = client.ask(|_| async {
+        let answer = client.call_with_retries(|_| async {
             asked.fetch_add(1, Ordering::Relaxed);
-            refused(Reason::RuleForbids)
+            refused(ErrorReason::RuleForbids)
         });
-        assert_eq!(answer.await.unwrap_err().reason, Reason::RuleForbids);
+        assert_eq!(answer.await.unwrap_err().reason, ErrorReason::RuleForbids);
         assert_eq!(asked.into_inner(), 1);
     }
 }

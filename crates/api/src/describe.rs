@@ -6,9 +6,9 @@ use twinsite_model::{Event, NodeId, State, event};
 
 /// Node names by id, for operator-facing text.
 #[derive(Debug, Clone, Default)]
-pub struct Names(BTreeMap<NodeId, String>);
+pub struct NodeNames(BTreeMap<NodeId, String>);
 
-impl Names {
+impl NodeNames {
     /// Collects the names from a wire state.
     pub fn of(state: &v1::State) -> Self {
         Self(state.nodes.iter().map(|node| (NodeId(node.id), node.name.clone())).collect())
@@ -27,7 +27,7 @@ impl Names {
 }
 
 /// Describes an event in one line.
-pub fn told(names: &Names, event: &Event) -> String {
+pub fn describe_event(names: &NodeNames, event: &Event) -> String {
     match event {
         Event::SpecApplied => "there is a new specification".to_owned(),
         Event::RedisGivenUp { .. }

@@ -13,9 +13,9 @@ macro_rules! reasons {
     ($($(#[doc = $doc:literal])+ $name:ident = $text:literal, $code:ident, $retryable:literal;)+) => {
         /// Why a call failed.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum Reason { $($(#[doc = $doc])+ $name,)+ }
+        pub enum ErrorReason { $($(#[doc = $doc])+ $name,)+ }
 
-        impl Reason {
+        impl ErrorReason {
             /// All reasons.
             pub const ALL: &'static [Self] = &[$(Self::$name),+];
 
@@ -110,7 +110,7 @@ pub struct LeaderHint {
 #[error("{message}")]
 pub struct ApiError {
     /// Machine-readable reason.
-    pub reason: Reason,
+    pub reason: ErrorReason,
     /// One-line message for operators.
     pub message: String,
     /// Delay before the call may be retried.
@@ -121,7 +121,7 @@ pub struct ApiError {
 
 impl ApiError {
     /// Creates an error. A retryable reason gets a retry delay of 100 ms.
-    pub fn new(reason: Reason, message: impl Into<String>) -> Self {
+    pub fn new(reason: ErrorReason, message: impl Into<String>) -> Self {
         let retry_after = reason.retryable().then_some(Duration::from_millis(100));
         Self { reason, message: message.into(), retry_after, leader: None }
     }
@@ -132,7 +132,7 @@ impl ApiError {
             Some(leader) => format!("node {} ({}) leads; ask it", leader.name, leader.api),
             None => "this node does not lead, and does not know who does".to_owned(),
         };
-        Self { leader, ..Self::new(Reason::NotLeader, message) }
+        Self { leader, ..Self::new(ErrorReason::NotLeader, message) }
     }
 
     /// Whether the same call may succeed later, or at another node.
@@ -162,14 +162,14 @@ impl From<Status> for ApiError {
     fn from(status: Status) -> Self {
         let details = status.get_error_details();
         let info = details.error_info().filter(|info| info.domain == DOMAIN);
-        let known =
-            info.and_then(|info| Reason::ALL.iter().copied().find(|reason| reason.as_str() == info.reason));
+        let known = info
+            .and_then(|info| ErrorReason::ALL.iter().copied().find(|reason| reason.as_str() == info.reason));
         let reason = known.unwrap_or(match status.code() {
             // An older node does not implement the call, so a retry cannot succeed.
-            Code::InvalidArgument | Code::Unimplemented => Reason::InvalidArgument,
-            Code::PermissionDenied | Code::Unauthenticated => Reason::PermissionDenied,
-            Code::ResourceExhausted => Reason::Busy,
-            _ => Reason::Unavailable,
+            Code::InvalidArgument | Code::Unimplemented => ErrorReason::InvalidArgument,
+            Code::PermissionDenied | Code::Unauthenticated => ErrorReason::PermissionDenied,
+            Code::ResourceExhausted => ErrorReason::Busy,
+            _ => ErrorReason::Unavailable,
         });
         let leader = info.and_then(|info| {
             Some(LeaderHint {
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn every_reason_survives_the_wire() {
-        for reason in Reason::ALL {
+        for reason in ErrorReason::ALL {
             let leader =
                 LeaderHint { node: NodeId(3), name: "sbg-1".to_owned(), api: "[::1]:7101".parse().unwrap() };
             let error = ApiError { leader: Some(leader), ..ApiError::new(*reason, "why") };
@@ -198,11 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_understood_by_its_code() {
+    fn a_foreign_status_is_classified_by_its_code() {
         let error = ApiError::from(Status::unavailable("connection refused"));
-        assert_eq!(error.reason, Reason::Unavailable);
+        assert_eq!(error.reason, ErrorReason::Unavailable);
         assert!(error.retryable());
-        assert_eq!(ApiError::from(Status::permission_denied("x")).reason, Reason::PermissionDenied);
+        assert_eq!(ApiError::from(Status::permission_denied("x")).reason, ErrorReason::PermissionDenied);
         assert!(
             !ApiError::from(Status::unimplemented("x")).retryable(),
             "an older node was asked again and again"

@@ -1,6 +1,6 @@
 //! Distributes changes to watchers. A bounded history of revisions lets a watch resume without gaps or duplicates.
 
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::broadcast;
@@ -11,7 +11,7 @@ const BEHIND_MAX: usize = 1_024;
 
 /// One revision.
 #[derive(Debug, Clone, PartialEq)]
-pub struct WatchItem {
+pub struct RevisionEvents {
     /// The revision.
     pub revision: Revision,
     /// The leader's wall clock.
@@ -24,12 +24,12 @@ pub struct WatchItem {
 #[derive(Clone)]
 pub struct WatchHub {
     inner: Arc<Mutex<Inner>>,
-    news: broadcast::Sender<News>,
+    news: broadcast::Sender<HubMessage>,
 }
 
 #[derive(Debug, Clone)]
-enum News {
-    Item(Arc<WatchItem>),
+enum HubMessage {
+    Item(Arc<RevisionEvents>),
     /// The state skipped revisions, whose changes this node does not know.
     Jump,
 }
@@ -38,7 +38,7 @@ struct Inner {
     state: Arc<State>,
     /// Every change after this revision is in `items`.
     complete_after: Revision,
-    items: VecDeque<Arc<WatchItem>>,
+    items: VecDeque<Arc<RevisionEvents>>,
     capacity: usize,
 }
 
@@ -60,7 +60,7 @@ impl WatchHub {
         if revision <= inner.state.revision {
             return;
         }
-        let item = Arc::new(WatchItem { revision, at, events });
+        let item = Arc::new(RevisionEvents { revision, at, events });
         inner.items.push_back(Arc::clone(&item));
         inner.state = state;
         if inner.items.len() > inner.capacity
@@ -68,7 +68,7 @@ impl WatchHub {
         {
             inner.complete_after = oldest.revision;
         }
-        drop(self.news.send(News::Item(item))); // fails if there are no watchers
+        drop(self.news.send(HubMessage::Item(item))); // fails if there are no watchers
     }
 
     /// Jumps to the state of a later revision. The changes in between are unknown to this node.
@@ -80,7 +80,7 @@ impl WatchHub {
         inner.complete_after = state.revision;
         inner.items.clear();
         inner.state = state;
-        drop(self.news.send(News::Jump));
+        drop(self.news.send(HubMessage::Jump));
     }
 
     /// The newest revision.
@@ -90,19 +90,22 @@ impl WatchHub {
 
     /// Subscribes to the changes after `from`. Without `from`, also returns the current state and starts
     /// there. If this node has not reached `from` yet, the subscription waits.
-    pub fn subscribe(&self, from: Option<Revision>) -> Result<(Option<Arc<State>>, Subscription), ApiError> {
+    pub fn subscribe(
+        &self,
+        from: Option<Revision>,
+    ) -> Result<(Option<Arc<State>>, WatchSubscription), ApiError> {
         let inner = self.inner();
         let news = self.news.subscribe();
         let Some(after) = from else {
             let state = Arc::clone(&inner.state);
-            let subscription = Subscription { backlog: VecDeque::new(), news, after: state.revision };
+            let subscription = WatchSubscription { backlog: VecDeque::new(), news, after: state.revision };
             return Ok((Some(state), subscription));
         };
         if after < inner.complete_after {
             return Err(compacted(after, inner.complete_after));
         }
         let backlog = inner.items.iter().filter(|item| item.revision > after).cloned().collect();
-        Ok((None, Subscription { backlog, news, after }))
+        Ok((None, WatchSubscription { backlog, news, after }))
     }
 }
 
@@ -110,34 +113,34 @@ fn compacted(after: Revision, oldest: Revision) -> ApiError {
     let message = format!(
         "changes after revision {after} are not remembered here (only those after {oldest}); watch from 0"
     );
-    ApiError::new(Reason::RevisionCompacted, message)
+    ApiError::new(ErrorReason::RevisionCompacted, message)
 }
 
 /// Ordered stream of all changes after a revision.
-pub struct Subscription {
-    backlog: VecDeque<Arc<WatchItem>>,
-    news: broadcast::Receiver<News>,
+pub struct WatchSubscription {
+    backlog: VecDeque<Arc<RevisionEvents>>,
+    news: broadcast::Receiver<HubMessage>,
     after: Revision,
 }
 
-impl Subscription {
+impl WatchSubscription {
     /// Returns the next change, or `None` if the node has shut down. An error ends the subscription.
-    pub async fn next(&mut self) -> Option<Result<Arc<WatchItem>, ApiError>> {
+    pub async fn next(&mut self) -> Option<Result<Arc<RevisionEvents>, ApiError>> {
         loop {
             let item = match self.backlog.pop_front() {
                 Some(item) => item,
                 None => match self.news.recv().await {
-                    Ok(News::Item(item)) => item,
-                    Ok(News::Jump) => {
+                    Ok(HubMessage::Item(item)) => item,
+                    Ok(HubMessage::Jump) => {
                         return Some(Err(ApiError::new(
-                            Reason::RevisionCompacted,
+                            ErrorReason::RevisionCompacted,
                             "this node skipped revisions; watch from 0, or from the same revision at another node",
                         )));
                     }
                     Err(broadcast::error::RecvError::Lagged(missed)) => {
                         let message =
                             format!("{missed} changes were not read in time; resume from the last one seen");
-                        return Some(Err(ApiError::new(Reason::SlowReader, message)));
+                        return Some(Err(ApiError::new(ErrorReason::SlowReader, message)));
                     }
                     Err(broadcast::error::RecvError::Closed) => return None,
                 },
@@ -170,7 +173,7 @@ mod tests {
         hub.publish(Revision(revision), WallTime(revision), events, state(revision));
     }
 
-    async fn take(subscription: &mut Subscription, count: usize) -> Vec<u64> {
+    async fn take(subscription: &mut WatchSubscription, count: usize) -> Vec<u64> {
         let mut seen = Vec::new();
         for _ in 0..count {
             let next = tokio::time::timeout(Duration::from_secs(5), subscription.next()).await;
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn resuming_anywhere_misses_and_repeats_nothing() {
+    async fn resuming_has_no_gaps_or_duplicates() {
         let hub = WatchHub::new(state(10), 100);
         for revision in [11, 12, 15, 16, 20] {
             publish(&hub, revision);
@@ -195,7 +198,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_that_is_behind_keeps_quiet_until_it_has_passed_the_revision() {
+    async fn a_lagging_node_waits_for_the_requested_revision() {
         let hub = WatchHub::new(state(10), 100);
         let (_, mut watching) = hub.subscribe(Some(Revision(12))).unwrap();
         for revision in 11..=14 {
@@ -205,17 +208,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_forgotten_is_said_to_be() {
+    async fn a_compacted_revision_is_reported() {
         let hub = WatchHub::new(state(0), 3);
         for revision in 1..=10 {
             publish(&hub, revision);
         }
         let refused = hub.subscribe(Some(Revision(6))).err().unwrap();
-        assert_eq!(refused.reason, Reason::RevisionCompacted);
+        assert_eq!(refused.reason, ErrorReason::RevisionCompacted);
         let (_, mut watching) = hub.subscribe(Some(Revision(7))).unwrap();
         assert_eq!(take(&mut watching, 3).await, [8, 9, 10]);
         hub.reset(state(50));
-        assert_eq!(watching.next().await.unwrap().unwrap_err().reason, Reason::RevisionCompacted);
+        assert_eq!(watching.next().await.unwrap().unwrap_err().reason, ErrorReason::RevisionCompacted);
         assert!(hub.subscribe(Some(Revision(49))).is_err());
         assert!(hub.subscribe(Some(Revision(50))).is_ok());
         let (snapshot, _) = hub.subscribe(None).unwrap();
@@ -229,13 +232,13 @@ mod tests {
         for revision in 1..=BEHIND_MAX as u64 + 10 {
             publish(&hub, revision);
         }
-        assert_eq!(slow.next().await.unwrap().unwrap_err().reason, Reason::SlowReader);
+        assert_eq!(slow.next().await.unwrap().unwrap_err().reason, ErrorReason::SlowReader);
         let (_, mut again) = hub.subscribe(Some(slow.after())).unwrap();
         assert_eq!(take(&mut again, 3).await, [1, 2, 3]);
     }
 
     #[test]
-    fn an_old_revision_changes_nothing() {
+    fn an_old_revision_is_ignored() {
         let hub = WatchHub::new(state(10), 10);
         publish(&hub, 10);
         publish(&hub, 9);

@@ -1,4 +1,4 @@
-//! The public API: generated types, the services over a [`Backend`], and the client that commands use.
+//! The public API: generated types, the services over a [`ApiBackend`], and the client that commands use.
 //!
 //! See `OVERVIEW.md`.
 
@@ -19,10 +19,10 @@ pub mod v1 {
 /// Encoded file descriptors of the API, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/twinsite.v1.binpb");
 
-pub use backend::{Backend, DrillCall, DrillMessages, MoveAnswer, Mutation, RoomPlace};
+pub use backend::{ApiBackend, DrillCall, DrillMessages, MoveResponse, Mutation, RoomLocation};
 pub use client::{Client, ClientOptions, ClientTls, WatchMessage};
-pub use error::{ApiError, DOMAIN, LeaderHint, Reason};
-pub use hub::{Subscription, WatchHub, WatchItem};
+pub use error::{ApiError, DOMAIN, ErrorReason, LeaderHint};
+pub use hub::{RevisionEvents, WatchHub, WatchSubscription};
 pub use services::{CallerCheck, services};
 
 /// Maximum message size in bytes. A state with 10,000 upstreams takes about 5 MB.

@@ -8,8 +8,8 @@ mod operations;
 mod sessions;
 
 use crate::MESSAGE_BYTES_MAX;
-use crate::backend::{Backend, Mutation};
-use crate::error::{ApiError, Reason};
+use crate::backend::{ApiBackend, Mutation};
+use crate::error::{ApiError, ErrorReason};
 use crate::hub::WatchHub;
 use crate::v1;
 use crate::v1::cluster_service_server::ClusterServiceServer;
@@ -23,21 +23,21 @@ use std::str::FromStr;
 use std::sync::Arc;
 use tonic::service::Routes;
 use tonic::{Request, Status};
-use twinsite_model::{FloatingIpName, Holder, RequestId, Revision, Role, State};
+use twinsite_model::{FloatingIpName, Principal, RequestId, Revision, Role, State};
 
 /// Identifies the caller from the certificates of the connection.
-pub type CallerCheck = Arc<dyn Fn(&[CertificateDer<'static>]) -> Result<Holder, ApiError> + Send + Sync>;
+pub type CallerCheck = Arc<dyn Fn(&[CertificateDer<'static>]) -> Result<Principal, ApiError> + Send + Sync>;
 
 /// State shared by all services.
 #[derive(Clone)]
 struct Context {
-    backend: Arc<dyn Backend>,
+    backend: Arc<dyn ApiBackend>,
     hub: WatchHub,
     caller: CallerCheck,
 }
 
 /// Returns all services of `twinsite.v1`, backed by a node.
-pub fn services(backend: Arc<dyn Backend>, hub: WatchHub, caller: CallerCheck) -> Routes {
+pub fn services(backend: Arc<dyn ApiBackend>, hub: WatchHub, caller: CallerCheck) -> Routes {
     let context = Context { backend, hub, caller };
     let limit = MESSAGE_BYTES_MAX;
     let cluster = ClusterServiceServer::new(cluster::Service(context.clone()));
@@ -63,7 +63,7 @@ impl Context {
         let holder = (self.caller)(certificates)?;
         if holder.role() < needed {
             let problem = format!("{holder} may not do this: it takes a certificate of role {needed}");
-            return Err(ApiError::new(Reason::PermissionDenied, problem).into());
+            return Err(ApiError::new(ErrorReason::PermissionDenied, problem).into());
         }
         Ok(request
             .remote_addr()
@@ -72,18 +72,18 @@ impl Context {
 }
 
 /// Checks that a caller is still authorised.
-type StillAllowed = Box<dyn Fn() -> Result<(), ApiError> + Send>;
+type AuthorisationCheck = Box<dyn Fn() -> Result<(), ApiError> + Send>;
 
 impl Context {
     /// Returns a check for long-running calls, because a certificate can be withdrawn during the call.
-    fn still_allowed<T>(&self, request: &Request<T>) -> StillAllowed {
+    fn still_allowed<T>(&self, request: &Request<T>) -> AuthorisationCheck {
         let (caller, certificates) = (Arc::clone(&self.caller), request.peer_certs().unwrap_or_default());
         Box::new(move || caller(&certificates).map(drop))
     }
 }
 
 /// Returns the state for a read: confirmed by a quorum, or local to this node.
-async fn state(backend: &dyn Backend, consistency: v1::Consistency) -> Result<Arc<State>, ApiError> {
+async fn state(backend: &dyn ApiBackend, consistency: v1::Consistency) -> Result<Arc<State>, ApiError> {
     match consistency {
         v1::Consistency::Local => Ok(backend.local_state()),
         v1::Consistency::Unspecified | v1::Consistency::Linearizable => backend.linearizable().await,
@@ -91,7 +91,7 @@ async fn state(backend: &dyn Backend, consistency: v1::Consistency) -> Result<Ar
 }
 
 fn invalid(message: impl Into<String>) -> Status {
-    ApiError::new(Reason::InvalidArgument, message).into()
+    ApiError::new(ErrorReason::InvalidArgument, message).into()
 }
 
 fn parsed<T: FromStr>(field: &str, text: &str) -> Result<T, Status>
@@ -115,19 +115,22 @@ fn mutation(given: Option<v1::Mutation>) -> Result<Mutation, Status> {
 /// Resolves the name of a floating IP. An empty name selects the only one.
 fn floating_ip(state: &State, name: &str) -> Result<FloatingIpName, Status> {
     let Some(spec) = &state.spec else {
-        return Err(ApiError::new(Reason::NoSpec, "the cluster has no specification yet").into());
+        return Err(ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet").into());
     };
     if !name.is_empty() {
         let name: FloatingIpName = parsed("floating_ip", name)?;
         return if spec.floating_ip(&name).is_some() {
             Ok(name)
         } else {
-            Err(ApiError::new(Reason::UnknownFloatingIp, format!("there is no floating IP `{name}`")).into())
+            Err(ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{name}`"))
+                .into())
         };
     }
     match spec.floating_ips.as_slice() {
         [only] => Ok(only.name.clone()),
-        [] => Err(ApiError::new(Reason::UnknownFloatingIp, "the specification has no floating IP").into()),
+        [] => {
+            Err(ApiError::new(ErrorReason::UnknownFloatingIp, "the specification has no floating IP").into())
+        }
         several => {
             let names: Vec<_> = several.iter().map(|ip| ip.name.as_str()).collect();
             Err(invalid(format!("floating_ip: name one of {}", names.join(", "))))

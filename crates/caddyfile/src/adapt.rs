@@ -6,12 +6,12 @@
 //! ```
 //!
 //! No setting is dropped silently. An unsupported setting is an error, and one run reports all errors. A
-//! supported setting with surprising behaviour is a [`Trap`].
+//! supported setting with surprising behaviour is a [`AdaptWarning`].
 
 mod address;
-mod answer;
 mod check;
 mod condition;
+mod diagnostics;
 mod directive;
 mod duration;
 mod headers;
@@ -21,12 +21,12 @@ mod line;
 mod matcher;
 mod merge;
 mod names;
-mod notes;
 mod options;
 mod order;
 mod path;
 mod probe;
 mod proxy;
+mod response;
 mod route;
 mod site;
 mod template;
@@ -37,17 +37,17 @@ mod transport;
 mod upstream;
 mod walk;
 
-pub use notes::{AdaptError, Trap};
+pub use diagnostics::{AdaptError, AdaptWarning};
 
+use crate::adapt_options::AdaptOptions;
 use crate::document::Document;
-use crate::wishes::Wishes;
-use notes::Notes;
+use diagnostics::Diagnostics;
 use site::Sites;
 use twinsite_model::spec::{CertificateSpec, Cidr, HealthSpec, RouteSpec, UpstreamSpec};
 
 /// The cluster settings that a Caddyfile translates to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Adapted {
+pub struct AdaptedConfig {
     /// The backends, without duplicates.
     pub upstreams: Vec<UpstreamSpec>,
     /// The routes of all sites, most specific first.
@@ -61,19 +61,19 @@ pub struct Adapted {
     /// Limit on idle connections per upstream, if the Caddyfile sets one.
     pub idle_per_upstream_max: Option<u32>,
     /// Warnings about surprising behaviour, in source order.
-    pub traps: Vec<Trap>,
+    pub traps: Vec<AdaptWarning>,
 }
 
 /// Translates a document, or returns all errors that prevent the translation.
-pub fn adapt(document: &Document, wishes: &Wishes) -> Result<Adapted, Vec<AdaptError>> {
-    let mut notes = Notes::default();
+pub fn adapt(document: &Document, adapt_options: &AdaptOptions) -> Result<AdaptedConfig, Vec<AdaptError>> {
+    let mut notes = Diagnostics::default();
     let options = options::read(&document.options, &mut notes);
     let mut backends = proxy::Backends::default();
     let sites = Sites::read(document, &options, &mut backends, &mut notes);
     let mut health = backends.health.spec();
     let idle_per_upstream_max = backends.idle.map(|(idle, _)| idle);
-    let upstreams = upstream::named(&backends.pool, wishes, &mut notes);
-    let mut routes = walk::routes(&sites, &upstreams, wishes, &mut notes);
+    let upstreams = upstream::named(&backends.pool, adapt_options, &mut notes);
+    let mut routes = walk::routes(&sites, &upstreams, adapt_options, &mut notes);
     route::keep_logins_with_rooms(&mut routes);
     let socket_io = route::socket_io_upstreams(&routes);
     if upstreams.iter().any(|upstream| upstream.probe.is_active()) {
@@ -87,7 +87,7 @@ pub fn adapt(document: &Document, wishes: &Wishes) -> Result<Adapted, Vec<AdaptE
     if let Some(health) = &mut health {
         probe::hoist(&mut upstreams, health);
     }
-    let adapted = Adapted {
+    let adapted = AdaptedConfig {
         upstreams,
         routes: routes.iter().map(|route| route.spec.clone()).collect(),
         health,
@@ -97,10 +97,14 @@ pub fn adapt(document: &Document, wishes: &Wishes) -> Result<Adapted, Vec<AdaptE
         traps: Vec::new(),
     };
     if notes.errors.is_empty() {
-        let places =
-            check::Places { routes: &routes, pool: &backends.pool, sites: &sites, health: &backends.health };
+        let places = check::SourceMap {
+            routes: &routes,
+            pool: &backends.pool,
+            sites: &sites,
+            health: &backends.health,
+        };
         check::check(&adapted, &places, &mut notes);
     }
     let (errors, traps) = notes.into_parts();
-    if errors.is_empty() { Ok(Adapted { traps, ..adapted }) } else { Err(errors) }
+    if errors.is_empty() { Ok(AdaptedConfig { traps, ..adapted }) } else { Err(errors) }
 }

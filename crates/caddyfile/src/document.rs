@@ -1,6 +1,6 @@
 //! The syntax tree of a Caddyfile.
 
-use crate::place::Place;
+use crate::location::SourceLocation;
 
 /// A whole file, with its imports expanded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub struct Word {
     /// The text, without quotation marks.
     pub text: String,
     /// Source location.
-    pub place: Place,
+    pub place: SourceLocation,
     /// Whether the word was quoted or a heredoc. Braces in such a word do not delimit blocks.
     pub is_quoted: bool,
     /// Whether the word is the first of its line. A continuation after `\` belongs to the same line.

@@ -1,20 +1,20 @@
 //! Syntax errors.
 
-use crate::place::Place;
+use crate::location::SourceLocation;
 
 /// A syntax error with its source location.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{place}: {problem}")]
 pub struct CaddyfileError {
     /// Source location.
-    pub place: Place,
+    pub place: SourceLocation,
     /// The kind of error.
-    pub problem: Problem,
+    pub problem: SyntaxErrorKind,
 }
 
 /// The kinds of syntax error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum SyntaxErrorKind {
     /// The file exceeds the size limit.
     #[error("the file has more than {0} bytes; split it")]
     TooLong(usize),
@@ -115,8 +115,8 @@ pub enum Problem {
     BlocksTooDeep(usize),
 }
 
-impl Problem {
-    pub(crate) fn at(self, place: &Place) -> CaddyfileError {
+impl SyntaxErrorKind {
+    pub(crate) fn at(self, place: &SourceLocation) -> CaddyfileError {
         CaddyfileError { place: place.clone(), problem: self }
     }
 }

@@ -1,12 +1,12 @@
 //! Any text parses to a document, or to one error with a source location.
 
-use crate::{Surroundings, read};
+use crate::{SourceEnvironment, read};
 use proptest::prelude::*;
 use twinsite_fuzz::{config, corpus, mutated};
 
-struct Around;
+struct FuzzEnvironment;
 
-impl Surroundings for Around {
+impl SourceEnvironment for FuzzEnvironment {
     fn variable(&self, name: &str) -> Option<String> {
         name.len().is_multiple_of(2).then(|| format!("{name} {{ {name}"))
     }
@@ -26,7 +26,7 @@ proptest! {
     #[test]
     fn fuzz_caddyfile(bytes in mutated(corpus(concat!(env!("CARGO_MANIFEST_DIR"), "/examples"), "Caddyfile"))) {
         let text = String::from_utf8_lossy(&bytes);
-        match read("Caddyfile", &text, &Around) {
+        match read("Caddyfile", &text, &FuzzEnvironment) {
             Ok(document) => prop_assert!(document.sites.iter().all(|site| !site.addresses.is_empty())),
             Err(error) => {
                 let lines = text.split('\n').count();

@@ -1,8 +1,8 @@
 //! Expands imports of snippets and files.
 
-use crate::Surroundings;
+use crate::SourceEnvironment;
 use crate::document::Word;
-use crate::error::{CaddyfileError, Problem};
+use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::{lexer, text};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +14,20 @@ const WORDS_MAX: usize = 100_000;
 
 /// The defined snippets and the number of words imported so far.
 pub(crate) struct Imports<'s> {
-    surroundings: &'s dyn Surroundings,
+    surroundings: &'s dyn SourceEnvironment,
     snippets: BTreeMap<String, Vec<Word>>,
     imported: usize,
 }
 
 impl<'s> Imports<'s> {
-    pub(crate) fn new(surroundings: &'s dyn Surroundings) -> Self {
+    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment) -> Self {
         Self { surroundings, snippets: BTreeMap::new(), imported: 0 }
     }
 
     /// Defines a snippet for later imports.
     pub(crate) fn define(&mut self, name: &str, at: &Word, words: Vec<Word>) -> Result<(), CaddyfileError> {
         if self.snippets.contains_key(name) {
-            return Err(Problem::SnippetTwice(name.to_owned()).at(&at.place));
+            return Err(SyntaxErrorKind::SnippetTwice(name.to_owned()).at(&at.place));
         }
         self.snippets.insert(name.to_owned(), words);
         Ok(())
@@ -37,7 +37,7 @@ impl<'s> Imports<'s> {
     pub(crate) fn resolve(&mut self, import: &[Word]) -> Result<Vec<Word>, CaddyfileError> {
         let [keyword, name, rest @ ..] = import else {
             return match import.first() {
-                Some(keyword) => Err(Problem::ImportOfNothing.at(&keyword.place)),
+                Some(keyword) => Err(SyntaxErrorKind::ImportOfNothing.at(&keyword.place)),
                 None => Ok(Vec::new()),
             };
         };
@@ -46,7 +46,7 @@ impl<'s> Imports<'s> {
         let block = block.get(1..).unwrap_or_default();
         let depth = keyword.depth + 1;
         if depth > DEPTH_MAX {
-            return Err(Problem::ImportsTooDeep(DEPTH_MAX).at(&keyword.place));
+            return Err(SyntaxErrorKind::ImportsTooDeep(DEPTH_MAX).at(&keyword.place));
         }
         let found = match self.snippets.get(&name.text) {
             Some(words) => words.clone(),
@@ -59,7 +59,7 @@ impl<'s> Imports<'s> {
                 words.push(word);
             }
             if self.imported + words.len() > WORDS_MAX {
-                return Err(Problem::TooManyWords(WORDS_MAX).at(&keyword.place));
+                return Err(SyntaxErrorKind::TooManyWords(WORDS_MAX).at(&keyword.place));
             }
         }
         self.imported += words.len();
@@ -71,7 +71,8 @@ impl<'s> Imports<'s> {
 
     fn files(&self, name: &Word) -> Result<Vec<Word>, CaddyfileError> {
         let files = self.surroundings.files(&name.text, &name.place.file);
-        let files = files.map_err(|why| Problem::Import { name: name.text.clone(), why }.at(&name.place))?;
+        let files =
+            files.map_err(|why| SyntaxErrorKind::Import { name: name.text.clone(), why }.at(&name.place))?;
         let mut words = Vec::new();
         for (file, content) in files {
             let characters = text::characters(&Arc::from(file), &content, self.surroundings)?;
@@ -90,7 +91,8 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
     if let Some((from, to)) = inner.and_then(|range| range.split_once(':')) {
         let bound = |text: &str, open: usize| if text.is_empty() { Ok(open) } else { text.parse() };
         let bounds = bound(from, 0).and_then(|from| Ok((from, bound(to, arguments.len())?)));
-        let (from, to) = bounds.map_err(|_| Problem::BadArgument(word.text.clone()).at(&word.place))?;
+        let (from, to) =
+            bounds.map_err(|_| SyntaxErrorKind::BadArgument(word.text.clone()).at(&word.place))?;
         let some = arguments.get(from..to).ok_or_else(|| missing(&word, &word.text, arguments))?;
         let place_of =
             |argument: &Word| Word { place: word.place.clone(), begins_line: false, ..argument.clone() };
@@ -114,10 +116,11 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
             .strip_prefix('.')
             .or_else(|| index.strip_prefix('[').and_then(|index| index.strip_suffix(']')));
         let Some(index) = index else {
-            return Err(Problem::BadArgument(placeholder.to_owned()).at(&word.place));
+            return Err(SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place));
         };
-        let index: usize =
-            index.parse().map_err(|_| Problem::BadArgument(placeholder.to_owned()).at(&word.place))?;
+        let index: usize = index
+            .parse()
+            .map_err(|_| SyntaxErrorKind::BadArgument(placeholder.to_owned()).at(&word.place))?;
         let argument = arguments.get(index).ok_or_else(|| missing(&word, placeholder, arguments))?;
         text += &rest[..begin];
         text += &argument.text;
@@ -129,5 +132,6 @@ fn filled(word: Word, arguments: &[Word], block: &[Word]) -> Result<Vec<Word>, C
 }
 
 fn missing(word: &Word, placeholder: &str, arguments: &[Word]) -> CaddyfileError {
-    Problem::NoSuchArgument { placeholder: placeholder.to_owned(), given: arguments.len() }.at(&word.place)
+    SyntaxErrorKind::NoSuchArgument { placeholder: placeholder.to_owned(), given: arguments.len() }
+        .at(&word.place)
 }

@@ -1,8 +1,8 @@
 //! Splits a text into words, by the rules of Caddy's own lexer.
 
 use crate::document::Word;
-use crate::error::{CaddyfileError, Problem};
-use crate::place::Place;
+use crate::error::{CaddyfileError, SyntaxErrorKind};
+use crate::location::SourceLocation;
 use crate::text::Character;
 
 /// Splits the whole text into words.
@@ -34,7 +34,7 @@ impl Lexer<'_> {
         let begins_line = std::mem::replace(&mut self.begins_line, false);
         let (text, is_quoted) = match first.is {
             quote @ ('"' | '`') => (self.quotation(quote, &place)?, true),
-            '<' if self.peek(1) == Some('<') => (self.several_lines(&place)?, true),
+            '<' if self.peek(1) == Some('<') => (self.heredoc(&place)?, true),
             _ => (self.bare(), false),
         };
         Ok(Some(Word { text, place, is_quoted, begins_line, depth: 0 }))
@@ -88,7 +88,7 @@ impl Lexer<'_> {
     }
 
     /// Reads a quoted word, which may span lines. Within `"`, `\"` gives `"`. Backtick quotations have no escapes.
-    fn quotation(&mut self, quote: char, place: &Place) -> Result<String, CaddyfileError> {
+    fn quotation(&mut self, quote: char, place: &SourceLocation) -> Result<String, CaddyfileError> {
         self.at += 1;
         let mut text = String::new();
         while let Some(is) = self.peek(0) {
@@ -103,17 +103,17 @@ impl Lexer<'_> {
                 text.push(is);
             }
         }
-        Err(Problem::QuotationWithoutEnd(quote).at(place))
+        Err(SyntaxErrorKind::QuotationWithoutEnd(quote).at(place))
     }
 
     /// Reads a heredoc: `<<WORD`, lines, and `WORD` on a line of its own. The indentation of that last line
     /// is removed from all lines.
-    fn several_lines(&mut self, place: &Place) -> Result<String, CaddyfileError> {
+    fn heredoc(&mut self, place: &SourceLocation) -> Result<String, CaddyfileError> {
         self.at += 2;
         let marker = self.line();
         let is_word = |is: char| is.is_alphanumeric() || matches!(is, '-' | '_');
         if marker.is_empty() || !marker.chars().all(is_word) {
-            return Err(Problem::NoMarker.at(place));
+            return Err(SyntaxErrorKind::NoMarker.at(place));
         }
         let mut lines = Vec::new();
         while let Some(begin) = self.text.get(self.at) {
@@ -126,7 +126,7 @@ impl Lexer<'_> {
             }
             lines.push((line, begin.place.clone()));
         }
-        Err(Problem::TextWithoutEnd(marker).at(place))
+        Err(SyntaxErrorKind::TextWithoutEnd(marker).at(place))
     }
 
     /// Consumes the rest of the line and returns it without the line ending.
@@ -147,7 +147,7 @@ fn ends_text<'l>(line: &'l str, marker: &str) -> Option<&'l str> {
     (rest.is_empty() || rest.starts_with(char::is_whitespace)).then_some(padding)
 }
 
-fn without_padding(lines: &[(String, Place)], padding: &str) -> Result<String, CaddyfileError> {
+fn without_padding(lines: &[(String, SourceLocation)], padding: &str) -> Result<String, CaddyfileError> {
     let mut text = String::new();
     for (number, (line, place)) in lines.iter().enumerate() {
         if number > 0 {
@@ -156,7 +156,7 @@ fn without_padding(lines: &[(String, Place)], padding: &str) -> Result<String, C
         // An empty line needs no indentation.
         if !line.is_empty() {
             let rest = line.strip_prefix(padding);
-            text += rest.ok_or_else(|| Problem::Padding(padding.to_owned()).at(place))?;
+            text += rest.ok_or_else(|| SyntaxErrorKind::Padding(padding.to_owned()).at(place))?;
         }
     }
     Ok(text)
@@ -165,13 +165,13 @@ fn without_padding(lines: &[(String, Place)], padding: &str) -> Result<String, C
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Surroundings;
+    use crate::SourceEnvironment;
     use crate::text::characters;
     use std::sync::Arc;
 
-    struct Nothing;
+    struct TestEnvironment;
 
-    impl Surroundings for Nothing {
+    impl SourceEnvironment for TestEnvironment {
         fn variable(&self, name: &str) -> Option<String> {
             (name == "TWO").then(|| "a b".to_owned())
         }
@@ -182,11 +182,11 @@ mod tests {
     }
 
     fn cut(text: &str) -> Result<Vec<Word>, CaddyfileError> {
-        words(&characters(&Arc::from("Caddyfile"), text, &Nothing)?)
+        words(&characters(&Arc::from("Caddyfile"), text, &TestEnvironment)?)
     }
 
     /// Formats words as `line:column:text`. `"` marks a quoted word, and `>` the first word of a line.
-    fn said(text: &str) -> Vec<String> {
+    fn format_words(text: &str) -> Vec<String> {
         let said = |word: &Word| {
             let (begin, quote) =
                 (if word.begins_line { ">" } else { "" }, if word.is_quoted { "\"" } else { "" });
@@ -197,51 +197,51 @@ mod tests {
 
     #[test]
     fn words_end_at_spaces_and_comments_begin_words() {
-        assert_eq!(said("a  b#c\t# d {\n}"), ["1:1:>a", "1:4:b#c", "2:1:>}"]);
-        assert_eq!(said("\r\n x\r\n"), ["2:2:>x"]);
-        assert!(said("# nothing").is_empty() && said("").is_empty());
+        assert_eq!(format_words("a  b#c\t# d {\n}"), ["1:1:>a", "1:4:b#c", "2:1:>}"]);
+        assert_eq!(format_words("\r\n x\r\n"), ["2:2:>x"]);
+        assert!(format_words("# nothing").is_empty() && format_words("").is_empty());
     }
 
     #[test]
     fn quotations_hold_anything() {
-        assert_eq!(said(r#"a "b c" d"#), ["1:1:>a", "1:3:\"b c\"", "1:9:d"]);
-        assert_eq!(said("\"a\\\"b\\n\" `c\"\\`"), ["1:1:>\"a\"b\\n\"", "1:10:\"c\"\\\""]);
-        assert_eq!(said("\"a\nb\" c\nd"), ["1:1:>\"a\nb\"", "2:4:c", "3:1:>d"]);
-        assert_eq!(said("a\"b c\""), ["1:1:>a\"b", "1:5:c\""]);
+        assert_eq!(format_words(r#"a "b c" d"#), ["1:1:>a", "1:3:\"b c\"", "1:9:d"]);
+        assert_eq!(format_words("\"a\\\"b\\n\" `c\"\\`"), ["1:1:>\"a\"b\\n\"", "1:10:\"c\"\\\""]);
+        assert_eq!(format_words("\"a\nb\" c\nd"), ["1:1:>\"a\nb\"", "2:4:c", "3:1:>d"]);
+        assert_eq!(format_words("a\"b c\""), ["1:1:>a\"b", "1:5:c\""]);
     }
 
     #[test]
-    fn a_line_goes_on_after_a_backslash() {
-        assert_eq!(said("a \\\n  b\nc"), ["1:1:>a", "2:3:b", "3:1:>c"]);
-        assert_eq!(said("a\\\r\nb"), ["1:1:>a", "2:1:b"]);
-        assert_eq!(said("a\\b \\<<x"), ["1:1:>a\\b", "1:5:<<x"]);
+    fn a_backslash_continues_a_line() {
+        assert_eq!(format_words("a \\\n  b\nc"), ["1:1:>a", "2:3:b", "3:1:>c"]);
+        assert_eq!(format_words("a\\\r\nb"), ["1:1:>a", "2:1:b"]);
+        assert_eq!(format_words("a\\b \\<<x"), ["1:1:>a\\b", "1:5:<<x"]);
     }
 
     #[test]
-    fn variables_are_put_in_before_words_are_cut() {
-        assert_eq!(said("x {$TWO} y"), ["1:1:>x", "1:3:a", "1:3:b", "1:10:y"]);
-        assert_eq!(said("{$NONE}{$NONE:d:e} {$NONE:}"), ["1:8:>d:e"]);
+    fn variables_are_expanded_before_words_are_split() {
+        assert_eq!(format_words("x {$TWO} y"), ["1:1:>x", "1:3:a", "1:3:b", "1:10:y"]);
+        assert_eq!(format_words("{$NONE}{$NONE:d:e} {$NONE:}"), ["1:8:>d:e"]);
     }
 
     #[test]
-    fn texts_of_several_lines_lose_their_padding() {
+    fn heredocs_lose_their_indentation() {
         let text = "respond <<HTML\n    <p>\n\n      a</p>\n    HTML 200\nx";
-        assert_eq!(said(text), ["1:1:>respond", "1:9:\"<p>\n\n  a</p>\"", "5:10:200", "6:1:>x"]);
-        assert_eq!(said("a <<E\r\nb\r\nE\r\nc"), ["1:1:>a", "1:3:\"b\"", "4:1:>c"]);
-        assert_eq!(said("a <<E\nE"), ["1:1:>a", "1:3:\"\""]);
+        assert_eq!(format_words(text), ["1:1:>respond", "1:9:\"<p>\n\n  a</p>\"", "5:10:200", "6:1:>x"]);
+        assert_eq!(format_words("a <<E\r\nb\r\nE\r\nc"), ["1:1:>a", "1:3:\"b\"", "4:1:>c"]);
+        assert_eq!(format_words("a <<E\nE"), ["1:1:>a", "1:3:\"\""]);
     }
 
     #[test]
-    fn what_does_not_end_is_told_where_it_begins() {
+    fn unterminated_tokens_are_reported_at_their_start() {
         let place = |text: &str| {
             let error = cut(text).unwrap_err();
             (error.place.line, error.place.column, error.problem)
         };
-        assert_eq!(place("a\n \"b"), (2, 2, Problem::QuotationWithoutEnd('"')));
-        assert_eq!(place("a {$B"), (1, 3, Problem::VariableWithoutEnd));
-        assert_eq!(place("a <<"), (1, 3, Problem::NoMarker));
-        assert_eq!(place("a <<E b\nE"), (1, 3, Problem::NoMarker));
-        assert_eq!(place("a <<E\nb"), (1, 3, Problem::TextWithoutEnd("E".to_owned())));
-        assert_eq!(place("a <<E\n  b\n c\n  E"), (3, 1, Problem::Padding("  ".to_owned())));
+        assert_eq!(place("a\n \"b"), (2, 2, SyntaxErrorKind::QuotationWithoutEnd('"')));
+        assert_eq!(place("a {$B"), (1, 3, SyntaxErrorKind::VariableWithoutEnd));
+        assert_eq!(place("a <<"), (1, 3, SyntaxErrorKind::NoMarker));
+        assert_eq!(place("a <<E b\nE"), (1, 3, SyntaxErrorKind::NoMarker));
+        assert_eq!(place("a <<E\nb"), (1, 3, SyntaxErrorKind::TextWithoutEnd("E".to_owned())));
+        assert_eq!(place("a <<E\n  b\n c\n  E"), (3, 1, SyntaxErrorKind::Padding("  ".to_owned())));
     }
 }

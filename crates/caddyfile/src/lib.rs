@@ -2,27 +2,27 @@
 //! settings. See `OVERVIEW.md`.
 
 mod adapt;
+mod adapt_options;
 mod document;
 mod error;
 #[cfg(test)]
 mod fuzz;
 mod import;
 mod lexer;
+mod location;
 mod parse;
-mod place;
 mod text;
-mod wishes;
 
-pub use adapt::{AdaptError, Adapted, Trap, adapt};
+pub use adapt::{AdaptError, AdaptWarning, AdaptedConfig, adapt};
+pub use adapt_options::AdaptOptions;
 pub use document::{Directive, Document, Site, Word};
-pub use error::{CaddyfileError, Problem};
-pub use place::Place;
-pub use wishes::Wishes;
+pub use error::{CaddyfileError, SyntaxErrorKind};
+pub use location::SourceLocation;
 
 use std::sync::Arc;
 
 /// Access to the environment variables and files that a Caddyfile refers to.
-pub trait Surroundings {
+pub trait SourceEnvironment {
     /// The value of an environment variable, if it is set.
     fn variable(&self, name: &str) -> Option<String>;
 
@@ -33,7 +33,11 @@ pub trait Surroundings {
 }
 
 /// Parses a Caddyfile. `name` is the file name for messages.
-pub fn read(name: &str, text: &str, surroundings: &dyn Surroundings) -> Result<Document, CaddyfileError> {
+pub fn read(
+    name: &str,
+    text: &str,
+    surroundings: &dyn SourceEnvironment,
+) -> Result<Document, CaddyfileError> {
     let file: Arc<str> = Arc::from(name);
     let words = lexer::words(&text::characters(&file, text, surroundings)?)?;
     parse::Parser::new(surroundings).document(words)

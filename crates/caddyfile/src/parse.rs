@@ -1,8 +1,8 @@
 //! Parses words into options, snippets, sites, directives and blocks.
 
-use crate::Surroundings;
+use crate::SourceEnvironment;
 use crate::document::{Directive, Document, Site, Word};
-use crate::error::{CaddyfileError, Problem};
+use crate::error::{CaddyfileError, SyntaxErrorKind};
 use crate::import::Imports;
 use std::collections::VecDeque;
 
@@ -16,7 +16,7 @@ pub(crate) struct Parser<'s> {
 }
 
 impl<'s> Parser<'s> {
-    pub(crate) fn new(surroundings: &'s dyn Surroundings) -> Self {
+    pub(crate) fn new(surroundings: &'s dyn SourceEnvironment) -> Self {
         Self { imports: Imports::new(surroundings), words: VecDeque::new() }
     }
 
@@ -29,16 +29,16 @@ impl<'s> Parser<'s> {
             if word.is_begin() {
                 let Some(begin) = self.words.pop_front() else { break };
                 if !is_first {
-                    return Err(Problem::OptionsNotFirst.at(&begin.place));
+                    return Err(SyntaxErrorKind::OptionsNotFirst.at(&begin.place));
                 }
                 document.options = self.block(&begin, 1)?;
             } else if word.is_end() {
-                return Err(Problem::EndWithoutBlock.at(&word.place));
+                return Err(SyntaxErrorKind::EndWithoutBlock.at(&word.place));
             } else if word.text == "import" && !word.is_quoted {
                 self.import_here()?;
             } else if word.text.starts_with("&(") {
                 let name = word.text.trim_start_matches("&(").trim_end_matches(')').to_owned();
-                return Err(Problem::NamedRoute(name).at(&word.place));
+                return Err(SyntaxErrorKind::NamedRoute(name).at(&word.place));
             } else if word.text.starts_with('(') && !word.is_quoted {
                 self.snippet()?;
             } else {
@@ -78,10 +78,10 @@ impl<'s> Parser<'s> {
         let Some(header) = self.words.pop_front() else { return Ok(()) };
         let name = header.text.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
         let Some(name) = name.filter(|name| !name.is_empty()) else {
-            return Err(Problem::SnippetName.at(&header.place));
+            return Err(SyntaxErrorKind::SnippetName.at(&header.place));
         };
         let begin = self.words.pop_front().filter(|word| word.is_begin() && !word.begins_line);
-        let begin = begin.ok_or_else(|| Problem::SnippetName.at(&header.place))?;
+        let begin = begin.ok_or_else(|| SyntaxErrorKind::SnippetName.at(&header.place))?;
         let inner = self.words_of_block(&begin)?;
         self.imports.define(name, &header, inner)
     }
@@ -93,7 +93,7 @@ impl<'s> Parser<'s> {
         loop {
             let Some(word) = self.words.front() else {
                 return match addresses.last().filter(|_| another) {
-                    Some(last) => Err(Problem::AddressMissing.at(&last.place)),
+                    Some(last) => Err(SyntaxErrorKind::AddressMissing.at(&last.place)),
                     None => Ok(Site { addresses, directives: Vec::new() }),
                 };
             };
@@ -103,27 +103,27 @@ impl<'s> Parser<'s> {
             }
             if word.is_begin() {
                 if let Some(last) = addresses.last().filter(|_| another) {
-                    return Err(Problem::AddressMissing.at(&last.place));
+                    return Err(SyntaxErrorKind::AddressMissing.at(&last.place));
                 }
                 let Some(begin) = self.words.pop_front() else { continue };
                 let directives = self.block(&begin, 1)?;
                 return Ok(Site { addresses, directives });
             }
             if word.is_end() {
-                return Err(Problem::EndWithoutBlock.at(&word.place));
+                return Err(SyntaxErrorKind::EndWithoutBlock.at(&word.place));
             }
             let Some(mut word) = self.words.pop_front() else { continue };
             check_brace(&word)?;
             if word.text == "import" {
-                return Err(Problem::ImportOfAddresses.at(&word.place));
+                return Err(SyntaxErrorKind::ImportOfAddresses.at(&word.place));
             }
             another = word.text.ends_with(',');
             word.text.truncate(word.text.len() - usize::from(another));
             if word.text.contains(',') {
-                return Err(Problem::CommaInAddress(word.text).at(&word.place));
+                return Err(SyntaxErrorKind::CommaInAddress(word.text).at(&word.place));
             }
             if word.text.is_empty() {
-                return Err(Problem::AddressMissing.at(&word.place));
+                return Err(SyntaxErrorKind::AddressMissing.at(&word.place));
             }
             addresses.push(word);
         }
@@ -134,10 +134,10 @@ impl<'s> Parser<'s> {
         let mut directives = Vec::new();
         while let Some(word) = self.words.front() {
             if word.is_end() {
-                return Err(Problem::EndWithoutBlock.at(&word.place));
+                return Err(SyntaxErrorKind::EndWithoutBlock.at(&word.place));
             }
             if word.text.starts_with('(') && !word.is_quoted {
-                return Err(Problem::SiteWithoutBraces.at(&word.place));
+                return Err(SyntaxErrorKind::SiteWithoutBraces.at(&word.place));
             }
             directives.extend(self.directive(1)?);
         }
@@ -147,15 +147,15 @@ impl<'s> Parser<'s> {
     /// Parses the directives of an open block, up to its end.
     fn block(&mut self, begin: &Word, depth: usize) -> Result<Vec<Directive>, CaddyfileError> {
         if depth > DEPTH_MAX {
-            return Err(Problem::BlocksTooDeep(DEPTH_MAX).at(&begin.place));
+            return Err(SyntaxErrorKind::BlocksTooDeep(DEPTH_MAX).at(&begin.place));
         }
         if self.line_goes_on() {
-            return Err(Problem::BeginWithinLine.at(&begin.place));
+            return Err(SyntaxErrorKind::BeginWithinLine.at(&begin.place));
         }
         let mut directives = Vec::new();
         loop {
             let Some(word) = self.words.front() else {
-                return Err(Problem::BlockWithoutEnd.at(&begin.place));
+                return Err(SyntaxErrorKind::BlockWithoutEnd.at(&begin.place));
             };
             if word.is_end() {
                 self.words.pop_front();
@@ -170,7 +170,7 @@ impl<'s> Parser<'s> {
     fn directive(&mut self, depth: usize) -> Result<Option<Directive>, CaddyfileError> {
         let Some(name) = self.words.pop_front() else { return Ok(None) };
         if name.is_begin() {
-            return Err(Problem::BlockOfNothing.at(&name.place));
+            return Err(SyntaxErrorKind::BlockOfNothing.at(&name.place));
         }
         if name.text == "import" && !name.is_quoted {
             self.words.push_front(name);
@@ -178,7 +178,7 @@ impl<'s> Parser<'s> {
             return Ok(None);
         }
         if name.text.starts_with('(') && name.text.ends_with(')') && !name.is_quoted {
-            return Err(Problem::SitesWithinSite.at(&name.place));
+            return Err(SyntaxErrorKind::SitesWithinSite.at(&name.place));
         }
         check_brace(&name)?;
         let mut directive = Directive { name, arguments: Vec::new(), block: None };
@@ -202,7 +202,7 @@ impl<'s> Parser<'s> {
     fn check_end(&self) -> Result<(), CaddyfileError> {
         match self.words.front() {
             Some(word) if !word.begins_line && !word.is_end() => {
-                Err(Problem::WordAfterBlock(word.text.clone()).at(&word.place))
+                Err(SyntaxErrorKind::WordAfterBlock(word.text.clone()).at(&word.place))
             }
             _ => Ok(()),
         }
@@ -239,14 +239,14 @@ impl<'s> Parser<'s> {
             }
             inner.push(word);
         }
-        Err(Problem::BlockWithoutEnd.at(&begin.place))
+        Err(SyntaxErrorKind::BlockWithoutEnd.at(&begin.place))
     }
 }
 
 /// Rejects `word{`, which lacks the space before the brace.
 fn check_brace(word: &Word) -> Result<(), CaddyfileError> {
     let forgot = !word.is_quoted && word.text.len() > 1 && word.text.ends_with('{');
-    if forgot { Err(Problem::BeginWithoutSpace(word.text.clone()).at(&word.place)) } else { Ok(()) }
+    if forgot { Err(SyntaxErrorKind::BeginWithoutSpace(word.text.clone()).at(&word.place)) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -255,9 +255,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     /// Files and variables of a test.
-    struct Around(BTreeMap<&'static str, &'static str>);
+    struct TestEnvironment(BTreeMap<&'static str, &'static str>);
 
-    impl Surroundings for Around {
+    impl SourceEnvironment for TestEnvironment {
         fn variable(&self, _: &str) -> Option<String> {
             None
         }
@@ -269,7 +269,7 @@ mod tests {
     }
 
     fn read(text: &str) -> Result<Document, CaddyfileError> {
-        let around = Around(BTreeMap::from([
+        let around = TestEnvironment(BTreeMap::from([
             ("headers", "header A b\nheader C d"),
             ("sites", "b.example {\n respond 2\n}\n"),
             ("itself", "import itself"),
@@ -291,7 +291,7 @@ mod tests {
     }
 
     /// Formats a document as one line.
-    fn said(text: &str) -> String {
+    fn format_document(text: &str) -> String {
         let document = read(text).unwrap();
         let mut parts: Vec<String> =
             document.options.iter().map(|option| format!("option {}", line(option))).collect();
@@ -303,7 +303,7 @@ mod tests {
         parts.join(" | ")
     }
 
-    fn wrong(text: &str) -> (usize, usize, Problem) {
+    fn syntax_error(text: &str) -> (usize, usize, SyntaxErrorKind) {
         let error = read(text).unwrap_err();
         (error.place.line, error.place.column, error.problem)
     }
@@ -311,45 +311,47 @@ mod tests {
     #[test]
     fn sites_have_addresses_directives_and_blocks() {
         assert_eq!(
-            said("{\n email a@b\n}\na b {\n encode gzip\n handle /x/* {\n  respond 1 }\n}\nd {\n}\n"),
+            format_document(
+                "{\n email a@b\n}\na b {\n encode gzip\n handle /x/* {\n  respond 1 }\n}\nd {\n}\n"
+            ),
             "option email a@b | a+b [encode gzip; handle /x/* {respond 1}] | d []"
         );
     }
 
     #[test]
     fn a_list_of_addresses_goes_on_after_a_comma() {
-        assert_eq!(said("a,\nb c {\n x\n}\n:80 {\n}"), "a+b+c [x] | :80 []");
-        assert_eq!(wrong("a, {\n}"), (1, 1, Problem::AddressMissing));
-        assert_eq!(wrong("a,"), (1, 1, Problem::AddressMissing));
-        assert_eq!(wrong("a,b {\n}"), (1, 1, Problem::CommaInAddress("a,b".to_owned())));
+        assert_eq!(format_document("a,\nb c {\n x\n}\n:80 {\n}"), "a+b+c [x] | :80 []");
+        assert_eq!(syntax_error("a, {\n}"), (1, 1, SyntaxErrorKind::AddressMissing));
+        assert_eq!(syntax_error("a,"), (1, 1, SyntaxErrorKind::AddressMissing));
+        assert_eq!(syntax_error("a,b {\n}"), (1, 1, SyntaxErrorKind::CommaInAddress("a,b".to_owned())));
     }
 
     #[test]
     fn one_site_needs_no_braces() {
-        assert_eq!(said("a\nencode gzip\nhandle {\n x\n}\n"), "a [encode gzip; handle {x}]");
-        assert_eq!(said("a"), "a []");
+        assert_eq!(format_document("a\nencode gzip\nhandle {\n x\n}\n"), "a [encode gzip; handle {x}]");
+        assert_eq!(format_document("a"), "a []");
     }
 
     #[test]
     fn snippets_and_files_are_put_where_they_are_imported() {
         assert_eq!(
-            said("(s) {\n x {args[0]}-{args.1}\n y {args[:]}\n}\na {\n import s 1 2\n z\n}"),
+            format_document("(s) {\n x {args[0]}-{args.1}\n y {args[:]}\n}\na {\n import s 1 2\n z\n}"),
             "a [x 1-2; y 1 2; z]"
         );
         assert_eq!(
-            said("(s) {\n w {\n  {block}\n }\n}\na {\n import s {\n  p 1\n  q\n }\n}"),
+            format_document("(s) {\n w {\n  {block}\n }\n}\na {\n import s {\n  p 1\n  q\n }\n}"),
             "a [w {p 1; q}]"
         );
         assert_eq!(
-            said("import sites\na {\n import headers\n}"),
+            format_document("import sites\na {\n import headers\n}"),
             "b.example [respond 2] | a [header A b; header C d]"
         );
-        assert_eq!(said("(s) {\n x\n}\n(t) {\n import s\n y\n}\na {\n import t\n}"), "a [x; y]");
-        assert_eq!(said("(s) {\n x {args[1:]}\n}\na {\n import s 1\n}"), "a [x]");
+        assert_eq!(format_document("(s) {\n x\n}\n(t) {\n import s\n y\n}\na {\n import t\n}"), "a [x; y]");
+        assert_eq!(format_document("(s) {\n x {args[1:]}\n}\na {\n import s 1\n}"), "a [x]");
     }
 
     #[test]
-    fn words_know_where_they_were_written() {
+    fn imported_words_keep_their_source_location() {
         let document = read("(s) {\n x\n}\na {\n import s\n import headers\n}").unwrap();
         let places: Vec<_> =
             document.sites[0].directives.iter().map(|one| one.name.place.to_string()).collect();
@@ -357,51 +359,57 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_told_with_its_place() {
-        assert_eq!(wrong("a {\n x"), (1, 3, Problem::BlockWithoutEnd));
-        assert_eq!(wrong("a {\n}\n}"), (3, 1, Problem::EndWithoutBlock));
-        assert_eq!(wrong("a { x\n}"), (1, 3, Problem::BeginWithinLine));
-        assert_eq!(wrong("a{\n}"), (1, 1, Problem::BeginWithoutSpace("a{".to_owned())));
-        assert_eq!(wrong("a {\n x{\n }\n}"), (2, 2, Problem::BeginWithoutSpace("x{".to_owned())));
-        assert_eq!(wrong("a {\n {\n }\n}"), (2, 2, Problem::BlockOfNothing));
-        assert_eq!(wrong("a {\n}\n{\n}"), (3, 1, Problem::OptionsNotFirst));
-        assert_eq!(wrong("a {\n} b {\n}"), (2, 3, Problem::WordAfterBlock("b".to_owned())));
-        assert_eq!(wrong("&(r) {\n}"), (1, 1, Problem::NamedRoute("r".to_owned())));
-        assert_eq!(wrong("() {\n}"), (1, 1, Problem::SnippetName));
-        assert_eq!(wrong("(s) {\n}\n(s) {\n}"), (3, 1, Problem::SnippetTwice("s".to_owned())));
-        assert_eq!(wrong("a\nx\n(s) {\n}"), (3, 1, Problem::SiteWithoutBraces));
-        assert_eq!(wrong("a {\n import\n}"), (2, 2, Problem::ImportOfNothing));
+    fn syntax_errors_have_their_source_location() {
+        assert_eq!(syntax_error("a {\n x"), (1, 3, SyntaxErrorKind::BlockWithoutEnd));
+        assert_eq!(syntax_error("a {\n}\n}"), (3, 1, SyntaxErrorKind::EndWithoutBlock));
+        assert_eq!(syntax_error("a { x\n}"), (1, 3, SyntaxErrorKind::BeginWithinLine));
+        assert_eq!(syntax_error("a{\n}"), (1, 1, SyntaxErrorKind::BeginWithoutSpace("a{".to_owned())));
         assert_eq!(
-            wrong("a {\n import no\n}"),
-            (2, 9, Problem::Import { name: "no".to_owned(), why: "not beside Caddyfile".to_owned() })
+            syntax_error("a {\n x{\n }\n}"),
+            (2, 2, SyntaxErrorKind::BeginWithoutSpace("x{".to_owned()))
         );
-        assert_eq!(wrong("a import s {\n}"), (1, 3, Problem::ImportOfAddresses));
-        assert_eq!(wrong("a {\n (s) {\n }\n}"), (2, 2, Problem::SitesWithinSite));
+        assert_eq!(syntax_error("a {\n {\n }\n}"), (2, 2, SyntaxErrorKind::BlockOfNothing));
+        assert_eq!(syntax_error("a {\n}\n{\n}"), (3, 1, SyntaxErrorKind::OptionsNotFirst));
+        assert_eq!(syntax_error("a {\n} b {\n}"), (2, 3, SyntaxErrorKind::WordAfterBlock("b".to_owned())));
+        assert_eq!(syntax_error("&(r) {\n}"), (1, 1, SyntaxErrorKind::NamedRoute("r".to_owned())));
+        assert_eq!(syntax_error("() {\n}"), (1, 1, SyntaxErrorKind::SnippetName));
+        assert_eq!(syntax_error("(s) {\n}\n(s) {\n}"), (3, 1, SyntaxErrorKind::SnippetTwice("s".to_owned())));
+        assert_eq!(syntax_error("a\nx\n(s) {\n}"), (3, 1, SyntaxErrorKind::SiteWithoutBraces));
+        assert_eq!(syntax_error("a {\n import\n}"), (2, 2, SyntaxErrorKind::ImportOfNothing));
         assert_eq!(
-            wrong("(s) {\n x {args[1]}\n}\na {\n import s 1\n}"),
-            (2, 4, Problem::NoSuchArgument { placeholder: "{args[1]}".to_owned(), given: 1 })
+            syntax_error("a {\n import no\n}"),
+            (2, 9, SyntaxErrorKind::Import { name: "no".to_owned(), why: "not beside Caddyfile".to_owned() })
+        );
+        assert_eq!(syntax_error("a import s {\n}"), (1, 3, SyntaxErrorKind::ImportOfAddresses));
+        assert_eq!(syntax_error("a {\n (s) {\n }\n}"), (2, 2, SyntaxErrorKind::SitesWithinSite));
+        assert_eq!(
+            syntax_error("(s) {\n x {args[1]}\n}\na {\n import s 1\n}"),
+            (2, 4, SyntaxErrorKind::NoSuchArgument { placeholder: "{args[1]}".to_owned(), given: 1 })
         );
         assert_eq!(
-            wrong("(s) {\n x {args[y]}\n}\na {\n import s 1\n}"),
-            (2, 4, Problem::BadArgument("{args[y]}".to_owned()))
+            syntax_error("(s) {\n x {args[y]}\n}\na {\n import s 1\n}"),
+            (2, 4, SyntaxErrorKind::BadArgument("{args[y]}".to_owned()))
         );
     }
 
     #[test]
-    fn imports_end() {
-        assert_eq!(wrong("a {\n import itself\n}").2, Problem::ImportsTooDeep(32));
-        assert_eq!(wrong("(s) {\n import s\n}\na {\n import s\n}").2, Problem::ImportsTooDeep(32));
+    fn import_expansion_is_bounded() {
+        assert_eq!(syntax_error("a {\n import itself\n}").2, SyntaxErrorKind::ImportsTooDeep(32));
+        assert_eq!(
+            syntax_error("(s) {\n import s\n}\na {\n import s\n}").2,
+            SyntaxErrorKind::ImportsTooDeep(32)
+        );
         let mut twice = String::new();
         for n in 0..20 {
             twice += &format!("(s{}) {{\n import s{n}\n import s{n}\n}}\n", n + 1);
         }
         let text = format!("(s0) {{\n x\n}}\n{twice}a {{\n import s20\n}}");
-        assert_eq!(wrong(&text).2, Problem::TooManyWords(100_000));
+        assert_eq!(syntax_error(&text).2, SyntaxErrorKind::TooManyWords(100_000));
     }
 
     #[test]
-    fn blocks_are_not_endlessly_deep() {
+    fn block_nesting_is_bounded() {
         let text = format!("a {{\n{}{}}}", "x {\n".repeat(40), "}\n".repeat(40));
-        assert_eq!(wrong(&text).2, Problem::BlocksTooDeep(32));
+        assert_eq!(syntax_error(&text).2, SyntaxErrorKind::BlocksTooDeep(32));
     }
 }

@@ -1,8 +1,8 @@
 //! Preprocesses the text for the lexer: expands environment variables and gives each character its source location.
 
-use crate::Surroundings;
-use crate::error::{CaddyfileError, Problem};
-use crate::place::Place;
+use crate::SourceEnvironment;
+use crate::error::{CaddyfileError, SyntaxErrorKind};
+use crate::location::SourceLocation;
 use std::sync::Arc;
 
 /// Maximum size of a text in bytes, including the values of its variables.
@@ -12,7 +12,7 @@ const BYTES_MAX: usize = 1 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Character {
     pub(crate) is: char,
-    pub(crate) place: Place,
+    pub(crate) place: SourceLocation,
 }
 
 /// Returns all characters, with `{$NAME}` and `{$NAME:default}` expanded.
@@ -21,22 +21,22 @@ pub(crate) struct Character {
 pub(crate) fn characters(
     file: &Arc<str>,
     text: &str,
-    surroundings: &dyn Surroundings,
+    surroundings: &dyn SourceEnvironment,
 ) -> Result<Vec<Character>, CaddyfileError> {
     let mut all = Vec::with_capacity(text.len().min(BYTES_MAX));
-    let mut place = Place { file: Arc::clone(file), line: 1, column: 1 };
+    let mut place = SourceLocation { file: Arc::clone(file), line: 1, column: 1 };
     let mut bytes = text.len();
     let mut rest = text.strip_prefix('\u{feff}').unwrap_or(text);
     if bytes > BYTES_MAX {
-        return Err(Problem::TooLong(BYTES_MAX).at(&place));
+        return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
     }
     while let Some(is) = rest.chars().next() {
         if let Some(named) = rest.strip_prefix("{$") {
-            let end = named.find('}').ok_or_else(|| Problem::VariableWithoutEnd.at(&place))?;
+            let end = named.find('}').ok_or_else(|| SyntaxErrorKind::VariableWithoutEnd.at(&place))?;
             let value = value(&named[..end], surroundings);
             bytes += value.len();
             if bytes > BYTES_MAX {
-                return Err(Problem::TooLong(BYTES_MAX).at(&place));
+                return Err(SyntaxErrorKind::TooLong(BYTES_MAX).at(&place));
             }
             all.extend(value.chars().map(|is| Character { is, place: place.clone() }));
             let written = &rest[..=2 + end];
@@ -52,12 +52,12 @@ pub(crate) fn characters(
 }
 
 /// Returns the value of a variable. An unset variable gives its default, or an empty string.
-fn value(named: &str, surroundings: &dyn Surroundings) -> String {
+fn value(named: &str, surroundings: &dyn SourceEnvironment) -> String {
     let (name, default) = named.split_once(':').unwrap_or((named, ""));
     surroundings.variable(name).unwrap_or_else(|| default.to_owned())
 }
 
-impl Place {
+impl SourceLocation {
     fn pass(&mut self, character: char) {
         if character == '\n' {
             self.line += 1;

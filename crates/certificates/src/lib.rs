@@ -1,7 +1,7 @@
 //! A cluster's own certificate authority (CA). Nodes, operators and their programs authenticate each other
 //! only by its certificates. The CA key can issue any identity, so it must not be stored on a cluster host.
 //!
-//! Every certificate names its subject in a URI (`twinsite_model::Holder`). It also has the DNS name under
+//! Every certificate names its subject in a URI (`twinsite_model::Principal`). It also has the DNS name under
 //! which every node of the cluster is verified, regardless of its address.
 
 use aws_lc_rs::rand::{SecureRandom, SystemRandom};
@@ -12,7 +12,7 @@ use rcgen::{
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 use time::OffsetDateTime;
-use twinsite_model::{ClusterName, Holder, NodeId, PersonName, Role};
+use twinsite_model::{ClusterName, NodeId, PersonName, Principal, Role};
 
 /// Validity of the CA certificate, chosen to outlast the cluster.
 const AUTHORITY_DAYS: u32 = 3_650;
@@ -23,17 +23,17 @@ const DAY: Duration = Duration::from_hours(24);
 /// Error in creating a certificate.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create a certificate: {0}")]
-pub struct CertificateError(#[from] rcgen::Error);
+pub struct IssuanceError(#[from] rcgen::Error);
 
 /// The certificate authority of one cluster.
-pub struct Authority {
+pub struct CertificateAuthority {
     cluster: ClusterName,
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
 /// A certificate and its key, in PEM.
-pub struct Identity {
+pub struct IssuedCertificate {
     /// The certificate.
     pub certificate: String,
     /// The private key.
@@ -50,21 +50,21 @@ pub struct KeyRequest {
 
 impl KeyRequest {
     /// Generates a key and its signing request.
-    pub fn new() -> Result<Self, CertificateError> {
+    pub fn new() -> Result<Self, IssuanceError> {
         let key = new_key()?;
         let request = CertificateParams::default().serialize_request(&key)?.pem()?;
         Ok(Self { key: key.serialize_pem(), request })
     }
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a CA with a new key.
-    pub fn new(cluster: &ClusterName) -> Result<Self, CertificateError> {
-        Self::certified(cluster, new_key()?)
+    pub fn new(cluster: &ClusterName) -> Result<Self, IssuanceError> {
+        Self::self_signed(cluster, new_key()?)
     }
 
-    fn certified(cluster: &ClusterName, key: KeyPair) -> Result<Self, CertificateError> {
-        let mut params = lasting(AUTHORITY_DAYS);
+    fn self_signed(cluster: &ClusterName, key: KeyPair) -> Result<Self, IssuanceError> {
+        let mut params = params_valid_for(AUTHORITY_DAYS);
         params.serial_number = Some(new_serial()?);
         params.distinguished_name.push(DnType::CommonName, format!("twinsite {cluster}"));
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
@@ -74,16 +74,16 @@ impl Authority {
     }
 
     /// Loads a CA from its certificate and key, in PEM.
-    pub fn from_pem(cluster: &ClusterName, certificate: &str, key: &str) -> Result<Self, CertificateError> {
+    pub fn from_pem(cluster: &ClusterName, certificate: &str, key: &str) -> Result<Self, IssuanceError> {
         let issuer = Issuer::from_ca_cert_pem(certificate, KeyPair::from_pem(key)?)?;
         Ok(Self { cluster: cluster.clone(), pem: certificate.to_owned(), issuer })
     }
 
     /// Returns this CA with a new certificate. Name and key stay the same, so that each accepts the
     /// certificates that the other signed.
-    pub fn renewed(&self) -> Result<Self, CertificateError> {
+    pub fn renewed(&self) -> Result<Self, IssuanceError> {
         let key = KeyPair::from_pem(&self.key_pem())?;
-        Self::certified(&self.cluster, key)
+        Self::self_signed(&self.cluster, key)
     }
 
     /// Returns the CA certificate, in PEM.
@@ -97,18 +97,21 @@ impl Authority {
     }
 
     /// Issues a certificate and key for a node with these addresses.
-    pub fn node(&self, node: NodeId, addresses: &[IpAddr]) -> Result<Identity, CertificateError> {
-        self.identity(&Holder::Node(node), addresses)
+    pub fn node(&self, node: NodeId, addresses: &[IpAddr]) -> Result<IssuedCertificate, IssuanceError> {
+        self.identity(&Principal::Node(node), addresses)
     }
 
     /// Issues a certificate and key for a person or a person's program.
-    pub fn person(&self, role: Role, name: &PersonName) -> Result<Identity, CertificateError> {
-        self.identity(&Holder::Person(role, name.clone()), &[])
+    pub fn person(&self, role: Role, name: &PersonName) -> Result<IssuedCertificate, IssuanceError> {
+        self.identity(&Principal::Person(role, name.clone()), &[])
     }
 
-    fn identity(&self, holder: &Holder, addresses: &[IpAddr]) -> Result<Identity, CertificateError> {
+    fn identity(&self, holder: &Principal, addresses: &[IpAddr]) -> Result<IssuedCertificate, IssuanceError> {
         let key = new_key()?;
-        Ok(Identity { certificate: self.certify(&key, holder, addresses)?, key: key.serialize_pem() })
+        Ok(IssuedCertificate {
+            certificate: self.certify(&key, holder, addresses)?,
+            key: key.serialize_pem(),
+        })
     }
 
     /// Issues a certificate from a signing request. Uses only the request's public key; the request proves
@@ -116,9 +119,9 @@ impl Authority {
     pub fn sign(
         &self,
         request: &str,
-        holder: &Holder,
+        holder: &Principal,
         addresses: &[IpAddr],
-    ) -> Result<String, CertificateError> {
+    ) -> Result<String, IssuanceError> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
         self.certify(&request.public_key, holder, addresses)
     }
@@ -126,10 +129,10 @@ impl Authority {
     fn certify(
         &self,
         key: &impl PublicKeyData,
-        holder: &Holder,
+        holder: &Principal,
         addresses: &[IpAddr],
-    ) -> Result<String, CertificateError> {
-        let mut params = lasting(HOLDER_DAYS);
+    ) -> Result<String, IssuanceError> {
+        let mut params = params_valid_for(HOLDER_DAYS);
         // Two certificates of one key must differ, so that one of them can be withdrawn.
         params.serial_number = Some(new_serial()?);
         params.distinguished_name.push(DnType::CommonName, format!("{} {holder}", self.cluster));
@@ -140,26 +143,28 @@ impl Authority {
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = match holder {
-            Holder::Node(_) => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-            Holder::Person(..) => vec![ExtendedKeyUsagePurpose::ClientAuth],
+            Principal::Node(_) => {
+                vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+            }
+            Principal::Person(..) => vec![ExtendedKeyUsagePurpose::ClientAuth],
         };
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &self.issuer)?.pem())
     }
 
     /// Issues a server certificate and key for a host name, for drills.
-    pub fn server(&self, host: &str) -> Result<Identity, CertificateError> {
+    pub fn server(&self, host: &str) -> Result<IssuedCertificate, IssuanceError> {
         let key = new_key()?;
         let mut params = CertificateParams::new([host.to_owned()])?;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         let certificate = params.signed_by(&key, &self.issuer)?;
-        Ok(Identity { certificate: certificate.pem(), key: key.serialize_pem() })
+        Ok(IssuedCertificate { certificate: certificate.pem(), key: key.serialize_pem() })
     }
 }
 
 /// Returns a random 16-byte serial number (RFC 5280). It is positive and never begins with a zero, so its length is fixed.
-fn new_serial() -> Result<SerialNumber, CertificateError> {
+fn new_serial() -> Result<SerialNumber, IssuanceError> {
     let mut bytes = [0; 16];
     SystemRandom::new().fill(&mut bytes).map_err(|_| rcgen::Error::RingUnspecified)?;
     bytes[0] = bytes[0] & 0x7f | 0x40;
@@ -167,7 +172,7 @@ fn new_serial() -> Result<SerialNumber, CertificateError> {
 }
 
 /// Returns parameters valid for `days` days. Validity starts yesterday to tolerate clock skew.
-fn lasting(days: u32) -> CertificateParams {
+fn params_valid_for(days: u32) -> CertificateParams {
     let now = SystemTime::now();
     let mut params = CertificateParams::default();
     params.not_before = OffsetDateTime::from(now - DAY);
@@ -191,7 +196,7 @@ mod tests {
     use std::sync::Arc;
 
     /// Whether a client of the cluster accepts the certificate as a node's server certificate.
-    fn is_verified(authority: &Authority, certificate: &str, name: &str) -> bool {
+    fn is_verified(authority: &CertificateAuthority, certificate: &str, name: &str) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_slice(authority.pem().as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(twinsite_connector::crypto_provider());
@@ -204,16 +209,16 @@ mod tests {
 
     #[test]
     fn node_keys_are_p256() {
-        let authority = Authority::new(&"meet".parse().unwrap()).unwrap();
+        let authority = CertificateAuthority::new(&"meet".parse().unwrap()).unwrap();
         let key = KeyPair::from_pem(&authority.node(NodeId(1), &[]).unwrap().key).unwrap();
         assert_eq!(key.algorithm(), &rcgen::PKCS_ECDSA_P256_SHA256);
     }
 
     #[test]
-    fn an_authority_that_was_kept_goes_on_certifying() {
+    fn a_reloaded_authority_issues_valid_certificates() {
         let meet = ClusterName::new("meet").unwrap();
-        let first = Authority::new(&meet).unwrap();
-        let kept = Authority::from_pem(&meet, first.pem(), &first.key_pem()).unwrap();
+        let first = CertificateAuthority::new(&meet).unwrap();
+        let kept = CertificateAuthority::from_pem(&meet, first.pem(), &first.key_pem()).unwrap();
         let at = ["10.1.0.2".parse().unwrap()];
         for authority in [&first, &kept] {
             let identity = authority.node(NodeId(2), &at).unwrap();
@@ -222,7 +227,7 @@ mod tests {
             }
             assert!(!is_verified(&first, &identity.certificate, "other.twinsite.internal"));
         }
-        let other = Authority::new(&meet).unwrap().node(NodeId(2), &at).unwrap();
+        let other = CertificateAuthority::new(&meet).unwrap().node(NodeId(2), &at).unwrap();
         assert!(!is_verified(&first, &other.certificate, "meet.twinsite.internal"));
         let ada = first.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
         assert!(!is_verified(&first, &ada.certificate, "meet.twinsite.internal"), "a person is no server");
@@ -231,7 +236,7 @@ mod tests {
     #[test]
     fn a_renewed_authority_and_the_former_one_accept_the_same_certificates() {
         let meet = ClusterName::new("meet").unwrap();
-        let former = Authority::new(&meet).unwrap();
+        let former = CertificateAuthority::new(&meet).unwrap();
         let renewed = former.renewed().unwrap();
         assert_ne!(former.pem(), renewed.pem());
         for signing in [&former, &renewed] {
@@ -245,14 +250,14 @@ mod tests {
     #[test]
     fn a_key_is_certified_without_leaving_its_host() {
         let meet = ClusterName::new("meet").unwrap();
-        let authority = Authority::new(&meet).unwrap();
+        let authority = CertificateAuthority::new(&meet).unwrap();
         let made = KeyRequest::new().unwrap();
         assert!(!made.request.contains("PRIVATE"));
-        let certificate = authority.sign(&made.request, &Holder::Node(NodeId(2)), &[]).unwrap();
+        let certificate = authority.sign(&made.request, &Principal::Node(NodeId(2)), &[]).unwrap();
         assert!(is_verified(&authority, &certificate, "meet.twinsite.internal"));
         let key = KeyPair::from_pem(&made.key).unwrap();
         let certificate = CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap();
         assert!(certificate.windows(32).any(|part| key.subject_public_key_info().ends_with(part)));
-        assert!(authority.sign("nonsense", &Holder::Node(NodeId(2)), &[]).is_err());
+        assert!(authority.sign("nonsense", &Principal::Node(NodeId(2)), &[]).is_err());
     }
 }

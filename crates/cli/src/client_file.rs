@@ -5,11 +5,11 @@ use serde::{Deserialize, Serialize};
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_api::{Client, ClientOptions};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::{CertificateProblem, CertificateStatus};
-use twinsite_host::config::{ConfigError, TlsConfig};
+use twinsite_host::config::{HostConfigError, TlsConfig};
 use twinsite_host::identity::server_name;
 use twinsite_host::live_credentials;
 use twinsite_model::ClusterName;
@@ -57,9 +57,9 @@ impl ClientFile {
     }
 
     fn read(path: &Path) -> Result<Self, CliError> {
-        let text =
-            fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-        let mut file: Self = toml::from_str(&text).map_err(|error| ConfigError::Parse {
+        let text = fs::read_to_string(path)
+            .map_err(|source| HostConfigError::Read { path: path.to_owned(), source })?;
+        let mut file: Self = toml::from_str(&text).map_err(|error| HostConfigError::Parse {
             path: path.to_owned(),
             problem: twinsite_host::config::one_line(&error, &text),
         })?;
@@ -71,7 +71,7 @@ impl ClientFile {
         }
         if file.endpoints.is_empty() {
             let problem = "endpoints: name at least one API address".to_owned();
-            return Err(ConfigError::Parse { path: path.to_owned(), problem }.into());
+            return Err(HostConfigError::Parse { path: path.to_owned(), problem }.into());
         }
         Ok(file)
     }
@@ -79,7 +79,7 @@ impl ClientFile {
     /// Moves this thread into the cluster's network namespace, if it has one. Threads started later inherit it.
     pub fn enter(&self) -> Result<(), CliError> {
         let Some(namespace) = &self.namespace else { return Ok(()) };
-        if leftovers::own_place(std::slice::from_ref(namespace)).is_some() {
+        if leftovers::own_namespace(std::slice::from_ref(namespace)).is_some() {
             return Ok(());
         }
         let gone = |why: &str| {
@@ -104,8 +104,8 @@ impl ClientFile {
     /// Writes the file.
     pub fn write(&self, path: &Path) -> Result<(), CliError> {
         let text = toml::to_string(self)
-            .map_err(|error| ConfigError::Parse { path: path.to_owned(), problem: error.to_string() })?;
-        fs::write(path, text).map_err(|source| ConfigError::Read { path: path.to_owned(), source }.into())
+            .map_err(|error| HostConfigError::Parse { path: path.to_owned(), problem: error.to_string() })?;
+        fs::write(path, text).map_err(|source| HostConfigError::Read { path: path.to_owned(), source }.into())
     }
 }
 
@@ -126,7 +126,7 @@ fn is_mine(path: &Path) -> bool {
 /// Makes this demo the default cluster for commands. The newest demo wins.
 pub fn point_demo_at(file: &Path) -> Result<(), CliError> {
     let link = demo_path();
-    let failed = |source| CliError::from(ConfigError::Read { path: link.clone(), source });
+    let failed = |source| CliError::from(HostConfigError::Read { path: link.clone(), source });
     match fs::remove_file(&link) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(failed(error)),
         _ => {}

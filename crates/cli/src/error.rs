@@ -1,17 +1,17 @@
 //! Errors and exit codes of commands.
 
-use crate::founding::{FoundingError, InvitationError};
+use crate::bootstrap::{ClusterFolderError, InvitationError};
 use std::io;
 use std::path::PathBuf;
-use twinsite_api::{ApiError, Reason};
+use twinsite_api::{ApiError, ErrorReason};
 use twinsite_consensus::grpc::TlsError;
 use twinsite_consensus::{DiskError, RecoveryError};
 use twinsite_drill::archive::ArchiveError;
-use twinsite_drill::engine::{EngineError, Verdict};
-use twinsite_drill::standing::RegisterError;
-use twinsite_floating_ip::ProviderError;
-use twinsite_host::config::ConfigError;
-use twinsite_host::identity::IdentityError;
+use twinsite_drill::engine::{DrillVerdict, EngineError};
+use twinsite_drill::persistent_lab::LabRegistryError;
+use twinsite_floating_ip::AddressProviderError;
+use twinsite_host::config::HostConfigError;
+use twinsite_host::identity::CredentialsError;
 use twinsite_node::NodeError;
 use twinsite_node::tasks::ProviderSetupError;
 use twinsite_testbed::lab::LabError;
@@ -33,12 +33,12 @@ pub enum Exit {
     Disturbed,
 }
 
-impl From<Verdict> for Exit {
-    fn from(verdict: Verdict) -> Self {
+impl From<DrillVerdict> for Exit {
+    fn from(verdict: DrillVerdict) -> Self {
         match verdict {
-            Verdict::Pass => Self::Done,
-            Verdict::Fail | Verdict::Aborted => Self::Refused,
-            Verdict::Disturbed => Self::Disturbed,
+            DrillVerdict::Pass => Self::Done,
+            DrillVerdict::Fail | DrillVerdict::Aborted => Self::Refused,
+            DrillVerdict::Disturbed => Self::Disturbed,
         }
     }
 }
@@ -71,7 +71,7 @@ pub enum CliError {
     Lab(#[from] LabError),
     /// A lab cannot be registered or found.
     #[error(transparent)]
-    Register(#[from] RegisterError),
+    Register(#[from] LabRegistryError),
     /// The lab's supervisor failed to create the lab.
     #[error("{why}")]
     OfLab {
@@ -96,7 +96,7 @@ pub enum CliError {
     Archive(#[from] ArchiveError),
     /// The files of a new cluster cannot be written.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    Founding(#[from] ClusterFolderError),
     /// A host did not get its files.
     #[error(transparent)]
     Invitation(#[from] InvitationError),
@@ -128,7 +128,14 @@ macro_rules! from_node_error {
     )+};
 }
 
-from_node_error!(ConfigError, DiskError, IdentityError, ProviderError, ProviderSetupError, TlsError);
+from_node_error!(
+    HostConfigError,
+    DiskError,
+    CredentialsError,
+    AddressProviderError,
+    ProviderSetupError,
+    TlsError
+);
 
 /// Damaged, foreign or outdated data (`EX_CONFIG` of sysexits.h): a supervisor must not restart into it.
 const CODE_DATA: u8 = 78;
@@ -141,10 +148,12 @@ impl CliError {
         match self {
             Self::Usage(_) | Self::Node(NodeError::Usage(_)) => 2,
             Self::Engine(EngineError::Disturbed { .. }) => CODE_DISTURBED,
-            Self::Unreachable(_) | Self::Register(RegisterError::Unknown { .. }) => 4,
+            Self::Unreachable(_) | Self::Register(LabRegistryError::Unknown { .. }) => 4,
             Self::OfLab { code, .. } => *code,
-            Self::Api(error) if error.reason == Reason::NoQuorum => 3,
-            Self::Api(error) if matches!(error.reason, Reason::Unavailable | Reason::NotLeader) => 4,
+            Self::Api(error) if error.reason == ErrorReason::NoQuorum => 3,
+            Self::Api(error) if matches!(error.reason, ErrorReason::Unavailable | ErrorReason::NotLeader) => {
+                4
+            }
             Self::Node(error) if error.is_lasting() => CODE_DATA,
             _ => 1,
         }

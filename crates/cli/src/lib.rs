@@ -1,9 +1,10 @@
 //! The command line. See `OVERVIEW.md`.
 
+mod bootstrap;
 pub mod client_file;
 pub mod commands;
 pub mod error;
-mod founding;
+mod format;
 pub mod local_cluster;
 pub mod output;
 mod progress;
@@ -11,18 +12,17 @@ pub mod runtime;
 mod scenarios;
 mod shadow;
 pub mod signals;
-mod words;
 
 use clap::Parser;
-use commands::tree::Arguments;
+use commands::tree::CliArguments;
 use error::{CliError, Exit};
 use std::process::ExitCode;
 
 /// Parses the arguments of this process, passes them to `dispatch`, and prints its error.
-pub fn run(dispatch: fn(Arguments) -> Result<Exit, CliError>) -> ExitCode {
+pub fn run(dispatch: fn(CliArguments) -> Result<Exit, CliError>) -> ExitCode {
     // tonic and the other libraries use the process-wide crypto provider. None is installed yet.
     twinsite_connector::crypto_provider().install_default().ok();
-    let result = dispatch(Arguments::parse());
+    let result = dispatch(CliArguments::parse());
     twinsite_host::telemetry::flush();
     match result {
         Ok(exit) => exit.into(),

@@ -2,18 +2,18 @@
 
 use crate::client_file::{self, ClientFile};
 use crate::error::CliError;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine::{ClusterApi, WatchItem};
-use twinsite_drill::scenario::{Scenario, StoreNeeded};
+use twinsite_drill::engine::{ClusterApi, DrillEvent};
+use twinsite_drill::scenario::{Scenario, StoreRequirement};
 use twinsite_model::Profile;
 use twinsite_model::dial::DialMap;
-use twinsite_testbed::lab::Lab;
-use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
+use twinsite_testbed::lab::LabNetwork;
+use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 use twinsite_testbed::process::{self, Cluster, ClusterOptions, Launcher};
 
 /// Time allowed for a healthy cluster's API to respond.
@@ -25,8 +25,8 @@ const HEALTHY_TIMEOUT: Duration = Duration::from_mins(1);
 pub const CLIENT_FILE: &str = "client.toml";
 
 /// Returns the default session store: a dedicated Redis if one can be started, else the embedded store.
-pub fn own_store(launcher: &Launcher) -> Store {
-    if launcher.has_redis() { Store::OwnRedis } else { Store::Embedded }
+pub fn default_store(launcher: &Launcher) -> StoreChoice {
+    if launcher.has_redis() { StoreChoice::OwnRedis } else { StoreChoice::Embedded }
 }
 
 /// Notice printed when falling back to the embedded store.
@@ -41,22 +41,22 @@ pub fn store(
     embedded: bool,
     scenario: Option<&Scenario>,
     launcher: &Launcher,
-) -> Result<Store, CliError> {
+) -> Result<StoreChoice, CliError> {
     match redis {
         Some(url) if url.starts_with("redis://") || url.starts_with("rediss://") => {
-            return Ok(Store::OtherRedis(url.to_owned()));
+            return Ok(StoreChoice::OtherRedis(url.to_owned()));
         }
         Some(url) => {
             return Err(CliError::Usage(format!(
                 "--redis {url}: write redis://HOST:PORT or rediss://HOST:PORT"
             )));
         }
-        None if embedded => return Ok(Store::Embedded),
+        None if embedded => return Ok(StoreChoice::Embedded),
         None => {}
     }
-    let store = own_store(launcher);
-    if store == Store::Embedded {
-        if scenario.is_some_and(|scenario| scenario.guards.store == StoreNeeded::OwnRedis) {
+    let store = default_store(launcher);
+    if store == StoreChoice::Embedded {
+        if scenario.is_some_and(|scenario| scenario.guards.store == StoreRequirement::OwnRedis) {
             return Err(CliError::Usage(format!("this exercise breaks Redis, and {INSTALL_REDIS}")));
         }
         anstream::eprintln!("{NO_REDIS}");
@@ -72,10 +72,10 @@ pub fn profile(wanted: Option<Profile>, scenario: Option<&Scenario>) -> Profile 
 
 /// Creates a lab for a cluster of this shape and moves this thread into its client namespace. Only threads
 /// started later inherit the namespace, so call this before creating a runtime.
-pub fn enter_lab(shape: &Shape) -> Result<Arc<Lab>, CliError> {
+pub fn enter_lab(shape: &ClusterShape) -> Result<Arc<LabNetwork>, CliError> {
     // Addresses in a lab do not depend on the loopback block, the timings or the store.
-    let layout = Layout::on(Ground::Lab, 0, Profile::Lan, shape, Store::Embedded);
-    let lab = Lab::up(&layout)?;
+    let layout = Layout::on(NetworkMode::Lab, 0, Profile::Lan, shape, StoreChoice::Embedded);
+    let lab = LabNetwork::up(&layout)?;
     lab.enter()?;
     Ok(lab)
 }
@@ -90,9 +90,9 @@ pub struct LocalCluster {
 
 impl LocalCluster {
     /// Starts the cluster and waits until it is healthy.
-    pub async fn start(options: ClusterOptions, progress: &Progress) -> Result<Self, CliError> {
+    pub async fn start(options: ClusterOptions, progress: &ProgressLine) -> Result<Self, CliError> {
         let namespace = options.lab.as_ref().map(|lab| lab.clients());
-        let mut tell = |at: process::Progress| progress.starting(at.stage, at.done, at.of);
+        let mut tell = |at: process::StartupProgress| progress.starting(at.stage, at.done, at.of);
         let cluster = Cluster::start(options, &mut tell).await?;
         let file = write_client_file(cluster.directory(), cluster.layout(), namespace)?;
         client_file::point_demo_at(&cluster.directory().join(CLIENT_FILE))?;
@@ -142,7 +142,7 @@ pub async fn wait_until_healthy(api: &DrillApi) -> Result<(), CliError> {
 }
 
 /// Waits until the API of a healthy cluster answers, and follows its changes.
-pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<WatchItem>, CliError> {
+pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<DrillEvent>, CliError> {
     let ready = async {
         loop {
             match api.watch().await {
@@ -156,11 +156,11 @@ pub async fn watch(api: &DrillApi) -> Result<mpsc::Receiver<WatchItem>, CliError
 }
 
 /// Describes the cluster's parts in one sentence.
-pub fn in_words(layout: &Layout) -> String {
+pub fn describe(layout: &Layout) -> String {
     let store = match &layout.store {
-        Store::OwnRedis => format!("Redis on {}", layout.redis()),
-        Store::OtherRedis(_) => "your Redis".to_owned(),
-        Store::Embedded => "the embedded session store".to_owned(),
+        StoreChoice::OwnRedis => format!("Redis on {}", layout.redis()),
+        StoreChoice::OtherRedis(_) => "your Redis".to_owned(),
+        StoreChoice::Embedded => "the embedded session store".to_owned(),
     };
     let sites: Vec<_> = layout
         .sites
@@ -181,7 +181,7 @@ pub fn in_words(layout: &Layout) -> String {
 }
 
 /// Returns a target for a switchover: the serving site that is not the preferred one.
-pub fn elsewhere(layout: &Layout) -> &str {
+pub fn other_site(layout: &Layout) -> &str {
     layout.serving_sites().last().map_or("sbg", |site| site.as_str())
 }
 

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 /// Prints one line. A closed pipe (`| head`) is not an error.
 pub fn line(text: &str) -> Result<(), CliError> {
-    forgive_closed(writeln!(anstream::stdout(), "{text}"))
+    ignore_broken_pipe(writeln!(anstream::stdout(), "{text}"))
 }
 
 /// Prints one JSON document on a line of its own.
@@ -14,7 +14,7 @@ pub fn json(value: &serde_json::Value) -> Result<(), CliError> {
     line(&value.to_string())
 }
 
-fn forgive_closed(result: io::Result<()>) -> Result<(), CliError> {
+fn ignore_broken_pipe(result: io::Result<()>) -> Result<(), CliError> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
         other => other.map_err(CliError::Output),

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 /// Shows progress as one updating line on a terminal, or else as one line per change.
 #[derive(Clone)]
-pub struct Progress {
+pub struct ProgressLine {
     bar: ProgressBar,
     terminal: bool,
 }
 
-impl Progress {
+impl ProgressLine {
     /// Creates a progress line on standard error.
     pub fn new() -> Self {
         let terminal = std::io::stderr().is_terminal();
@@ -36,7 +36,7 @@ impl Progress {
     /// Shows how many items of a start-up stage are ready.
     pub fn starting(&self, stage: &str, done: usize, of: usize) {
         if self.terminal || done == of {
-            self.say(&format!("waiting for {stage}: {done}/{of}"));
+            self.show(&format!("waiting for {stage}: {done}/{of}"));
         }
     }
 
@@ -48,7 +48,7 @@ impl Progress {
     }
 
     /// Shows the current step.
-    pub fn say(&self, text: &str) {
+    pub fn show(&self, text: &str) {
         if self.terminal {
             self.bar.set_message(text.to_owned());
         } else {

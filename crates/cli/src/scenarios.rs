@@ -3,10 +3,10 @@
 use crate::error::{CliError, Exit};
 use crate::output;
 use std::path::Path;
-use twinsite_drill::scenario::{self, NetworkNeeded, Scenario, ScenarioError, StoreNeeded};
+use twinsite_drill::scenario::{self, NetworkRequirement, Scenario, ScenarioError, StoreRequirement};
 
 /// A scenario with its source text.
-pub(crate) struct Chosen {
+pub(crate) struct LoadedScenario {
     /// The parsed scenario.
     pub scenario: Scenario,
     /// The source text, which is saved with the report.
@@ -14,19 +14,19 @@ pub(crate) struct Chosen {
 }
 
 /// Loads a scenario by name or from a file.
-pub(crate) fn load(name: &str) -> Result<Chosen, CliError> {
+pub(crate) fn load(name: &str) -> Result<LoadedScenario, CliError> {
     let in_one_line = |errors: Vec<ScenarioError>| {
         CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     };
     if Path::new(name).extension().is_some_and(|extension| extension == "toml") {
         let text = Scenario::read(Path::new(name)).map_err(in_one_line)?;
         let scenario = Scenario::parse(name, &text).map_err(in_one_line)?;
-        return Ok(Chosen { scenario, text });
+        return Ok(LoadedScenario { scenario, text });
     }
     match scenario::builtin(name) {
         Ok(builtin) => {
             let scenario = builtin.scenario().map_err(in_one_line)?;
-            Ok(Chosen { scenario, text: builtin.text.to_owned() })
+            Ok(LoadedScenario { scenario, text: builtin.text.to_owned() })
         }
         Err(known) => {
             let known = known.join(", ");
@@ -49,7 +49,7 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
                 "name": name,
                 "description": scenario.description,
                 "needs_lab": needs_lab(scenario),
-                "needs_redis": scenario.guards.store == StoreNeeded::OwnRedis,
+                "needs_redis": scenario.guards.store == StoreRequirement::OwnRedis,
             })
         };
         output::json(&all.iter().map(entry).collect())?;
@@ -66,5 +66,5 @@ pub(crate) fn list(heading: &str, json: bool) -> Result<Exit, CliError> {
 
 /// Whether the scenario needs a lab's network.
 pub(crate) fn needs_lab(scenario: &Scenario) -> bool {
-    scenario.guards.network == NetworkNeeded::Lab
+    scenario.guards.network == NetworkRequirement::Lab
 }

@@ -1,10 +1,10 @@
 //! Opens connections.
 
-use crate::discovery::{Discovered, speaks_http2};
-use crate::names::Names;
+use crate::discovery::{Http2SupportCache, speaks_http2};
+use crate::dns_cache::DnsCache;
 use crate::stream::Stream;
-use crate::target::Target;
-use crate::trust::Trust;
+use crate::target::ConnectTarget;
+use crate::trust::TlsConfigCache;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::io;
 use std::net::SocketAddr;
@@ -29,7 +29,7 @@ pub enum Purpose {
 
 /// The HTTP version to use on a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Spoken {
+pub enum HttpVersion {
     /// HTTP/1.1.
     Http1,
     /// HTTP/2.
@@ -65,9 +65,9 @@ pub enum ConnectError {
 #[derive(Debug, Default)]
 pub struct Connector {
     dial: DialMap,
-    names: Names,
-    trust: Trust,
-    discovered: Discovered,
+    names: DnsCache,
+    trust: TlsConfigCache,
+    discovered: Http2SupportCache,
 }
 
 impl Connector {
@@ -79,7 +79,7 @@ impl Connector {
     /// A connector for external services. It keeps their last known addresses indefinitely, because the
     /// resolver may be at the failed site.
     pub fn persistent() -> Self {
-        Self { names: Names::persistent(), ..Self::default() }
+        Self { names: DnsCache::persistent(), ..Self::default() }
     }
 
     /// Opens a plain TCP connection. `host` is a name or an address without brackets.
@@ -90,43 +90,43 @@ impl Connector {
         timeout: Duration,
     ) -> Result<Stream, ConnectError> {
         let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
-        Ok(self.connect(&Target::in_clear(address), Purpose::Requests, timeout).await?.0)
+        Ok(self.connect(&ConnectTarget::cleartext(address), Purpose::Requests, timeout).await?.0)
     }
 
     /// Whether the target is configured for h2c and is not known to lack HTTP/2.
-    pub fn may_speak_http2(&self, target: &Target) -> bool {
+    pub fn may_speak_http2(&self, target: &ConnectTarget) -> bool {
         target.protocol == UpstreamProtocol::H2c && self.discovered.known(&target.address) != Some(false)
     }
 
     /// Invalidates the cached addresses and HTTP/2 support of a target.
-    pub fn doubt(&self, target: &Target) {
-        self.names.doubt(&target.address);
+    pub fn invalidate(&self, target: &ConnectTarget) {
+        self.names.invalidate(&target.address);
         self.discovered.forget(&target.address);
     }
 
-    /// Opens a connection and returns it with its HTTP version. `within` limits all steps together.
+    /// Opens a connection and returns it with its HTTP version. `timeout` limits all steps together.
     ///
     /// # Errors
     ///
     /// See [`ConnectError`]. If the name has several addresses, the last error is returned.
     pub async fn connect(
         &self,
-        target: &Target,
+        target: &ConnectTarget,
         purpose: Purpose,
-        within: Duration,
-    ) -> Result<(Stream, Spoken), ConnectError> {
-        let deadline = Instant::now() + within;
-        let connected = match timeout_at(deadline, self.reach(target, within)).await {
+        timeout: Duration,
+    ) -> Result<(Stream, HttpVersion), ConnectError> {
+        let deadline = Instant::now() + timeout;
+        let connected = match timeout_at(deadline, self.dial_target(target, timeout)).await {
             Ok(Ok(stream)) => {
-                let handshake = timeout_at(deadline, self.handshake(stream, target, purpose, within));
-                handshake.await.unwrap_or(Err(ConnectError::HandshakeTimeout(within)))
+                let handshake = timeout_at(deadline, self.handshake(stream, target, purpose, timeout));
+                handshake.await.unwrap_or(Err(ConnectError::HandshakeTimeout(timeout)))
             }
             Ok(Err(error)) => Err(error),
-            Err(_) => Err(ConnectError::Late(within)),
+            Err(_) => Err(ConnectError::Late(timeout)),
         };
         if connected.is_err() {
             // The upstream may have moved, or another program may now serve the port.
-            self.doubt(target);
+            self.invalidate(target);
         }
         connected
     }
@@ -134,22 +134,24 @@ impl Connector {
     async fn handshake(
         &self,
         stream: TcpStream,
-        target: &Target,
+        target: &ConnectTarget,
         purpose: Purpose,
-        within: Duration,
-    ) -> Result<(Stream, Spoken), ConnectError> {
+        timeout: Duration,
+    ) -> Result<(Stream, HttpVersion), ConnectError> {
         match target.protocol {
-            UpstreamProtocol::Http => Ok((Stream::Left(stream), Spoken::Http1)),
+            UpstreamProtocol::Http => Ok((Stream::Left(stream), HttpVersion::Http1)),
             UpstreamProtocol::Https => {
                 let (config, name) = self.trust.of(target).map_err(ConnectError::Tls)?;
                 let shaken = TlsConnector::from(config).connect(name, stream).await;
                 let stream = shaken.map_err(|error| ConnectError::Tls(error.to_string()))?;
-                Ok((Stream::Right(Box::new(stream)), Spoken::Http1))
+                Ok((Stream::Right(Box::new(stream)), HttpVersion::Http1))
             }
-            UpstreamProtocol::H2c if purpose == Purpose::Upgrade => Ok((Stream::Left(stream), Spoken::Http1)),
+            UpstreamProtocol::H2c if purpose == Purpose::Upgrade => {
+                Ok((Stream::Left(stream), HttpVersion::Http1))
+            }
             UpstreamProtocol::H2c => match self.discovered.known(&target.address) {
-                Some(speaks) => Ok((Stream::Left(stream), spoken(speaks))),
-                None => self.discover(target, stream, within).await,
+                Some(speaks) => Ok((Stream::Left(stream), http_version(speaks))),
+                None => self.discover(target, stream, timeout).await,
             },
         }
     }
@@ -157,12 +159,12 @@ impl Connector {
     /// Probes for HTTP/2 support on `asked`, discards that connection, and opens a new one.
     async fn discover(
         &self,
-        target: &Target,
+        target: &ConnectTarget,
         asked: TcpStream,
-        within: Duration,
-    ) -> Result<(Stream, Spoken), ConnectError> {
+        timeout: Duration,
+    ) -> Result<(Stream, HttpVersion), ConnectError> {
         // The other half of the time is reserved for the real connection.
-        let said = speaks_http2(asked, within / 2).await?;
+        let said = speaks_http2(asked, timeout / 2).await?;
         if let Some(speaks) = said
             && self.discovered.note(&target.address, speaks)
             && !speaks
@@ -173,23 +175,27 @@ impl Connector {
             );
         }
         // If the probe timed out, use HTTP/1.1 now and probe again on the next connection.
-        Ok((Stream::Left(self.reach(target, within).await?), spoken(said == Some(true))))
+        Ok((Stream::Left(self.dial_target(target, timeout).await?), http_version(said == Some(true))))
     }
 
-    async fn reach(&self, target: &Target, within: Duration) -> Result<TcpStream, ConnectError> {
+    async fn dial_target(
+        &self,
+        target: &ConnectTarget,
+        timeout: Duration,
+    ) -> Result<TcpStream, ConnectError> {
         let found = self.names.addresses(&target.address).await;
         let addresses =
             found.map_err(|why| ConnectError::Unresolved { host: target.host().to_owned(), why })?;
-        first_that_takes(&self.dial, &addresses, within).await
+        race_addresses(&self.dial, &addresses, timeout).await
     }
 }
 
-const fn spoken(http2: bool) -> Spoken {
-    if http2 { Spoken::Http2 } else { Spoken::Http1 }
+const fn http_version(http2: bool) -> HttpVersion {
+    if http2 { HttpVersion::Http2 } else { HttpVersion::Http1 }
 }
 
 /// Races the addresses with staggered starts, so that each gets an attempt before the caller's `timeout`.
-async fn first_that_takes(
+async fn race_addresses(
     dial: &DialMap,
     addresses: &[SocketAddr],
     timeout: Duration,
@@ -256,12 +262,12 @@ mod tests {
         (address, cert.pem())
     }
 
-    fn https(address: &str, tls: UpstreamTlsSpec) -> Target {
-        Target { protocol: UpstreamProtocol::Https, tls, ..Target::in_clear(address) }
+    fn https(address: &str, tls: UpstreamTlsSpec) -> ConnectTarget {
+        ConnectTarget { protocol: UpstreamProtocol::Https, tls, ..ConnectTarget::cleartext(address) }
     }
 
     #[tokio::test]
-    async fn a_certificate_is_verified_unless_that_is_not_wanted() {
+    async fn certificates_are_verified_unless_verification_is_off() {
         let (address, pem) = tls_server("meet.internal").await;
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("ca.pem");
@@ -281,7 +287,7 @@ mod tests {
         {
             let connected = connector.connect(&https(&address, tls.clone()), Purpose::Requests, SOON).await;
             match connected {
-                Ok((mut stream, Spoken::Http1)) => {
+                Ok((mut stream, HttpVersion::Http1)) => {
                     assert!(works, "{tls:?}");
                     let mut said = Vec::new();
                     stream.read_to_end(&mut said).await.unwrap();
@@ -294,7 +300,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_does_not_speak_http_2_is_asked_once_and_spoken_to_in_http_1() {
+    async fn an_upstream_without_http2_is_probed_once_and_gets_http1() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let asked = Arc::new(AtomicUsize::new(0));
@@ -312,24 +318,24 @@ mod tests {
                 });
             }
         });
-        let target = Target { protocol: UpstreamProtocol::H2c, ..Target::in_clear(&*address) };
+        let target = ConnectTarget { protocol: UpstreamProtocol::H2c, ..ConnectTarget::cleartext(&*address) };
         let connector = Connector::default();
         for _ in 0..3 {
             let (_, spoken) = connector.connect(&target, Purpose::Requests, SOON).await.unwrap();
-            assert_eq!(spoken, Spoken::Http1);
+            assert_eq!(spoken, HttpVersion::Http1);
         }
         assert_eq!(asked.load(Ordering::Relaxed), 1);
         let (_, spoken) = connector.connect(&target, Purpose::Upgrade, SOON).await.unwrap();
-        assert_eq!(spoken, Spoken::Http1);
+        assert_eq!(spoken, HttpVersion::Http1);
     }
 
     #[tokio::test]
-    async fn nobody_there_is_told_at_once() {
+    async fn a_closed_port_fails_immediately() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         drop(listener);
         let connected =
-            Connector::default().connect(&Target::in_clear(address), Purpose::Requests, SOON).await;
+            Connector::default().connect(&ConnectTarget::cleartext(address), Purpose::Requests, SOON).await;
         assert!(matches!(connected, Err(ConnectError::Refused(_))), "{connected:?}");
     }
 
@@ -342,9 +348,9 @@ mod tests {
         let bad = closed.local_addr().unwrap();
         drop(closed);
         let within = Duration::from_secs(5);
-        let stream = first_that_takes(&DialMap::default(), &[bad, good], within).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[bad, good], within).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
-        let error = first_that_takes(&DialMap::default(), &[bad, bad], within).await.unwrap_err();
+        let error = race_addresses(&DialMap::default(), &[bad, bad], within).await.unwrap_err();
         assert!(matches!(error, ConnectError::Refused(_)), "{error}");
     }
 
@@ -356,18 +362,18 @@ mod tests {
         let silent = socket_with_full_queue();
         let within = Duration::from_secs(2);
         let begun = Instant::now();
-        let stream = first_that_takes(&DialMap::default(), &[silent.address, good], within).await.unwrap();
+        let stream = race_addresses(&DialMap::default(), &[silent.address, good], within).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), good);
         assert!(begun.elapsed() >= ATTEMPT_DELAY, "the first one answered: {:?}", begun.elapsed());
     }
 
-    struct Silent {
+    struct UnresponsiveListener {
         address: SocketAddr,
         _listener: std::net::TcpListener,
         _waiting: Vec<std::net::TcpStream>,
     }
 
-    fn socket_with_full_queue() -> Silent {
+    fn socket_with_full_queue() -> UnresponsiveListener {
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let listener = socket.listen(1).unwrap().into_std().unwrap();
@@ -378,6 +384,6 @@ mod tests {
             waiting.push(stream);
             assert!(waiting.len() < 64, "the queue is never full");
         }
-        Silent { address, _listener: listener, _waiting: waiting }
+        UnresponsiveListener { address, _listener: listener, _waiting: waiting }
     }
 }

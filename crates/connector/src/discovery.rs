@@ -8,7 +8,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 /// The client connection preface with an empty SETTINGS frame (RFC 9113 section 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -19,16 +19,16 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// How long a negative result is cached. Another program may later serve the address.
 const REMEMBERED: Duration = Duration::from_secs(60);
 
-/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within `patience`
+/// Probes a connection, which is unusable afterwards. Returns `None` if no response arrives within `timeout`
 /// or one second, whichever is shorter.
 pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
-    patience: Duration,
+    timeout: Duration,
 ) -> io::Result<Option<bool>> {
     stream.write_all(PREFACE).await?;
     stream.flush().await?;
     let mut head = [0; 9];
-    match timeout(PATIENCE.min(patience), stream.read_exact(&mut head)).await {
+    match tokio::time::timeout(PATIENCE.min(timeout), stream.read_exact(&mut head)).await {
         Ok(Ok(_)) => Ok(Some(head[3] == SETTINGS && head[5..] == [0; 4])),
         // The peer closed the connection.
         Ok(Err(_)) => Ok(Some(false)),
@@ -38,9 +38,9 @@ pub(crate) async fn speaks_http2<S: AsyncRead + AsyncWrite + Unpin>(
 
 /// Cached probe results by address.
 #[derive(Debug, Default)]
-pub(crate) struct Discovered(Mutex<HashMap<String, (Instant, bool)>>);
+pub(crate) struct Http2SupportCache(Mutex<HashMap<String, (Instant, bool)>>);
 
-impl Discovered {
+impl Http2SupportCache {
     pub(crate) fn known(&self, address: &str) -> Option<bool> {
         let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let (since, speaks) = known.get(address)?;
@@ -89,8 +89,8 @@ mod tests {
     }
 
     #[test]
-    fn that_somebody_does_not_is_forgotten_after_a_while() {
-        let found = Discovered::default();
+    fn negative_results_expire() {
+        let found = Http2SupportCache::default();
         assert!(found.note("a:1", false) && found.note("b:1", true) && !found.note("a:1", false));
         assert_eq!(
             (found.known("a:1"), found.known("b:1"), found.known("c:1")),

@@ -5,7 +5,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `target` | the address, protocol and TLS settings of an upstream |
-//! | `names` | DNS cache that refreshes often and falls back to the last good result |
+//! | `dns_cache` | DNS cache that refreshes often and falls back to the last good result |
 //! | `trust` | verification of upstream certificates |
 //! | `pem` | error messages for certificate and key files that do not reveal their content |
 //! | `discovery` | detects whether an h2c upstream really supports HTTP/2 |
@@ -14,16 +14,16 @@
 
 mod connector;
 mod discovery;
-mod names;
+mod dns_cache;
 mod pem;
 mod request;
 mod stream;
 mod target;
 mod trust;
 
-pub use connector::{ConnectError, Connector, Purpose, Spoken};
+pub use connector::{ConnectError, Connector, HttpVersion, Purpose};
 pub use pem::pem_problem;
 pub use request::{Io, send_request, start_tls};
 pub use stream::Stream;
-pub use target::Target;
-pub use trust::{TlsSetupError, anybody, client_config, crypto_provider};
+pub use target::ConnectTarget;
+pub use trust::{TlsSetupError, accept_any_certificate, client_config, crypto_provider};

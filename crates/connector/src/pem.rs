@@ -23,7 +23,7 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
 
     #[test]
-    fn a_key_without_line_ends_is_not_told_to_anybody() {
+    fn errors_do_not_reveal_a_key_without_line_endings() {
         let pem = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem();
         let secret = pem.lines().nth(1).unwrap().to_owned();
         for damaged in [pem.replace('\n', ""), pem.replace('\n', "\\n"), pem.replace("-----END", "----END")] {

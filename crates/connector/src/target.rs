@@ -4,7 +4,7 @@ use twinsite_model::spec::{UpstreamProtocol, UpstreamSpec, UpstreamTlsSpec};
 
 /// The address to connect to, and the protocol to use.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Target {
+pub struct ConnectTarget {
     /// `host:port`.
     pub address: String,
     /// The configured protocol.
@@ -13,14 +13,14 @@ pub struct Target {
     pub tls: UpstreamTlsSpec,
 }
 
-impl Target {
+impl ConnectTarget {
     /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
         Self { address: spec.address.clone(), protocol: spec.protocol, tls: spec.tls.clone() }
     }
 
     /// Creates a target for cleartext HTTP/1.1.
-    pub fn in_clear(address: impl Into<String>) -> Self {
+    pub fn cleartext(address: impl Into<String>) -> Self {
         Self {
             address: address.into(),
             protocol: UpstreamProtocol::default(),
@@ -40,13 +40,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_is_what_a_certificate_names() {
+    fn the_host_has_no_port_or_brackets() {
         for (address, host) in [
             ("meet.example:443", "meet.example"),
             ("10.0.0.1:8443", "10.0.0.1"),
             ("[2001:db8::1]:443", "2001:db8::1"),
         ] {
-            assert_eq!(Target::in_clear(address).host(), host);
+            assert_eq!(ConnectTarget::cleartext(address).host(), host);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Verification of server certificates.
 
 use crate::pem::pem_problem;
-use crate::target::Target;
+use crate::target::ConnectTarget;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
@@ -19,11 +19,14 @@ const BELIEVED: Duration = Duration::from_secs(60);
 
 /// Cache of TLS client configurations, by their settings.
 #[derive(Debug, Default)]
-pub(crate) struct Trust(Mutex<HashMap<UpstreamTlsSpec, (Instant, Arc<ClientConfig>)>>);
+pub(crate) struct TlsConfigCache(Mutex<HashMap<UpstreamTlsSpec, (Instant, Arc<ClientConfig>)>>);
 
-impl Trust {
+impl TlsConfigCache {
     /// Returns the TLS configuration for a target, and the name that its certificate must have.
-    pub(crate) fn of(&self, target: &Target) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
+    pub(crate) fn of(
+        &self,
+        target: &ConnectTarget,
+    ) -> Result<(Arc<ClientConfig>, ServerName<'static>), String> {
         let host = target.tls.name.as_deref().unwrap_or(target.host());
         let name =
             ServerName::try_from(host.to_owned()).map_err(|_| format!("`{host}` is no name of a server"))?;
@@ -69,7 +72,10 @@ fn config(spec: &UpstreamTlsSpec) -> Result<ClientConfig, TlsSetupError> {
         let provider = Arc::new(crypto_provider());
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?;
-        builder.dangerous().with_custom_certificate_verifier(anybody(provider)).with_no_client_auth()
+        builder
+            .dangerous()
+            .with_custom_certificate_verifier(accept_any_certificate(provider))
+            .with_no_client_auth()
     };
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
@@ -103,15 +109,15 @@ fn roots(authorities: Option<&Path>) -> Result<RootCertStore, TlsSetupError> {
 }
 
 /// Returns a verifier that accepts any certificate.
-pub fn anybody(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
-    Arc::new(Anybody(provider))
+pub fn accept_any_certificate(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(AcceptAnyCertificate(provider))
 }
 
 /// Accepts any certificate, for `verify = false`. The traffic is encrypted, but the peer is not authenticated.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyCertificate(Arc<CryptoProvider>);
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

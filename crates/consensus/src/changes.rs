@@ -1,6 +1,6 @@
 //! Subscriptions to the state: one item for each applied revision.
 
-use crate::error::StopReason;
+use crate::error::RaftStopReason;
 use crate::status::LogIndex;
 use arc_swap::ArcSwap;
 use std::collections::BTreeSet;
@@ -10,7 +10,7 @@ use twinsite_model::{Event, NodeId, Revision, State};
 
 /// One applied revision.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct StateChange {
     /// The revision.
     pub revision: Revision,
     /// The events of this revision. Empty after a snapshot, which skips revisions.
@@ -23,15 +23,15 @@ pub struct Change {
 
 /// Stream of state changes. The buffer is bounded: a slow reader gets an error and never blocks the writer.
 #[derive(Debug)]
-pub struct Subscription {
-    changes: broadcast::Receiver<Arc<Change>>,
+pub struct StateSubscription {
+    changes: broadcast::Receiver<Arc<StateChange>>,
     after: Revision,
 }
 
 /// The reader was too slow and missed changes. Call [`crate::Consensus::subscribe`] again and continue from its state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{missed} changes were missed: subscribe again")]
-pub struct Lagged {
+pub struct SubscriptionLag {
     /// Number of missed changes.
     pub missed: u64,
 }
@@ -41,21 +41,23 @@ pub struct Lagged {
 pub enum SubscriptionEnd {
     /// The reader was too slow.
     #[error(transparent)]
-    Lagged(#[from] Lagged),
+    Lagged(#[from] SubscriptionLag),
     /// Raft has shut down.
     #[error("the consensus is gone")]
     Closed,
 }
 
-impl Subscription {
+impl StateSubscription {
     /// Returns the next change. After an error the subscription must be replaced.
-    pub async fn next(&mut self) -> Result<Arc<Change>, SubscriptionEnd> {
+    pub async fn next(&mut self) -> Result<Arc<StateChange>, SubscriptionEnd> {
         loop {
             match self.changes.recv().await {
                 // Published after subscribing but before the initial state was read, so that state already includes it.
                 Ok(change) if change.revision <= self.after => {}
                 Ok(change) => return Ok(change),
-                Err(broadcast::error::RecvError::Lagged(missed)) => return Err(Lagged { missed }.into()),
+                Err(broadcast::error::RecvError::Lagged(missed)) => {
+                    return Err(SubscriptionLag { missed }.into());
+                }
                 Err(broadcast::error::RecvError::Closed) => return Err(SubscriptionEnd::Closed),
             }
         }
@@ -63,17 +65,17 @@ impl Subscription {
 }
 
 /// Publishes the state machine's output to the rest of the node.
-pub(crate) struct Published {
+pub(crate) struct StateBroadcast {
     state: ArcSwap<State>,
-    changes: broadcast::Sender<Arc<Change>>,
+    changes: broadcast::Sender<Arc<StateChange>>,
     /// One more than the index of the last applied entry; zero before the first.
     applied: watch::Sender<u64>,
     /// IDs of the former members and of the current members.
     members: Mutex<(BTreeSet<u64>, BTreeSet<u64>)>,
-    stopped: watch::Sender<Option<StopReason>>,
+    stopped: watch::Sender<Option<RaftStopReason>>,
 }
 
-impl Published {
+impl StateBroadcast {
     pub(crate) fn new(capacity: usize) -> Self {
         Self {
             state: ArcSwap::from_pointee(State::default()),
@@ -89,14 +91,14 @@ impl Published {
     }
 
     /// Returns the current state and a subscription to all later changes.
-    pub(crate) fn subscribe(&self) -> (Arc<State>, Subscription) {
+    pub(crate) fn subscribe(&self) -> (Arc<State>, StateSubscription) {
         let changes = self.changes.subscribe();
         let state = self.state();
         let after = state.revision;
-        (state, Subscription { changes, after })
+        (state, StateSubscription { changes, after })
     }
 
-    pub(crate) fn publish(&self, change: Change) {
+    pub(crate) fn publish(&self, change: StateChange) {
         self.state.store(Arc::clone(&change.state));
         let _nobody_listens = self.changes.send(Arc::new(change));
     }
@@ -128,30 +130,30 @@ impl Published {
 
     /// Whether messages from this node are rejected. A node removed from the specification participates until
     /// the membership follows. Its vote may be needed for that change, and it may have the newest log.
-    pub(crate) fn is_shut_out(&self, node: NodeId) -> bool {
+    pub(crate) fn is_excluded(&self, node: NodeId) -> bool {
         self.is_retired(node) && !self.members().1.contains(&node.0)
     }
 
     /// Records why the node stops. Only the first reason is kept.
-    pub(crate) fn stop(&self, reason: StopReason) {
+    pub(crate) fn stop(&self, reason: RaftStopReason) {
         let is_first = self.stopped.send_if_modified(|stopped| {
             let is_first = stopped.is_none();
             stopped.get_or_insert_with(|| reason.clone());
             is_first
         });
-        if is_first && reason != StopReason::Shutdown {
+        if is_first && reason != RaftStopReason::Shutdown {
             tracing::error!(%reason, "the consensus stops");
         }
     }
 
-    pub(crate) fn stopped(&self) -> Option<StopReason> {
+    pub(crate) fn stopped(&self) -> Option<RaftStopReason> {
         self.stopped.borrow().clone()
     }
 
     /// Waits until the node stops, and returns the reason.
-    pub(crate) async fn until_stopped(&self) -> StopReason {
+    pub(crate) async fn until_stopped(&self) -> RaftStopReason {
         let mut stopped = self.stopped.subscribe();
         let reason = stopped.wait_for(Option::is_some).await;
-        reason.ok().and_then(|reason| reason.clone()).unwrap_or(StopReason::Shutdown)
+        reason.ok().and_then(|reason| reason.clone()).unwrap_or(RaftStopReason::Shutdown)
     }
 }

@@ -1,20 +1,20 @@
 //! The Raft handle: proposals, reads, subscriptions, status and shutdown.
 
-use crate::changes::{Published, Subscription};
+use crate::changes::{StateBroadcast, StateSubscription};
 use crate::disk::{Disk, DiskError};
-use crate::error::{ProposeError, ReadError, StartError, StopReason, WaitError};
-use crate::inbound::Inbound;
-use crate::local::Local;
+use crate::election_schedule::ElectionSchedule;
+use crate::error::{ProposeError, RaftStartError, RaftStopReason, ReadError, WaitError};
+use crate::identity::LocalIdentity;
+use crate::inbound::InboundHandler;
 use crate::log_store::LogStore;
 use crate::network::{Network, Peer};
-use crate::options::Options;
+use crate::options::RaftOptions;
 use crate::pb;
 use crate::raft_types::{Command, CommittedLeaderId, Types};
 use crate::recovery::members_on_disk;
 use crate::state_machine::StateMachine;
 use crate::status::{LogIndex, RaftStatus};
-use crate::transport::{Lane, Transport};
-use crate::turns::Turns;
+use crate::transport::{RaftTrafficClass, Transport};
 use futures_util::future::{join, join_all};
 use openraft::async_runtime::Select2;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -28,27 +28,27 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use twinsite_model::encoding;
-use twinsite_model::{Applied, Generation, NodeId, Proposal, State};
+use twinsite_model::{ApplyResult, Generation, NodeId, Proposal, State};
 
 /// Maximum size of an encoded proposal, in bytes.
 pub(crate) const PROPOSAL_BYTES_MAX: usize = 2 << 20;
 
-type Written<RT> = ClientWriteResponse<Types<RT>>;
+type WriteResponse<RT> = ClientWriteResponse<Types<RT>>;
 type WriteError<RT> = RaftError<Types<RT>, ClientWriteError<Types<RT>>>;
 
 /// Handle to one node's Raft instance. Cheap to clone. Dropping the last clone does not stop the instance;
 /// [`Self::shutdown`] does.
 pub struct Consensus<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine>,
-    pub(crate) shared: Arc<Shared<RT>>,
+    pub(crate) shared: Arc<RaftHandleState<RT>>,
 }
 
 /// State shared by all clones of the handle.
-pub(crate) struct Shared<RT: AsyncRuntime> {
-    pub(crate) options: Options,
-    pub(crate) published: Arc<Published>,
-    pub(crate) turns: Arc<Turns<RT>>,
-    local: Arc<Local>,
+pub(crate) struct RaftHandleState<RT: AsyncRuntime> {
+    pub(crate) options: RaftOptions,
+    pub(crate) published: Arc<StateBroadcast>,
+    pub(crate) turns: Arc<ElectionSchedule<RT>>,
+    local: Arc<LocalIdentity>,
     disk: Arc<dyn Disk>,
     status: watch::Sender<RaftStatus>,
     started: watch::Sender<bool>,
@@ -66,30 +66,30 @@ impl<RT: AsyncRuntime> Clone for Consensus<RT> {
 impl<RT: AsyncRuntime> Consensus<RT> {
     /// Reads the disk, restores the state, and starts participating after `options.start_delay`.
     pub async fn start<T: Transport>(
-        options: Options,
+        options: RaftOptions,
         disk: Arc<dyn Disk>,
         transport: T,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, RaftStartError> {
         let consensus = Self::prepare(options, disk, transport).await?;
-        consensus.take_part();
+        consensus.set_ready();
         Ok(consensus)
     }
 
-    /// Like `start`, but also waits for [`Self::take_part`]. A node elected before it can do a leader's work
+    /// Like `start`, but also waits for [`Self::set_ready`]. A node elected before it can do a leader's work
     /// would keep the cluster from electing one that can.
     pub async fn prepare<T: Transport>(
-        options: Options,
+        options: RaftOptions,
         disk: Arc<dyn Disk>,
         transport: T,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, RaftStartError> {
         let config = Arc::new(options.config()?);
         let mut contents = disk.load()?;
-        let published = Arc::new(Published::new(options.subscription_capacity));
+        let published = Arc::new(StateBroadcast::new(options.subscription_capacity));
         let (cluster, node) = (options.cluster.clone(), options.node);
         if let Some(theirs) = contents.superseded_by.filter(|theirs| *theirs > contents.generation) {
-            return Err(StopReason::Superseded { ours: contents.generation, theirs }.into());
+            return Err(RaftStopReason::Superseded { ours: contents.generation, theirs }.into());
         }
-        let local = Local::new(cluster, node, Arc::clone(&disk), Arc::clone(&published), &contents)?;
+        let local = LocalIdentity::new(cluster, node, Arc::clone(&disk), Arc::clone(&published), &contents)?;
         let local = Arc::new(local);
         let members = members_on_disk(&contents).map_err(|error| DiskError::Damaged {
             path: "of this node".to_owned(),
@@ -101,15 +101,16 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let network = Network::<RT, T>::new(Arc::clone(&local), transport.clone());
         let urgent = Network::<RT, T>::new(Arc::clone(&local), transport);
         let others = members.iter().filter(|(member, _)| *member != node.0);
-        let peers = others.map(|(member, address)| urgent.peer(*member, address, Lane::Urgent)).collect();
+        let peers =
+            others.map(|(member, address)| urgent.peer(*member, address, RaftTrafficClass::Urgent)).collect();
         let raft = Raft::build(node.0, config, network, log, machine).await.map_err(|fatal| {
-            published.stopped().unwrap_or_else(|| StopReason::Internal(fatal.to_string()))
+            published.stopped().unwrap_or_else(|| RaftStopReason::Internal(fatal.to_string()))
         })?;
 
         let status = RaftStatus::read(&raft.metrics().borrow_watched(), &published, false);
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(RaftHandleState {
             proposals: Semaphore::new(options.proposals_max),
-            turns: Arc::new(Turns::new(options.node)),
+            turns: Arc::new(ElectionSchedule::new(options.node)),
             options,
             published,
             local,
@@ -121,12 +122,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let consensus = Self { raft, shared };
         drop(RT::spawn(consensus.clone().begin(peers)));
         drop(RT::spawn(consensus.clone().follow_status()));
-        drop(RT::spawn(consensus.clone().stand_in_turn()));
+        drop(RT::spawn(consensus.clone().run_election_timer()));
         Ok(consensus)
     }
 
     /// Signals that the node is ready to lead. It starts participating once `options.start_delay` has passed.
-    pub fn take_part(&self) {
+    pub fn set_ready(&self) {
         self.shared.ready.send_replace(true);
     }
 
@@ -135,7 +136,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     async fn begin<T: Transport>(self, peers: Vec<Peer<RT, T>>) {
         // Twice the lease. A peer that has not responded by then counts as down and is checked on later contact.
         let patience = 2 * self.shared.options.timing.election_max;
-        let greetings = join_all(peers.iter().map(|peer| peer.greet(patience)));
+        let greetings = join_all(peers.iter().map(|peer| peer.handshake(patience)));
         join(RT::sleep(self.shared.options.start_delay), greetings).await;
         let mut ready = self.shared.ready.subscribe();
         let stopped = self.shared.published.until_stopped();
@@ -154,7 +155,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             match RT::select2(stopped, metrics.changed()).await {
                 Select2::First(reason) => {
                     self.refresh_status();
-                    if reason != StopReason::Shutdown {
+                    if reason != RaftStopReason::Shutdown {
                         // A leader that cannot write must stop sending heartbeats, so that its followers elect another.
                         self.end_raft().await;
                     }
@@ -163,12 +164,12 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 Select2::Second(Ok(())) => {
                     let running = metrics.borrow_watched().running_state.clone();
                     if let Err(fatal) = running {
-                        self.shared.published.stop(StopReason::Internal(fatal.to_string()));
+                        self.shared.published.stop(RaftStopReason::Internal(fatal.to_string()));
                     }
                     self.refresh_status();
                 }
                 Select2::Second(Err(_)) => {
-                    self.shared.published.stop(StopReason::Internal("its task ended".to_owned()));
+                    self.shared.published.stop(RaftStopReason::Internal("its task ended".to_owned()));
                 }
             }
         }
@@ -192,18 +193,22 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Commits and applies a command. Works on the leader only, and times out after `options.propose_timeout`.
-    pub async fn propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
+    pub async fn propose(&self, proposal: &Proposal) -> Result<ApplyResult, ProposeError> {
         self.propose_under(None, proposal).await
     }
 
     /// Like `propose`, but only if this node is the leader in exactly this term. A decision based on one
     /// term's evidence must not enter the log in another. The node may have lost and regained the leadership
     /// unnoticed.
-    pub async fn propose_in_term(&self, term: u64, proposal: &Proposal) -> Result<Applied, ProposeError> {
+    pub async fn propose_in_term(&self, term: u64, proposal: &Proposal) -> Result<ApplyResult, ProposeError> {
         self.propose_under(Some(term), proposal).await
     }
 
-    async fn propose_under(&self, term: Option<u64>, proposal: &Proposal) -> Result<Applied, ProposeError> {
+    async fn propose_under(
+        &self,
+        term: Option<u64>,
+        proposal: &Proposal,
+    ) -> Result<ApplyResult, ProposeError> {
         let bytes = encoding::encode_proposal(proposal);
         if bytes.len() > PROPOSAL_BYTES_MAX {
             return Err(ProposeError::TooLarge { bytes: bytes.len(), max: PROPOSAL_BYTES_MAX });
@@ -230,7 +235,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         }
     }
 
-    async fn write(&self, term: Option<u64>, command: Command) -> Result<Written<RT>, WriteError<RT>> {
+    async fn write(&self, term: Option<u64>, command: Command) -> Result<WriteResponse<RT>, WriteError<RT>> {
         let Some(term) = term else { return self.raft.client_write(command).await };
         let (responder, answer) = ProgressResponder::complete_only();
         let write = self.raft.write(command).with_leader(CommittedLeaderId::new(term)).responder(responder);
@@ -270,14 +275,14 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let stopped = self.stopped();
         match RT::timeout(timeout, RT::select2(reached, stopped)).await {
             Ok(Select2::First(true)) => Ok(()),
-            Ok(Select2::First(false)) => Err(StopReason::Shutdown.into()),
+            Ok(Select2::First(false)) => Err(RaftStopReason::Shutdown.into()),
             Ok(Select2::Second(reason)) => Err(reason.into()),
             Err(_) => Err(WaitError::TimedOut),
         }
     }
 
     /// Waits until the node stops participating, and returns the reason.
-    pub async fn stopped(&self) -> StopReason {
+    pub async fn stopped(&self) -> RaftStopReason {
         self.shared.published.until_stopped().await
     }
 
@@ -287,7 +292,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Returns the current state and a subscription to all later changes.
-    pub fn subscribe(&self) -> (Arc<State>, Subscription) {
+    pub fn subscribe(&self) -> (Arc<State>, StateSubscription) {
         self.shared.published.subscribe()
     }
 
@@ -330,8 +335,8 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Returns the handler for messages from peers.
-    pub fn inbound(&self) -> Inbound<RT> {
-        Inbound {
+    pub fn inbound(&self) -> InboundHandler<RT> {
+        InboundHandler {
             raft: self.raft.clone(),
             local: Arc::clone(&self.shared.local),
             published: Arc::clone(&self.shared.published),
@@ -342,13 +347,13 @@ impl<RT: AsyncRuntime> Consensus<RT> {
     }
 
     /// Starts building a snapshot. The status shows it when it is complete.
-    pub async fn trigger_snapshot(&self) -> Result<(), StopReason> {
+    pub async fn trigger_snapshot(&self) -> Result<(), RaftStopReason> {
         self.raft.trigger().snapshot().await.map_err(|fatal| self.stop_reason(&fatal))
     }
 
     /// Stops participating and releases the disk. Bounded by `options.propose_timeout`.
     pub async fn shutdown(&self) {
-        self.shared.published.stop(StopReason::Shutdown);
+        self.shared.published.stop(RaftStopReason::Shutdown);
         self.refresh_status();
         self.end_raft().await;
         self.shared.disk.close();
@@ -358,15 +363,15 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         forward.leader_id.map(NodeId).filter(|leader| *leader != self.node())
     }
 
-    pub(crate) fn stop_reason(&self, fatal: &Fatal<Types<RT>>) -> StopReason {
+    pub(crate) fn stop_reason(&self, fatal: &Fatal<Types<RT>>) -> RaftStopReason {
         self.shared.published.stopped().unwrap_or_else(|| match fatal {
-            Fatal::Stopped => StopReason::Shutdown,
-            other => StopReason::Internal(other.to_string()),
+            Fatal::Stopped => RaftStopReason::Shutdown,
+            other => RaftStopReason::Internal(other.to_string()),
         })
     }
 }
 
-impl From<DiskError> for StopReason {
+impl From<DiskError> for RaftStopReason {
     fn from(error: DiskError) -> Self {
         Self::Disk(error)
     }

@@ -6,7 +6,7 @@ use twinsite_model::{Generation, NodeId};
 
 /// Reason why the node stopped participating in Raft. It never resumes automatically, so the process must exit.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StopReason {
+pub enum RaftStopReason {
     /// `shutdown` was called.
     #[error("the node was shut down")]
     Shutdown,
@@ -41,11 +41,11 @@ pub enum StopReason {
     Internal(String),
 }
 
-impl StopReason {
+impl RaftStopReason {
     /// Whether the cause is permanent. A supervisor must not restart the node then.
-    pub const fn is_lasting(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         match self {
-            Self::Disk(error) => error.is_lasting(),
+            Self::Disk(error) => error.is_permanent(),
             Self::Superseded { .. } => true,
             Self::Shutdown | Self::Undecodable { .. } | Self::Internal(_) => false,
         }
@@ -54,7 +54,7 @@ impl StopReason {
 
 /// Reason why the node cannot start.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum StartError {
+pub enum RaftStartError {
     /// The disk cannot be used.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -63,15 +63,15 @@ pub enum StartError {
     Options(String),
     /// The log cannot be applied.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
-impl StartError {
+impl RaftStartError {
     /// Whether the error is permanent. A supervisor must not restart the node then.
-    pub const fn is_lasting(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         match self {
-            Self::Disk(error) => error.is_lasting(),
-            Self::Stopped(reason) => reason.is_lasting(),
+            Self::Disk(error) => error.is_permanent(),
+            Self::Stopped(reason) => reason.is_permanent(),
             Self::Options(_) => false,
         }
     }
@@ -106,7 +106,7 @@ pub enum ProposeError {
     OutcomeUnknown,
     /// The node stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
 impl ProposeError {
@@ -136,7 +136,7 @@ pub enum ReadError {
     NoQuorum,
     /// The node stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
 impl ReadError {
@@ -154,7 +154,7 @@ pub enum WaitError {
     TimedOut,
     /// The node stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
 /// Reason why a membership change failed or has an unknown outcome.
@@ -203,7 +203,7 @@ pub enum MembershipError {
     Declined(String),
     /// The node stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
 impl MembershipError {
@@ -253,7 +253,7 @@ pub enum TransferError {
     Failed(NodeId),
     /// The node stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
 }
 
 impl TransferError {

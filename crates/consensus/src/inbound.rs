@@ -1,13 +1,13 @@
 //! Handles Raft requests from peers. The server side of a transport passes its messages here.
 
-use crate::changes::Published;
+use crate::changes::StateBroadcast;
 use crate::disk::{self, Disk};
-use crate::local::{Local, Refused};
+use crate::election_schedule::ElectionSchedule;
+use crate::identity::{LocalIdentity, MessageRejection};
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
 use crate::raft_types::{Snapshot, Types};
 use crate::state_machine::StateMachine;
 use crate::transport::SnapshotTransfer;
-use crate::turns::Turns;
 use crate::wire::{self, WireError};
 use openraft::error::RaftError;
 use openraft::raft::TransferLeaderRequest;
@@ -18,16 +18,16 @@ use tokio::sync::watch;
 use twinsite_model::NodeId;
 
 /// Handler for messages from peers. Cheap to clone.
-pub struct Inbound<RT: AsyncRuntime> {
+pub struct InboundHandler<RT: AsyncRuntime> {
     pub(crate) raft: Raft<Types<RT>, StateMachine>,
-    pub(crate) local: Arc<Local>,
-    pub(crate) published: Arc<Published>,
-    pub(crate) turns: Arc<Turns<RT>>,
+    pub(crate) local: Arc<LocalIdentity>,
+    pub(crate) published: Arc<StateBroadcast>,
+    pub(crate) turns: Arc<ElectionSchedule<RT>>,
     pub(crate) started: watch::Receiver<bool>,
     pub(crate) disk: Arc<dyn Disk>,
 }
 
-impl<RT: AsyncRuntime> Clone for Inbound<RT> {
+impl<RT: AsyncRuntime> Clone for InboundHandler<RT> {
     fn clone(&self) -> Self {
         Self {
             raft: self.raft.clone(),
@@ -40,31 +40,34 @@ impl<RT: AsyncRuntime> Clone for Inbound<RT> {
     }
 }
 
-impl From<WireError> for Refused {
+impl From<WireError> for MessageRejection {
     fn from(_: WireError) -> Self {
         Self::Malformed
     }
 }
 
-impl<RT: AsyncRuntime> Inbound<RT> {
+impl<RT: AsyncRuntime> InboundHandler<RT> {
     /// Handles one message. The caller must have authenticated the sender as the node in the header.
-    pub async fn exchange(&self, message: pb::ExchangeRequest) -> Result<pb::ExchangeResponse, Refused> {
+    pub async fn exchange(
+        &self,
+        message: pb::ExchangeRequest,
+    ) -> Result<pb::ExchangeResponse, MessageRejection> {
         let from = match message.body {
             // A node answers handshakes even before it participates, so that two nodes starting together do
             // not wait for each other.
             Some(Ask::Greeting(_)) => self.recognize(message.header.as_ref())?,
             _ => self.admit(message.header.as_ref())?,
         };
-        let answer = match message.body.ok_or(Refused::Malformed)? {
+        let answer = match message.body.ok_or(MessageRejection::Malformed)? {
             Ask::Append(append) => Answer::Append(self.append(from, append).await?),
             Ask::Vote(ballot) => {
                 // Record this before the vote reaches the disk, which takes time. Only a node that won the
                 // pre-vote requests a vote.
-                self.turns.helps_another();
+                self.turns.record_vote();
                 Answer::Vote(self.voted(self.raft.vote(to_vote_request(ballot)?).await)?)
             }
             Ask::PreVote(ballot) => {
-                self.turns.another_asks();
+                self.turns.record_pre_vote_request();
                 Answer::PreVote(self.voted(self.raft.pre_vote(to_vote_request(ballot)?).await)?)
             }
             Ask::Greeting(pb::Blank {}) => Answer::Greeting(pb::Blank {}),
@@ -77,19 +80,19 @@ impl<RT: AsyncRuntime> Inbound<RT> {
     pub async fn install_snapshot(
         &self,
         transfer: SnapshotTransfer,
-    ) -> Result<pb::InstallSnapshotResponse, Refused> {
+    ) -> Result<pb::InstallSnapshotResponse, MessageRejection> {
         let SnapshotTransfer { opening, content } = transfer;
         let from = self.admit(opening.header.as_ref())?;
         let vote = wire::to_vote(opening.vote)?;
-        let meta = wire::to_snapshot(opening.snapshot.ok_or(Refused::Malformed)?, &content)?;
+        let meta = wire::to_snapshot(opening.snapshot.ok_or(MessageRejection::Malformed)?, &content)?;
         let installed = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: content }).await;
-        let answer = installed.map_err(|_| Refused::NotTakingPart)?;
+        let answer = installed.map_err(|_| MessageRejection::NotTakingPart)?;
         // openraft skips a snapshot whose entries are already in the log and committed. The response reports
         // them as durable, but some may still be queued. The disk writes in order, so an empty write waits
         // for them.
-        disk::write(&*self.disk, Vec::new()).await.map_err(|_| Refused::NotTakingPart)?;
+        disk::write(&*self.disk, Vec::new()).await.map_err(|_| MessageRejection::NotTakingPart)?;
         if answer.vote == vote {
-            self.turns.heard_leader(from);
+            self.turns.record_leader_contact(from);
         }
         Ok(pb::InstallSnapshotResponse {
             header: Some(self.local.header(from)),
@@ -99,30 +102,31 @@ impl<RT: AsyncRuntime> Inbound<RT> {
 
     /// Checks whether a message with this header would be accepted, and returns its sender. A transport can
     /// call this before it receives the body.
-    pub fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
+    pub fn admit(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
         let from = self.recognize(header)?;
         if !*self.started.borrow() || self.published.stopped().is_some() {
-            return Err(Refused::NotTakingPart);
+            return Err(MessageRejection::NotTakingPart);
         }
         Ok(from)
     }
 
     /// Validates the header and returns the sender. Rejects a removed node.
-    fn recognize(&self, header: Option<&pb::Header>) -> Result<NodeId, Refused> {
+    fn recognize(&self, header: Option<&pb::Header>) -> Result<NodeId, MessageRejection> {
         let from = self.local.admit(header)?;
-        if self.published.is_shut_out(from) { Err(Refused::Retired(from)) } else { Ok(from) }
+        if self.published.is_excluded(from) { Err(MessageRejection::Retired(from)) } else { Ok(from) }
     }
 
-    async fn append(&self, from: NodeId, append: pb::Append) -> Result<pb::Appended, Refused> {
+    async fn append(&self, from: NodeId, append: pb::Append) -> Result<pb::Appended, MessageRejection> {
         let request = AppendEntriesRequest {
             vote: wire::to_vote(append.vote)?,
             prev_log_id: append.previous.map(wire::to_log_id),
             entries: append.entries.into_iter().map(wire::to_entry).collect::<Result<_, _>>()?,
             leader_commit: append.committed.map(wire::to_log_id),
         };
-        let response = self.raft.append_entries(request).await.map_err(|_| Refused::NotTakingPart)?;
+        let response =
+            self.raft.append_entries(request).await.map_err(|_| MessageRejection::NotTakingPart)?;
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.turns.heard_leader(from);
+            self.turns.record_leader_contact(from);
         }
         let result = match response {
             AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_) => {
@@ -137,19 +141,19 @@ impl<RT: AsyncRuntime> Inbound<RT> {
     fn voted(
         &self,
         result: Result<VoteResponse<Types<RT>>, RaftError<Types<RT>>>,
-    ) -> Result<pb::BallotResult, Refused> {
-        let response = result.map_err(|_| Refused::NotTakingPart)?;
+    ) -> Result<pb::BallotResult, MessageRejection> {
+        let response = result.map_err(|_| MessageRejection::NotTakingPart)?;
         if response.vote_granted {
-            self.turns.helps_another();
+            self.turns.record_vote();
         }
         Ok(from_vote_response(&response))
     }
 
-    async fn transfer(&self, transfer: pb::Transfer) -> Result<pb::TransferResult, Refused> {
+    async fn transfer(&self, transfer: pb::Transfer) -> Result<pb::TransferResult, MessageRejection> {
         let vote = wire::to_vote(transfer.vote)?;
         let request = TransferLeaderRequest::new(vote, transfer.to, transfer.last.map(wire::to_log_id));
         let result = self.raft.handle_transfer_leader(request).await;
-        let result = result.map_err(|_| Refused::NotTakingPart)?;
+        let result = result.map_err(|_| MessageRejection::NotTakingPart)?;
         Ok(pb::TransferResult { declined: result.err().map(|error| error.to_string()).unwrap_or_default() })
     }
 }

@@ -11,10 +11,11 @@
 mod changes;
 mod consensus;
 mod disk;
+mod election_schedule;
 mod error;
 pub mod grpc;
+mod identity;
 mod inbound;
-mod local;
 mod log_store;
 mod members;
 mod network;
@@ -26,7 +27,6 @@ mod status;
 mod tokio_runtime;
 mod transfer;
 mod transport;
-mod turns;
 mod wire;
 
 /// The wire types, generated from `proto/twinsite/internal/v1/raft.proto`.
@@ -41,18 +41,23 @@ pub mod runtime {
     pub use openraft_rt_tokio as tokio;
 }
 
-pub use changes::{Change, Lagged, Subscription, SubscriptionEnd};
+pub use changes::{StateChange, StateSubscription, SubscriptionEnd, SubscriptionLag};
 pub use consensus::Consensus;
-pub use disk::{Contents, Disk, DiskError, Done, Identity, MemoryDisk, RedbDisk, Urgency, Write};
-pub use error::{MembershipError, ProposeError, ReadError, StartError, StopReason, TransferError, WaitError};
-pub use inbound::Inbound;
-pub use local::Refused;
+pub use disk::{
+    Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, MemoryDisk, RedbDisk, WriteCallback,
+    WritePriority,
+};
+pub use error::{
+    MembershipError, ProposeError, RaftStartError, RaftStopReason, ReadError, TransferError, WaitError,
+};
+pub use identity::MessageRejection;
+pub use inbound::InboundHandler;
 pub use openraft_rt::AsyncRuntime;
-pub use options::{ElectionBias, Options};
-pub use recovery::{Recovered, RecoveryError, recover, recover_disk};
+pub use options::{ElectionBias, RaftOptions};
+pub use recovery::{RecoveryError, RecoveryOutcome, recover, recover_disk};
 pub use status::{LogIndex, MemberRole, MemberStatus, RaftStatus};
 pub use tokio_runtime::TokioRuntime;
-pub use transport::{Destination, Lane, SnapshotTransfer, Transport, TransportError};
+pub use transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
 
 #[cfg(test)]
 mod tests;

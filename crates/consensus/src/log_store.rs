@@ -1,8 +1,8 @@
 //! The Raft log: read from memory and persisted on disk. Snapshots keep it short.
 
-use crate::changes::Published;
-use crate::disk::{self, Contents, Disk, DiskError, Urgency, Write};
-use crate::error::StopReason;
+use crate::changes::StateBroadcast;
+use crate::disk::{self, Disk, DiskContents, DiskError, DiskWrite, WritePriority};
+use crate::error::RaftStopReason;
 use crate::pb;
 use crate::raft_types::{Entry, LogId, Types, Vote};
 use crate::wire::{self, WireError};
@@ -22,7 +22,7 @@ const READ_BYTES: usize = 1 << 20;
 pub(crate) struct LogStore {
     log: Arc<Mutex<Log>>,
     disk: Arc<dyn Disk>,
-    published: Arc<Published>,
+    published: Arc<StateBroadcast>,
 }
 
 #[derive(Default)]
@@ -37,8 +37,8 @@ impl LogStore {
     /// Loads the log from the contents of a disk.
     pub(crate) fn new(
         disk: Arc<dyn Disk>,
-        published: Arc<Published>,
-        contents: &Contents,
+        published: Arc<StateBroadcast>,
+        contents: &DiskContents,
     ) -> Result<Self, DiskError> {
         let log = Log::read(contents).map_err(|error| DiskError::Damaged {
             path: "of this node".to_owned(),
@@ -52,18 +52,18 @@ impl LogStore {
         self.log.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn write(&self, batch: Vec<Write>) -> io::Result<()> {
+    async fn write(&self, batch: Vec<DiskWrite>) -> io::Result<()> {
         disk::write(&*self.disk, batch).await.map_err(|error| stop(&self.published, error))
     }
 }
 
-fn stop(published: &Published, error: DiskError) -> io::Error {
-    published.stop(StopReason::Disk(error.clone()));
+fn stop(published: &StateBroadcast, error: DiskError) -> io::Error {
+    published.stop(RaftStopReason::Disk(error.clone()));
     io::Error::other(error)
 }
 
 impl Log {
-    fn read(contents: &Contents) -> Result<Self, WireError> {
+    fn read(contents: &DiskContents) -> Result<Self, WireError> {
         let place = |bytes: &Option<Vec<u8>>| -> Result<Option<LogId>, WireError> {
             let id = bytes.as_deref().map(wire::decode::<pb::LogId>).transpose()?;
             Ok(id.map(wire::to_log_id))
@@ -129,7 +129,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
         self.log().vote = Some(*vote);
-        self.write(vec![Write::Vote(wire::encode(&wire::from_vote(vote)))]).await
+        self.write(vec![DiskWrite::Vote(wire::encode(&wire::from_vote(vote)))]).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -138,8 +138,8 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             let published = Arc::clone(&self.published);
             // Do not wait for this write. If it is lost, some entries are just applied slightly later after a restart.
             self.disk.submit(
-                vec![Write::Committed(wire::encode(&wire::from_log_id(&committed)))],
-                Urgency::Eventually,
+                vec![DiskWrite::Committed(wire::encode(&wire::from_log_id(&committed)))],
+                WritePriority::Eventually,
                 Box::new(move |result| {
                     if let Err(error) = result {
                         stop(&published, error);
@@ -164,7 +164,7 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             let mut log = self.log();
             for entry in entries {
                 let index = entry.log_id.index;
-                batch.push(Write::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) });
+                batch.push(DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) });
                 log.entries.insert(index, entry);
             }
         }
@@ -172,14 +172,14 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
         let done = move |result: Result<(), DiskError>| {
             flushed.io_completed(result.map_err(|error| stop(&published, error)));
         };
-        self.disk.submit(batch, Urgency::Now, Box::new(done));
+        self.disk.submit(batch, WritePriority::Now, Box::new(done));
         Ok(())
     }
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> io::Result<()> {
         let first_gone = last.map_or(0, |last| last.index + 1);
         self.log().entries.split_off(&first_gone);
-        self.write(vec![Write::TruncateFrom(first_gone)]).await
+        self.write(vec![DiskWrite::TruncateFrom(first_gone)]).await
     }
 
     async fn purge(&mut self, through: LogId) -> io::Result<()> {
@@ -189,6 +189,6 @@ impl<RT: AsyncRuntime> RaftLogStorage<Types<RT>> for LogStore {
             log.entries = log.entries.split_off(&(through.index + 1));
         }
         let purged = wire::encode(&wire::from_log_id(&through));
-        self.write(vec![Write::PurgeThrough(through.index), Write::Purged(purged)]).await
+        self.write(vec![DiskWrite::PurgeThrough(through.index), DiskWrite::Purged(purged)]).await
     }
 }

@@ -1,9 +1,9 @@
 //! openraft's network interface, implemented over a [`Transport`].
 
-use crate::local::Local;
+use crate::identity::LocalIdentity;
 use crate::pb::{self, exchange_request::Body as Ask, exchange_response::Body as Answer};
 use crate::raft_types::{Address, Snapshot, Types, Vote};
-use crate::transport::{Destination, Lane, SnapshotTransfer, Transport, TransportError};
+use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
 use crate::wire::{self, WireError};
 use bytes::Bytes;
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
@@ -25,21 +25,21 @@ const APPEND_BYTES: usize = 1 << 20;
 
 /// Creates a [`Peer`] for each peer and traffic class.
 pub(crate) struct Network<RT, T> {
-    local: Arc<Local>,
+    local: Arc<LocalIdentity>,
     transport: T,
     runtime: PhantomData<fn() -> RT>,
 }
 
 impl<RT, T: Transport> Network<RT, T> {
-    pub(crate) fn new(local: Arc<Local>, transport: T) -> Self {
+    pub(crate) fn new(local: Arc<LocalIdentity>, transport: T) -> Self {
         Self { local, transport, runtime: PhantomData }
     }
 
-    pub(crate) fn peer(&self, node: u64, address: &Address, lane: Lane) -> Peer<RT, T> {
+    pub(crate) fn peer(&self, node: u64, address: &Address, lane: RaftTrafficClass) -> Peer<RT, T> {
         Peer {
             local: Arc::clone(&self.local),
             transport: self.transport.clone(),
-            to: Destination { node: NodeId(node), address: address.0.clone() },
+            to: RaftDestination { node: NodeId(node), address: address.0.clone() },
             lane,
             runtime: PhantomData,
         }
@@ -50,35 +50,35 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkFactory<Types<RT>> for Network<R
     type Network = Peer<RT, T>;
 
     async fn new_client(&mut self, node: u64, address: &Address) -> Peer<RT, T> {
-        self.peer(node, address, Lane::Append)
+        self.peer(node, address, RaftTrafficClass::Append)
     }
 
     async fn new_heartbeat_client(&mut self, node: u64, address: &Address) -> Peer<RT, T> {
-        self.peer(node, address, Lane::Urgent)
+        self.peer(node, address, RaftTrafficClass::Urgent)
     }
 
     async fn new_snapshot_client(&mut self, node: u64, address: &Address) -> Peer<RT, T> {
-        self.peer(node, address, Lane::Snapshot)
+        self.peer(node, address, RaftTrafficClass::Snapshot)
     }
 }
 
 /// Client for one peer and one traffic class.
 pub(crate) struct Peer<RT, T> {
-    local: Arc<Local>,
+    local: Arc<LocalIdentity>,
     transport: T,
-    to: Destination,
-    lane: Lane,
+    to: RaftDestination,
+    lane: RaftTrafficClass,
     runtime: PhantomData<fn() -> RT>,
 }
 
 /// Failure of a call to a peer.
-enum Failed {
+enum RaftCallError {
     Transport(TransportError),
     /// The response does not match the request.
     Nonsense,
 }
 
-impl From<WireError> for Failed {
+impl From<WireError> for RaftCallError {
     fn from(_: WireError) -> Self {
         Self::Nonsense
     }
@@ -87,33 +87,33 @@ impl From<WireError> for Failed {
 impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
     /// Sends a message and waits at most `ttl`. Any outcome except a response from the right peer is an
     /// error, so that silence never grants a vote.
-    async fn ask(&self, lane: Lane, body: Ask, ttl: Duration) -> Result<Answer, Failed> {
+    async fn call(&self, lane: RaftTrafficClass, body: Ask, ttl: Duration) -> Result<Answer, RaftCallError> {
         let message = pb::ExchangeRequest { header: Some(self.local.header(self.to.node)), body: Some(body) };
         let exchange = self.transport.exchange(&self.to, lane, message, ttl);
         let answer = RT::timeout(ttl, exchange)
             .await
-            .map_err(|_| Failed::Transport(TransportError::TimedOut))?
+            .map_err(|_| RaftCallError::Transport(TransportError::TimedOut))?
             .map_err(|error| self.failed(error))?;
         self.check(answer.header.as_ref())?;
-        answer.body.ok_or(Failed::Nonsense)
+        answer.body.ok_or(RaftCallError::Nonsense)
     }
 
-    fn failed(&self, error: TransportError) -> Failed {
+    fn failed(&self, error: TransportError) -> RaftCallError {
         if let TransportError::OtherGeneration(theirs) = error {
-            self.local.heard_generation(theirs);
+            self.local.observe_generation(theirs);
         }
-        Failed::Transport(error)
+        RaftCallError::Transport(error)
     }
 
     /// Sends a handshake to find out whether the peer is in a newer generation.
-    pub(crate) async fn greet(&self, ttl: Duration) {
+    pub(crate) async fn handshake(&self, ttl: Duration) {
         // The call itself checks the peer's generation. A missing response is ignored.
-        drop(self.ask(Lane::Urgent, Ask::Greeting(pb::Blank {}), ttl).await);
+        drop(self.call(RaftTrafficClass::Urgent, Ask::Greeting(pb::Blank {}), ttl).await);
     }
 
-    fn check(&self, header: Option<&pb::Header>) -> Result<(), Failed> {
-        let from = self.local.admit(header).map_err(|refused| Failed::Transport(refused.into()))?;
-        if from == self.to.node { Ok(()) } else { Err(Failed::Nonsense) }
+    fn check(&self, header: Option<&pb::Header>) -> Result<(), RaftCallError> {
+        let from = self.local.admit(header).map_err(|refused| RaftCallError::Transport(refused.into()))?;
+        if from == self.to.node { Ok(()) } else { Err(RaftCallError::Nonsense) }
     }
 
     async fn ballot(
@@ -121,25 +121,25 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
         request: VoteRequest<Types<RT>>,
         ttl: Duration,
         ask: fn(pb::Ballot) -> Ask,
-    ) -> Result<VoteResponse<Types<RT>>, Failed> {
+    ) -> Result<VoteResponse<Types<RT>>, RaftCallError> {
         let ballot = pb::Ballot {
             vote: Some(wire::from_vote(&request.vote)),
             last: request.last_log_id.as_ref().map(wire::from_log_id),
             transfer: request.leadership_transfer,
         };
-        match self.ask(Lane::Urgent, ask(ballot), ttl).await? {
+        match self.call(RaftTrafficClass::Urgent, ask(ballot), ttl).await? {
             Answer::Vote(result) | Answer::PreVote(result) => Ok(VoteResponse {
                 vote: wire::to_vote(result.vote)?,
                 vote_granted: result.granted,
                 last_log_id: result.last.map(wire::to_log_id),
             }),
-            _ => Err(Failed::Nonsense),
+            _ => Err(RaftCallError::Nonsense),
         }
     }
 
-    fn error(&self, failed: Failed, action: RPCTypes, ttl: Duration) -> RPCError<Types<RT>> {
+    fn error(&self, failed: RaftCallError, action: RPCTypes, ttl: Duration) -> RPCError<Types<RT>> {
         match failed {
-            Failed::Transport(TransportError::TimedOut) => {
+            RaftCallError::Transport(TransportError::TimedOut) => {
                 // `id` is only printed.
                 Timeout {
                     action,
@@ -149,11 +149,11 @@ impl<RT: AsyncRuntime, T: Transport> Peer<RT, T> {
                 }
                 .into()
             }
-            Failed::Transport(error) => {
+            RaftCallError::Transport(error) => {
                 tracing::debug!(peer = %self.to.node, %error, "no answer");
                 Unreachable::from_string(error).into()
             }
-            Failed::Nonsense => Unreachable::from_string("the answer makes no sense").into(),
+            RaftCallError::Nonsense => Unreachable::from_string("the answer makes no sense").into(),
         }
     }
 }
@@ -188,10 +188,10 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             committed: request.leader_commit.as_ref().map(wire::from_log_id),
         };
         let appended = async {
-            let Answer::Append(appended) = self.ask(self.lane, Ask::Append(append), ttl).await? else {
-                return Err(Failed::Nonsense);
+            let Answer::Append(appended) = self.call(self.lane, Ask::Append(append), ttl).await? else {
+                return Err(RaftCallError::Nonsense);
             };
-            Ok(match appended.result.ok_or(Failed::Nonsense)? {
+            Ok(match appended.result.ok_or(RaftCallError::Nonsense)? {
                 pb::appended::Result::Success(_) if is_whole => AppendEntriesResponse::Success,
                 pb::appended::Result::Success(_) => AppendEntriesResponse::PartialSuccess(last_sent),
                 pb::appended::Result::Conflict(_) => AppendEntriesResponse::Conflict,
@@ -247,7 +247,7 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
         };
         let installed = async {
             let answer = outcome
-                .map_err(|_| Failed::Transport(TransportError::TimedOut))?
+                .map_err(|_| RaftCallError::Transport(TransportError::TimedOut))?
                 .map_err(|error| self.failed(error))?;
             self.check(answer.header.as_ref())?;
             Ok(SnapshotResponse::new(wire::to_vote(answer.vote)?))
@@ -270,14 +270,14 @@ impl<RT: AsyncRuntime, T: Transport> RaftNetworkV2<Types<RT>> for Peer<RT, T> {
             to: *request.to_node_id(),
             last: request.last_log_id().map(wire::from_log_id),
         };
-        match self.ask(Lane::Urgent, Ask::Transfer(transfer), ttl).await {
+        match self.call(RaftTrafficClass::Urgent, Ask::Transfer(transfer), ttl).await {
             Ok(Answer::Transfer(result)) if result.declined.is_empty() => Ok(Ok(())),
             // openraft only prints this error, so the peer's message need not be parsed.
             Ok(Answer::Transfer(_)) => Ok(Err(TransferLeaderError::LogNotFlushed {
                 expected: request.last_log_id().copied(),
                 actual: None,
             })),
-            Ok(_) => Err(self.error(Failed::Nonsense, RPCTypes::TransferLeader, ttl)),
+            Ok(_) => Err(self.error(RaftCallError::Nonsense, RPCTypes::TransferLeader, ttl)),
             Err(failed) => Err(self.error(failed, RPCTypes::TransferLeader, ttl)),
         }
     }

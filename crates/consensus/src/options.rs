@@ -1,6 +1,6 @@
 //! Options of a Raft node, and their translation into openraft's configuration.
 
-use crate::error::StartError;
+use crate::error::RaftStartError;
 use openraft::{Config, SnapshotPolicy};
 use std::time::Duration;
 use twinsite_model::{ClusterName, Format, NodeId, Timing};
@@ -19,7 +19,7 @@ pub enum ElectionBias {
 
 /// Configuration of one node's Raft instance.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct RaftOptions {
     /// The cluster.
     pub cluster: ClusterName,
     /// This node.
@@ -48,7 +48,7 @@ pub struct Options {
     pub subscription_capacity: usize,
 }
 
-impl Options {
+impl RaftOptions {
     /// Returns the default options.
     pub fn new(cluster: ClusterName, node: NodeId, timing: Timing) -> Self {
         Self {
@@ -67,11 +67,11 @@ impl Options {
         }
     }
 
-    pub(crate) fn config(&self) -> Result<Config, StartError> {
+    pub(crate) fn config(&self) -> Result<Config, RaftStartError> {
         let ms = |duration: Duration| duration.as_millis() as u64;
         let (min, max) = (ms(self.timing.election_min), ms(self.timing.election_max));
         if min + 2 > max {
-            return Err(StartError::Options(format!(
+            return Err(RaftStartError::Options(format!(
                 "election_min ({min} ms) must be at least 2 ms below election_max ({max} ms)"
             )));
         }
@@ -102,6 +102,6 @@ impl Options {
             notification_channel_size: Some(16_384),
             ..Config::default()
         };
-        config.validate().map_err(|error| StartError::Options(error.to_string()))
+        config.validate().map_err(|error| RaftStartError::Options(error.to_string()))
     }
 }

@@ -9,7 +9,7 @@ use openraft::{AsyncRuntime, OptionalSend, RaftTypeConfig};
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
-use twinsite_model::Applied;
+use twinsite_model::ApplyResult;
 
 /// openraft's type configuration for a runtime.
 pub(crate) struct Types<RT>(PhantomData<fn() -> RT>);
@@ -121,7 +121,7 @@ impl fmt::Display for Command {
 
 /// Result of applying an entry; `None` for Raft's internal entries.
 #[derive(Debug, Clone)]
-pub(crate) struct Outcome(pub(crate) Option<Applied>);
+pub(crate) struct Outcome(pub(crate) Option<ApplyResult>);
 
 /// A member's `host:port`, before any translation by the dialling node.
 #[derive(Clone, Default, PartialEq, Eq)]

@@ -5,7 +5,7 @@
 //! directions. The survivor commits its uncommitted entries, so that no entry it may have acknowledged is
 //! lost.
 
-use crate::disk::{self, Contents, Disk, DiskError, Identity, RedbDisk, Write};
+use crate::disk::{self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, RedbDisk};
 use crate::pb;
 use crate::raft_types::{Address, Membership, Payload, log_id, vote};
 use crate::wire::{self, WireError};
@@ -34,7 +34,7 @@ pub enum RecoveryError {
 
 /// Result of a forced recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Recovered {
+pub struct RecoveryOutcome {
     /// The removed members.
     pub lost: Vec<NodeId>,
     /// The new generation.
@@ -49,9 +49,9 @@ pub async fn recover(
     cluster: &ClusterName,
     survivor: NodeId,
     generation: Generation,
-) -> Result<Recovered, RecoveryError> {
+) -> Result<RecoveryOutcome, RecoveryError> {
     let identity =
-        Identity { cluster: cluster.clone(), node: survivor, new_disk: 0, new_generation: generation };
+        DiskIdentity { cluster: cluster.clone(), node: survivor, new_disk: 0, new_generation: generation };
     let disk = RedbDisk::open_existing(directory, &identity)?;
     let result = recover_disk(&disk, survivor, generation).await;
     disk.close();
@@ -63,12 +63,12 @@ pub async fn recover_disk(
     disk: &dyn Disk,
     survivor: NodeId,
     generation: Generation,
-) -> Result<Recovered, RecoveryError> {
+) -> Result<RecoveryOutcome, RecoveryError> {
     let contents = disk.load()?;
     if generation <= contents.generation {
         return Err(RecoveryError::GenerationNotNewer { current: contents.generation, given: generation });
     }
-    let before = Before::read(&contents).map_err(|error| DiskError::Damaged {
+    let before = DiskSummary::read(&contents).map_err(|error| DiskError::Damaged {
         path: "of the survivor".to_owned(),
         what: error.to_string(),
     })?;
@@ -92,15 +92,15 @@ pub async fn recover_disk(
     if let Some(snapshot) = before.snapshot.filter(|snapshot| before.log_next <= snapshot.index) {
         // The node crashed after installing a snapshot and before purging the entries that it replaces. The
         // snapshot covers them all, and keeping them would leave a gap before the new entry.
-        batch.extend([Write::TruncateFrom(0), Write::Purged(wire::encode(&snapshot))]);
+        batch.extend([DiskWrite::TruncateFrom(0), DiskWrite::Purged(wire::encode(&snapshot))]);
     }
     batch.extend([
-        Write::Generation(generation),
-        Write::Vote(wire::encode(&wire::from_vote(&vote(term, survivor.0, false)))),
-        Write::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) },
+        DiskWrite::Generation(generation),
+        DiskWrite::Vote(wire::encode(&wire::from_vote(&vote(term, survivor.0, false)))),
+        DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) },
     ]);
     disk::write(disk, batch).await?;
-    Ok(Recovered {
+    Ok(RecoveryOutcome {
         lost: before
             .membership
             .nodes()
@@ -113,13 +113,13 @@ pub async fn recover_disk(
 }
 
 /// Returns the members as of the end of the log, for use before Raft starts.
-pub(crate) fn members_on_disk(contents: &Contents) -> Result<Vec<(u64, Address)>, WireError> {
-    let members = Before::read(contents)?.membership;
+pub(crate) fn members_on_disk(contents: &DiskContents) -> Result<Vec<(u64, Address)>, WireError> {
+    let members = DiskSummary::read(contents)?.membership;
     Ok(members.nodes().map(|(node, address)| (*node, address.clone())).collect())
 }
 
 /// Term, membership and log positions read from a disk.
-struct Before {
+struct DiskSummary {
     membership: Membership,
     term: u64,
     next_index: u64,
@@ -130,8 +130,8 @@ struct Before {
     snapshot: Option<pb::LogId>,
 }
 
-impl Before {
-    fn read(contents: &Contents) -> Result<Self, WireError> {
+impl DiskSummary {
+    fn read(contents: &DiskContents) -> Result<Self, WireError> {
         let mut before = Self {
             membership: Membership::default(),
             term: 0,
@@ -144,13 +144,13 @@ impl Before {
             let meta = wire::to_snapshot(wire::decode(header)?, content)?;
             before.membership = meta.last_membership.membership().clone();
             before.snapshot = meta.last_log_id.as_ref().map(wire::from_log_id);
-            before.see(before.snapshot);
+            before.include(before.snapshot);
             before.committed_next = before.next_index;
         }
         if let Some(bytes) = &contents.purged {
             let purged: pb::LogId = wire::decode(bytes)?;
             before.log_next = purged.index + 1;
-            before.see(Some(purged));
+            before.include(Some(purged));
         }
         if let Some(bytes) = &contents.vote {
             before.term = before.term.max(wire::decode::<pb::Vote>(bytes)?.term);
@@ -158,7 +158,7 @@ impl Before {
         for (_, bytes) in &contents.log {
             let entry = wire::to_entry(wire::decode(bytes)?)?;
             before.log_next = entry.log_id.index + 1;
-            before.see(Some(wire::from_log_id(&entry.log_id)));
+            before.include(Some(wire::from_log_id(&entry.log_id)));
             // A snapshot that is newer than an entry also has the newer membership.
             if let Payload::Membership(membership) = entry.payload
                 && entry.log_id.index >= before.committed_next
@@ -173,7 +173,7 @@ impl Before {
         Ok(before)
     }
 
-    fn see(&mut self, id: Option<pb::LogId>) {
+    fn include(&mut self, id: Option<pb::LogId>) {
         if let Some(id) = id {
             self.term = self.term.max(id.term);
             self.next_index = self.next_index.max(id.index + 1);
@@ -188,9 +188,9 @@ mod tests {
     use crate::raft_types::{SnapshotMeta, StoredMembership};
     use bytes::Bytes;
 
-    fn entry(index: u64) -> Write {
+    fn entry(index: u64) -> DiskWrite {
         let entry = openraft::Entry { log_id: log_id(3, index), payload: Payload::Blank };
-        Write::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) }
+        DiskWrite::Entry { index, bytes: wire::encode(&wire::from_entry(&entry)) }
     }
 
     /// Simulates a crash between installing a snapshot and purging the entries that it replaces.
@@ -206,7 +206,7 @@ mod tests {
         let header = wire::encode(&wire::from_snapshot(&meta, &content));
         let disk = MemoryDisk::new(1);
         let mut batch: Vec<_> = (5..=20).map(entry).collect();
-        batch.push(Write::Snapshot { header, content });
+        batch.push(DiskWrite::Snapshot { header, content });
         disk::write(&disk, batch).await.unwrap();
 
         let recovered = recover_disk(&disk, NodeId(1), Generation(2)).await.unwrap();

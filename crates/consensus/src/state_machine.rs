@@ -1,8 +1,8 @@
 //! Applies committed entries to the state, in memory, and keeps snapshots of it on disk.
 
-use crate::changes::{Change, Published};
-use crate::disk::{self, Disk, DiskError, Write};
-use crate::error::StopReason;
+use crate::changes::{StateBroadcast, StateChange};
+use crate::disk::{self, Disk, DiskError, DiskWrite};
+use crate::error::RaftStopReason;
 use crate::pb;
 use crate::raft_types::{
     Entry, LogId, Membership, Outcome, Payload, Snapshot, SnapshotMeta, StoredMembership, Types,
@@ -21,7 +21,7 @@ use twinsite_model::{Format, State, encoding};
 #[derive(Clone)]
 pub(crate) struct StateMachine {
     core: Arc<Mutex<Core>>,
-    published: Arc<Published>,
+    published: Arc<StateBroadcast>,
     disk: Arc<dyn Disk>,
     /// The newest encoding that can be read.
     format_max: Format,
@@ -41,7 +41,7 @@ struct Core {
 impl StateMachine {
     /// Creates a state machine with the given snapshot. openraft installs it and applies the log from there.
     pub(crate) fn new(
-        published: Arc<Published>,
+        published: Arc<StateBroadcast>,
         disk: Arc<dyn Disk>,
         snapshot: Option<(Vec<u8>, Bytes)>,
         format_max: Format,
@@ -70,14 +70,14 @@ impl StateMachine {
                 let proposal =
                     encoding::decode_proposal_as(&command.0, self.format_max).map_err(|error| {
                         // Never skip an unreadable entry, because this node's state would diverge from the others.
-                        let reason = StopReason::Undecodable { index, why: error.to_string() };
+                        let reason = RaftStopReason::Undecodable { index, why: error.to_string() };
                         self.published.stop(reason.clone());
                         io::Error::other(reason)
                     })?;
                 let before = core.state.revision;
                 let applied = core.state.apply(index, &proposal);
                 if applied.revision != before {
-                    self.published.publish(Change {
+                    self.published.publish(StateChange {
                         revision: applied.revision,
                         events: applied.events.clone(),
                         state: Arc::new(core.state.clone()),
@@ -93,7 +93,7 @@ impl StateMachine {
     }
 
     /// Stores a snapshot on disk and in memory, unless a newer one is stored.
-    async fn keep(&self, meta: &SnapshotMeta, content: &Bytes) -> io::Result<()> {
+    async fn store_snapshot(&self, meta: &SnapshotMeta, content: &Bytes) -> io::Result<()> {
         let durable = {
             let mut core = self.core();
             if core.snapshot.as_ref().is_some_and(|(current, _)| current.last_log_id > meta.last_log_id) {
@@ -104,14 +104,14 @@ impl StateMachine {
             // Submit under the lock, so that two snapshots reach the disk in the order decided here.
             let (done, is_done) = tokio::sync::oneshot::channel();
             self.disk.submit(
-                vec![Write::Snapshot { header, content: content.clone() }],
-                disk::Urgency::Now,
+                vec![DiskWrite::Snapshot { header, content: content.clone() }],
+                disk::WritePriority::Now,
                 Box::new(move |result| drop(done.send(result))),
             );
             is_done
         };
         durable.await.unwrap_or(Err(DiskError::Closed)).map_err(|error| {
-            self.published.stop(StopReason::Disk(error.clone()));
+            self.published.stop(RaftStopReason::Disk(error.clone()));
             io::Error::other(error)
         })
     }
@@ -178,7 +178,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, content: Bytes) -> io::Result<()> {
         let undecodable = |why: String| {
             let index = meta.last_log_id.map_or(0, |id| id.index);
-            let reason = StopReason::Undecodable { index, why: format!("a snapshot up to it: {why}") };
+            let reason = RaftStopReason::Undecodable { index, why: format!("a snapshot up to it: {why}") };
             self.published.stop(reason.clone());
             io::Error::other(reason)
         };
@@ -186,7 +186,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
             wire::decode(&content).map_err(|error| undecodable(error.to_string()))?;
         let state = encoding::decode_state_as(&decoded.state, self.format_max)
             .map_err(|error| undecodable(error.to_string()))?;
-        self.keep(meta, &content).await?;
+        self.store_snapshot(meta, &content).await?;
 
         let mut core = self.core();
         core.applied = meta.last_log_id;
@@ -196,7 +196,7 @@ impl<RT: AsyncRuntime> RaftStateMachine<Types<RT>> for StateMachine {
         self.published.set_members(&core.retired, core.members());
         let state = Arc::new(core.state.clone());
         let revision = state.revision;
-        self.published.publish(Change { revision, events: Vec::new(), state, skipped: true });
+        self.published.publish(StateChange { revision, events: Vec::new(), state, skipped: true });
         if let Some(last) = core.applied {
             self.published.set_applied(last.index);
         }
@@ -222,7 +222,7 @@ impl<RT: AsyncRuntime> RaftSnapshotBuilder<Types<RT>> for Builder {
         let content = self.view.content();
         let meta =
             SnapshotMeta { last_log_id: self.view.applied, last_membership: self.view.membership.clone() };
-        self.machine.keep(&meta, &content).await?;
+        self.machine.store_snapshot(&meta, &content).await?;
         Ok(Snapshot { meta, snapshot: content })
     }
 }

@@ -1,7 +1,7 @@
 //! Raft status, for display and as a hint. No safety decision may depend on it.
 
-use crate::changes::Published;
-use crate::error::StopReason;
+use crate::changes::StateBroadcast;
+use crate::error::RaftStopReason;
 use crate::raft_types::{LogId, Types};
 use openraft::{AsyncRuntime, RaftMetrics, ServerState};
 use std::collections::BTreeMap;
@@ -46,7 +46,7 @@ pub struct RaftStatus {
     /// Whether the node participates. It starts once any voter's lease granted by its previous incarnation has expired.
     pub started: bool,
     /// Reason why the node stopped participating.
-    pub stopped: Option<StopReason>,
+    pub stopped: Option<RaftStopReason>,
     /// The term.
     pub term: u64,
     /// The leader, as far as this node knows.
@@ -77,7 +77,7 @@ impl RaftStatus {
 
     pub(crate) fn read<RT: AsyncRuntime>(
         metrics: &RaftMetrics<Types<RT>>,
-        published: &Published,
+        published: &StateBroadcast,
         started: bool,
     ) -> Self {
         let index = |id: &Option<LogId>| id.as_ref().map(|id| LogIndex(id.index));

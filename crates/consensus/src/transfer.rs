@@ -3,7 +3,7 @@
 //! Once a transfer starts, the old leader accepts no commands and sends no heartbeats. openraft cannot undo
 //! that, because a leader ignores `trigger().elect`. If the target never stands for election, the voters'
 //! lease expires after one `election_max` without a heartbeat. The next node in the election order then
-//! stands (`turns.rs`). To make this rare, the target is probed first, and must respond quickly and have the
+//! stands (`election_schedule.rs`). To make this rare, the target is probed first, and must respond quickly and have the
 //! whole log.
 
 use crate::consensus::Consensus;
@@ -33,7 +33,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
             let acked = metrics.heartbeat.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
             acked.is_some_and(|acked| *acked >= asked_at)
         };
-        if !self.metrics_become(timing.election_min, answers).await {
+        if !self.wait_for_metrics(timing.election_min, answers).await {
             return Err(TransferError::Unreachable(to));
         }
         let within = timing.election_min / ROUND_TRIPS;
@@ -45,7 +45,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
                 metrics.replication.as_ref().and_then(|all| all.get(&to.0).copied().flatten());
             matched.map(|id| id.index) >= metrics.last_log_index
         };
-        if !self.metrics_become(timing.election_min, complete).await {
+        if !self.wait_for_metrics(timing.election_min, complete).await {
             return Err(TransferError::NotCaughtUp { node: to, behind: self.behind(to) });
         }
         self.check_transfer(to)?;
@@ -54,7 +54,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         let done = |metrics: &RaftMetrics<Types<RT>>| {
             metrics.current_term > term && metrics.current_leader.is_some()
         };
-        if self.metrics_become(timing.election_max, done).await {
+        if self.wait_for_metrics(timing.election_max, done).await {
             let leader = self.raft.metrics().borrow_watched().current_leader;
             return if leader == Some(to.0) { Ok(()) } else { Err(TransferError::Failed(to)) };
         }
@@ -79,7 +79,7 @@ impl<RT: AsyncRuntime> Consensus<RT> {
         Ok(metrics.current_term)
     }
 
-    async fn metrics_become(
+    async fn wait_for_metrics(
         &self,
         timeout: Duration,
         wanted: impl Fn(&RaftMetrics<Types<RT>>) -> bool + Send + Sync,

@@ -1,6 +1,6 @@
 //! Transport interface between peers. [`crate::grpc`] is the production transport; tests and the simulation have their own.
 
-use crate::local::Refused;
+use crate::identity::MessageRejection;
 use crate::pb;
 use bytes::Bytes;
 use std::future::Future;
@@ -9,7 +9,7 @@ use twinsite_model::{Generation, NodeId};
 
 /// A peer and its address.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Destination {
+pub struct RaftDestination {
     /// The peer.
     pub node: NodeId,
     /// `host:port`, before any translation by the dialling node.
@@ -18,7 +18,7 @@ pub struct Destination {
 
 /// Traffic class of a message. Messages of different classes never wait for each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Lane {
+pub enum RaftTrafficClass {
     /// Heartbeats, votes and other small urgent messages.
     Urgent,
     /// Log entries.
@@ -53,10 +53,10 @@ pub enum TransportError {
     Refused(String),
 }
 
-impl From<Refused> for TransportError {
-    fn from(refused: Refused) -> Self {
+impl From<MessageRejection> for TransportError {
+    fn from(refused: MessageRejection) -> Self {
         match refused {
-            Refused::OtherGeneration { ours, .. } => Self::OtherGeneration(ours),
+            MessageRejection::OtherGeneration { ours, .. } => Self::OtherGeneration(ours),
             other => Self::Refused(other.to_string()),
         }
     }
@@ -69,8 +69,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends a message and returns the response.
     fn exchange(
         &self,
-        to: &Destination,
-        lane: Lane,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
         message: pb::ExchangeRequest,
         ttl: Duration,
     ) -> impl Future<Output = Result<pb::ExchangeResponse, TransportError>> + Send;
@@ -78,7 +78,7 @@ pub trait Transport: Clone + Send + Sync + 'static {
     /// Sends a snapshot and returns the response, which follows the installation.
     fn install_snapshot(
         &self,
-        to: &Destination,
+        to: &RaftDestination,
         snapshot: SnapshotTransfer,
         ttl: Duration,
     ) -> impl Future<Output = Result<pb::InstallSnapshotResponse, TransportError>> + Send;

@@ -1,10 +1,10 @@
 //! Alarms: conditions that need an operator. An alarm is raised when its condition persists, and cleared when it ends.
 
 use crate::breaker;
-use crate::errands;
 use crate::journal;
 use crate::notice::{Alarm, Drift, Obstacle};
-use crate::placement::{self, Outlook};
+use crate::placement::{self, PlacementDecision};
+use crate::provider_calls;
 use crate::redis;
 use crate::report::OutsideView;
 use crate::rules;
@@ -22,7 +22,7 @@ pub(crate) fn delay(view: &View<'_>) -> Duration {
 /// Returns the voters with a fresh report, including this node, and those without one.
 pub(crate) fn voters(view: &View<'_>, me: NodeId) -> (Vec<NodeId>, Vec<NodeId>) {
     let voters = view.spec.nodes.iter().filter(|node| node.kind.votes()).map(|node| node.id);
-    voters.partition(|node| *node == me || view.heard(*node).is_some())
+    voters.partition(|node| *node == me || view.fresh_report(*node).is_some())
 }
 
 /// Returns how many more voters may fail without losing the quorum.
@@ -54,19 +54,21 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
         }
         let obstacle = obstacle(view, ip);
         alarms.extend(obstacle.map(|obstacle| Alarm::NotServed { ip: ip.name.clone(), obstacle }));
-        let seen = view.spec.nodes.iter().filter_map(|node| view.heard(node.id)?.floating_ips.get(&ip.name));
+        let seen =
+            view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
         let strangers = seen.filter_map(|seen| seen.stranger);
         alarms.extend(strangers.map(|hardware| Alarm::AddressConflict { ip: ip.name.clone(), hardware }));
-        let unable = errands::unable(view, &ip.name);
+        let unable = provider_calls::unable(view, &ip.name);
         alarms.extend(unable.map(|(node, _)| Alarm::ProviderUnable { ip: ip.name.clone(), node }));
         let unable = view.spec.candidates(ip).filter_map(|node| {
-            let why = view.heard(node.id)?.floating_ips.get(&ip.name)?.unable.clone()?;
+            let why = view.fresh_report(node.id)?.floating_ips.get(&ip.name)?.unable.clone()?;
             Some(Alarm::NodeUnable { ip: ip.name.clone(), node: node.id, why })
         });
         alarms.extend(unable);
         // A running move raises no alarm as long as some node can call the provider.
-        let is_stuck = view.operation(&ip.name).is_none() || errands::nobody(view, ip).is_some();
-        if is_stuck && errands::pending(view, ip).is_some() {
+        let is_stuck =
+            view.operation(&ip.name).is_none() || provider_calls::no_caller_reason(view, ip).is_some();
+        if is_stuck && provider_calls::pending(view, ip).is_some() {
             alarms.insert(Alarm::FailoverPending { ip: ip.name.clone() });
         }
         let upstreams = without_media(view, ip);
@@ -86,7 +88,7 @@ pub(crate) fn conditions(view: &View<'_>, me: NodeId) -> BTreeSet<Alarm> {
 
 /// Number of instances that announce an invalid address.
 fn invalid_announcements(view: &View<'_>) -> usize {
-    let reports = view.spec.nodes.iter().filter_map(|node| view.heard(node.id));
+    let reports = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
     let invalid = reports.flat_map(|report| &report.unannounced).filter(|(_, text)| text.is_some());
     let invalid: BTreeSet<_> = invalid.map(|(upstream, _)| upstream).collect();
     invalid
@@ -103,7 +105,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
     if view.operation(&ip.name).is_some() || view.spec.policy.observe_only {
         return None;
     }
-    let Outlook::Blocked(blocked) = placement::decide(view, ip) else { return None };
+    let PlacementDecision::Blocked(blocked) = placement::decide(view, ip) else { return None };
     if !blocked.cause.dark {
         return None;
     }
@@ -127,7 +129,7 @@ fn obstacle(view: &View<'_>, ip: &FloatingIpSpec) -> Option<Obstacle> {
 fn without_media(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<UpstreamName> {
     let owner_site = view.owner(&ip.name).and_then(|owner| view.site_of(owner.node));
     let far = view.spec.nodes.iter().filter(|node| Some(&node.site) != owner_site);
-    let seen = far.filter_map(|node| view.heard(node.id)?.floating_ips.get(&ip.name)?.media.as_ref());
+    let seen = far.filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name)?.media.as_ref());
     let lost: BTreeSet<_> = seen.flat_map(|media| media.lost.keys()).collect();
     let serving = |upstream: &&&UpstreamName| view.state.verdict(upstream) != Verdict::Unhealthy;
     lost.iter().filter(serving).map(|upstream| UpstreamName::clone(upstream)).collect()
@@ -138,10 +140,10 @@ fn unverified(view: &View<'_>, ip: &FloatingIpSpec) -> Option<twinsite_model::Op
     let last = view.state.history.iter().rev().find(|operation| operation.ip == ip.name)?;
     let (_, outcome) = last.ended?;
     let owner = view.owner(&ip.name)?;
-    let seen = view.tenure.reports().any(|(_, report)| {
+    let seen = view.leader_term.reports().any(|(_, report)| {
         report.node != owner.node
             && view
-                .heard(report.node)
+                .fresh_report(report.node)
                 .and_then(|report| report.floating_ips.get(&ip.name)?.outside.as_ref()?.token())
                 == Some(owner.token)
     });
@@ -153,8 +155,8 @@ fn drifts(view: &View<'_>, ip: &FloatingIpSpec, misannounced: u32) -> Vec<Drift>
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
     let mut drifts = Vec::new();
     let (mut seen_outside, mut silent_outside) = (false, false);
-    for (_, report) in view.tenure.reports() {
-        let Some(report) = view.heard(report.node) else { continue };
+    for (_, report) in view.leader_term.reports() {
+        let Some(report) = view.fresh_report(report.node) else { continue };
         let seen = report.floating_ips.get(&ip.name);
         let held = seen.and_then(|seen| seen.held);
         if report.node == owner.node && held != Some(owner.token) {

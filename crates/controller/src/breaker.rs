@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn none_allowed_is_always_open() {
+    fn a_limit_of_zero_keeps_the_breaker_open() {
         let policy = PolicySpec { failovers_max: 0, ..PolicySpec::default() };
         assert_eq!(open_until(&State::default(), &policy, WallTime(5)), Some(WallTime(u64::MAX)));
     }

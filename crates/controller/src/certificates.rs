@@ -20,7 +20,7 @@ impl CertificateView {
 /// Returns the alarm while a certificate is due for renewal. It names only the day of the first expiry, so
 /// that it stays the same alarm while the nodes are renewed one by one.
 pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
-    let members = view.tenure.reports().filter(|(_, report)| view.node(report.node).is_some());
+    let members = view.leader_term.reports().filter(|(_, report)| view.node(report.node).is_some());
     let ends = members.filter_map(|(_, report)| Some(report.certificate.as_ref()?.first_end()));
     first_day(ends, view.wall()).map(|day| Alarm::CertificateEnds { day })
 }

@@ -5,22 +5,23 @@
 //! level-triggered, so a lost input delays a decision but never loses it.
 
 use crate::explanation::Explanation;
-use crate::grantor::{Granting, Grantor, Nearly};
 use crate::index::Index;
-use crate::input::{CallId, Effect, Input, RoundFailed, RoundId, Ticket};
-use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
+use crate::input::{CallId, ControllerEffect, Input, ProposalId, QuorumRoundError, RoundId};
+use crate::leader_term::{LeaderTerm, ReportChange};
+use crate::lease_manager::{GrantOutcome, LeaseManager, NearFailover};
+use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 use crate::notice::Notice;
 use crate::operator::OperatorRefusal;
 use crate::plan::{self, Plan};
 use crate::report::NodeReport;
-use crate::tenure::{News, Tenure};
 use crate::verdicts::ProbeEvidence;
 use crate::view::View;
-use crate::{drills, errands, explain, reachability};
+use crate::{drills, explain, provider_calls, reachability};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_model::{
-    BootTime, Faults, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName, WallTime,
+    BootTime, DisabledRules, FloatingIpName, MoveRequest, NodeId, Profile, State, Timing, UpstreamName,
+    WallTime,
 };
 
 /// Makes the cluster's decisions while its node is the leader. It runs on every node and holds no state that
@@ -28,11 +29,11 @@ use twinsite_model::{
 #[derive(Debug, Clone)]
 pub struct Controller {
     pub(crate) me: NodeId,
-    pub(crate) faults: Faults,
+    pub(crate) faults: DisabledRules,
     /// The term in which this node is the leader, and the election time. Evidence is collected once there is
     /// a specification.
     leading: Option<(u64, BootTime)>,
-    pub(crate) tenure: Option<Tenure>,
+    pub(crate) leader_term: Option<LeaderTerm>,
     pub(crate) index: Index,
     pub(crate) timing: Timing,
     /// The state's wall clock, and the local time at which it last exceeded the extrapolated value.
@@ -43,7 +44,7 @@ pub struct Controller {
 }
 
 /// Scope of the re-evaluation after an input.
-pub(crate) enum Affected {
+pub(crate) enum EvaluationScope {
     /// No further evaluation is needed.
     Nothing,
     /// The observations of these addresses have changed.
@@ -57,9 +58,9 @@ impl Controller {
     pub fn new(me: NodeId) -> Self {
         Self {
             me,
-            faults: Faults::here(),
+            faults: DisabledRules::for_thread(),
             leading: None,
-            tenure: None,
+            leader_term: None,
             index: Index::default(),
             timing: Timing::of(Profile::default()),
             clock: (WallTime(0), BootTime::default()),
@@ -71,35 +72,41 @@ impl Controller {
 
     /// Processes one input and returns its effects. `now` must be monotonic, and `state` is the latest
     /// locally applied state.
-    pub fn step(&mut self, now: BootTime, wall: WallTime, state: &State, input: Input) -> Vec<Effect> {
+    pub fn step(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        state: &State,
+        input: Input,
+    ) -> Vec<ControllerEffect> {
         let mut effects = Vec::new();
-        self.keep_up(now, state);
+        self.sync_with_state(now, state);
         let wall = self.wall(now, wall);
         match input {
             Input::BecameLeader { term } => {
                 assert!(self.leading.is_none_or(|(known, _)| known < term), "terms only grow");
-                self.end_tenure(&mut effects);
+                self.end_leader_term(&mut effects);
                 self.leading = Some((term, now));
             }
             Input::LostLeadership => {
-                self.end_tenure(&mut effects);
+                self.end_leader_term(&mut effects);
                 self.leading = None;
             }
             _ => {}
         }
-        self.begin_tenure(state);
-        if let Some(tenure) = &mut self.tenure {
-            tenure.look_at(now, state);
-            tenure.note_revision(now, state, &self.timing);
+        self.begin_leader_term(state);
+        if let Some(leader_term) = &mut self.leader_term {
+            leader_term.observe_state(now, state);
+            leader_term.note_revision(now, state, &self.timing);
         }
-        let affected = self.take(now, wall, state, input, &mut effects);
+        let affected = self.apply_input(now, wall, state, input, &mut effects);
         self.decide(now, wall, state, &affected, &mut effects);
         effects
     }
 
     /// Returns the deadline for the next [`Input::Tick`], unless another input comes first.
     pub fn next_wake(&self, _now: BootTime, _state: &State) -> Option<BootTime> {
-        self.tenure.as_ref()?.wake
+        self.leader_term.as_ref()?.wake
     }
 
     /// Explains the current state of an address. Returns `None` for an unknown address.
@@ -115,9 +122,19 @@ impl Controller {
 
     /// Returns the node to which each routed address points, according to all reports. Empty on a follower.
     pub fn routes(&self, now: BootTime, wall: WallTime, state: &State) -> BTreeMap<FloatingIpName, NodeId> {
-        let (Some(spec), Some(tenure)) = (&state.spec, &self.tenure) else { return BTreeMap::new() };
+        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else {
+            return BTreeMap::new();
+        };
         let wall = self.wall(now, wall);
-        errands::routes(&View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall })
+        provider_calls::routes(&View {
+            leader_term,
+            index: &self.index,
+            state,
+            spec,
+            timing: &self.timing,
+            now,
+            wall,
+        })
     }
 
     /// Plans a move without executing it.
@@ -140,10 +157,10 @@ impl Controller {
         now: BootTime,
         wall: WallTime,
         state: &State,
-        within: Duration,
+        timeout: Duration,
     ) -> Option<OperatorRefusal> {
         let asked = self.with_view(now, wall, state, |view, leads| {
-            if leads { drills::forbidden(view, self.me, within) } else { Some(OperatorRefusal::NotLeader) }
+            if leads { drills::forbidden(view, self.me, timeout) } else { Some(OperatorRefusal::NotLeader) }
         });
         asked.unwrap_or(Some(OperatorRefusal::NoSpec))
     }
@@ -154,10 +171,10 @@ impl Controller {
     }
 
     /// Returns the nodes with a fresh report, including this leader. Returns `None` on a follower.
-    pub fn heard(&self, now: BootTime, wall: WallTime, state: &State) -> Option<BTreeSet<NodeId>> {
+    pub fn live_nodes(&self, now: BootTime, wall: WallTime, state: &State) -> Option<BTreeSet<NodeId>> {
         self.with_view(now, wall, state, |view, leads| {
             let all = view.spec.nodes.iter().map(|node| node.id);
-            leads.then(|| all.filter(|node| *node == self.me || view.heard(*node).is_some()).collect())
+            leads.then(|| all.filter(|node| *node == self.me || view.fresh_report(*node).is_some()).collect())
         })
         .flatten()
     }
@@ -165,7 +182,8 @@ impl Controller {
     /// Returns the latest report of every node whose report is fresh. Empty on a follower.
     pub fn reports(&self, now: BootTime, wall: WallTime, state: &State) -> Vec<NodeReport> {
         let heard = self.with_view(now, wall, state, |view, _| {
-            let known = view.tenure.reports().filter_map(|(_, report)| view.heard(report.node).cloned());
+            let known =
+                view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node).cloned());
             known.collect()
         });
         heard.unwrap_or_default()
@@ -179,7 +197,7 @@ impl Controller {
         state: &State,
     ) -> BTreeMap<UpstreamName, ProbeEvidence> {
         self.with_view(now, wall, state, |view, _| {
-            view.tenure.opinions.evidence(now, &view.observers(), |node| view.name(node))
+            view.leader_term.opinions.evidence(now, &view.observers(), |node| view.name(node))
         })
         .unwrap_or_default()
     }
@@ -198,13 +216,14 @@ impl Controller {
         let mut index = self.index.clone();
         index.refresh(state);
         let nothing;
-        let (tenure, leads) = if let Some(tenure) = &self.tenure {
-            (tenure, true)
+        let (leader_term, leads) = if let Some(leader_term) = &self.leader_term {
+            (leader_term, true)
         } else {
-            nothing = Tenure::new(0, now, Grantor::new(now, state.lease_bound(), self.faults.clone()));
+            nothing =
+                LeaderTerm::new(0, now, LeaseManager::new(now, state.lease_bound(), self.faults.clone()));
             (&nothing, false)
         };
-        let view = View { tenure, index: &index, state, spec, timing: &timing, now, wall };
+        let view = View { leader_term, index: &index, state, spec, timing: &timing, now, wall };
         Some(look(&view, leads))
     }
 
@@ -217,76 +236,79 @@ impl Controller {
         wall.max(seen.plus(passed / 8 * 7))
     }
 
-    fn keep_up(&mut self, now: BootTime, state: &State) {
+    fn sync_with_state(&mut self, now: BootTime, state: &State) {
         if state.wall > self.wall(now, WallTime(0)) {
             self.clock = (state.wall, now);
         }
         let changes = self.index.refresh(state);
-        if let Some(tenure) = &mut self.tenure {
-            tenure.opinions.count_again(changes.verdicts);
+        if let Some(leader_term) = &mut self.leader_term {
+            leader_term.opinions.count_again(changes.verdicts);
         }
         let Some(spec) = state.spec.as_ref().filter(|_| changes.spec) else { return };
         self.timing = spec.timing();
-        if let Some(tenure) = &mut self.tenure {
-            tenure.grantor.outwait(state.lease_bound());
-            tenure.opinions.count_all_again();
+        if let Some(leader_term) = &mut self.leader_term {
+            leader_term.lease_manager.extend_wait(state.lease_bound());
+            leader_term.opinions.count_all_again();
         }
     }
 
     /// Starts the leader's term state once there is a specification. The wait for earlier leaders' grants
     /// still counts from the election.
-    fn begin_tenure(&mut self, state: &State) {
-        if self.tenure.is_some() || state.spec.is_none() {
+    fn begin_leader_term(&mut self, state: &State) {
+        if self.leader_term.is_some() || state.spec.is_none() {
             return;
         }
         if let Some((term, elected_at)) = self.leading {
-            let grantor = Grantor::new(elected_at, state.lease_bound(), self.faults.clone());
-            self.tenure = Some(Tenure::new(term, elected_at, grantor));
+            let lease_manager = LeaseManager::new(elected_at, state.lease_bound(), self.faults.clone());
+            self.leader_term = Some(LeaderTerm::new(term, elected_at, lease_manager));
         }
     }
 
     /// Ends the leader's term state and rejects all waiting callers, so that they retry elsewhere.
-    fn end_tenure(&mut self, effects: &mut Vec<Effect>) {
-        let Some(mut tenure) = self.tenure.take() else { return };
-        grant(tenure.grantor.end(), &self.timing, effects);
-        let waiting = tenure.waiting_calls();
-        effects.extend(
-            waiting.map(|call| Effect::AnswerOperator { call, answer: Err(OperatorRefusal::OutcomeUnknown) }),
-        );
+    fn end_leader_term(&mut self, effects: &mut Vec<ControllerEffect>) {
+        let Some(mut leader_term) = self.leader_term.take() else { return };
+        grant(leader_term.lease_manager.end(), &self.timing, effects);
+        let waiting = leader_term.waiting_calls();
+        effects.extend(waiting.map(|call| ControllerEffect::AnswerOperator {
+            call,
+            answer: Err(OperatorRefusal::OutcomeUnknown),
+        }));
     }
 
     /// Applies an input and returns the scope that needs re-evaluation.
-    fn take(
+    fn apply_input(
         &mut self,
         now: BootTime,
         wall: WallTime,
         state: &State,
         input: Input,
-        effects: &mut Vec<Effect>,
-    ) -> Affected {
+        effects: &mut Vec<ControllerEffect>,
+    ) -> EvaluationScope {
         match input {
-            Input::BecameLeader { .. } | Input::LostLeadership | Input::Applied => Affected::Everything,
+            Input::BecameLeader { .. } | Input::LostLeadership | Input::Applied => {
+                EvaluationScope::Everything
+            }
             Input::Tick => {
                 self.give_up_round(now, effects);
-                Affected::Everything
+                EvaluationScope::Everything
             }
             Input::Report(report) => self.take_report(now, wall, state, report, effects),
             Input::Renew { call, renewal } => {
                 self.renew(now, state, call, renewal, effects);
-                Affected::Nothing
+                EvaluationScope::Nothing
             }
             Input::RoundDone { round, outcome } => {
                 self.round_done(now, state, round, outcome, effects);
-                Affected::Nothing
+                EvaluationScope::Nothing
             }
             Input::Released(release) => self.released(state, &release),
             Input::ProposalDone { ticket, outcome } => {
                 self.proposal_done(now, ticket, outcome, effects);
-                Affected::Everything
+                EvaluationScope::Everything
             }
             Input::Operator { call, request } => {
                 self.operator(now, wall, state, call, request, effects);
-                Affected::Nothing
+                EvaluationScope::Nothing
             }
         }
     }
@@ -297,35 +319,39 @@ impl Controller {
         wall: WallTime,
         state: &State,
         report: NodeReport,
-        effects: &mut Vec<Effect>,
-    ) -> Affected {
-        let Some(tenure) = &mut self.tenure else { return Affected::Nothing };
+        effects: &mut Vec<ControllerEffect>,
+    ) -> EvaluationScope {
+        let Some(leader_term) = &mut self.leader_term else { return EvaluationScope::Nothing };
         let seen: BTreeSet<_> = report.floating_ips.keys().cloned().collect();
         let node = report.node;
-        let news = tenure.take_report(now, &self.timing, report);
-        if news == News::None {
-            return Affected::Nothing;
+        let news = leader_term.take_report(now, &self.timing, report);
+        if news == ReportChange::None {
+            return EvaluationScope::Nothing;
         }
         self.note_attachment(now, state, node);
         self.note_reachability(now, wall, state, &seen);
-        self.propose_upkeep_of(now, wall, state, node, effects);
-        if news == News::Fitness { Affected::Everything } else { Affected::Addresses(seen) }
+        self.propose_records(now, wall, state, node, effects);
+        if news == ReportChange::Fitness {
+            EvaluationScope::Everything
+        } else {
+            EvaluationScope::Addresses(seen)
+        }
     }
 
     /// Records since when an owner with a granted lease has been reporting that it does not hold its address.
     fn note_attachment(&mut self, now: BootTime, state: &State, node: NodeId) {
-        let Some(tenure) = &mut self.tenure else { return };
+        let Some(leader_term) = &mut self.leader_term else { return };
         let owned = state.floating_ips.iter().filter_map(|(ip, entry)| Some((ip, entry.owner.as_ref()?)));
         let owned: Vec<_> = owned.filter(|(_, owner)| owner.node == node).collect();
         for (ip, owner) in owned {
-            let Some((_, report)) = tenure.report(node) else { return };
+            let Some((_, report)) = leader_term.report(node) else { return };
             let holds = report.floating_ips.get(ip).and_then(|view| view.held) == Some(owner.token);
-            let granted = tenure.grantor.last_grant(ip, owner.token).is_some();
+            let granted = leader_term.lease_manager.last_grant(ip, owner.token).is_some();
             let same_life = report.incarnation == owner.incarnation;
             if holds || owner.revoked || !granted || !same_life {
-                tenure.unattached.remove(ip);
-            } else if tenure.unattached.get(ip).is_none_or(|(token, _)| *token != owner.token) {
-                tenure.unattached.insert(ip.clone(), (owner.token, now));
+                leader_term.unattached.remove(ip);
+            } else if leader_term.unattached.get(ip).is_none_or(|(token, _)| *token != owner.token) {
+                leader_term.unattached.insert(ip.clone(), (owner.token, now));
             }
         }
     }
@@ -341,17 +367,17 @@ impl Controller {
         let Some(spec) = &state.spec else { return };
         for ip in spec.floating_ips.iter().filter(|ip| seen.contains(&ip.name)) {
             let (timing, index) = (&self.timing, &self.index);
-            let Some(tenure) = &self.tenure else { return };
-            let view = View { tenure, index, state, spec, timing, now, wall };
+            let Some(leader_term) = &self.leader_term else { return };
+            let view = View { leader_term, index, state, spec, timing, now, wall };
             let owner = state.owner(&ip.name).filter(|owner| !owner.revoked);
             let silent = owner.filter(|owner| reachability::unreached(&view, ip, owner).is_some());
-            let Some(tenure) = &mut self.tenure else { return };
+            let Some(leader_term) = &mut self.leader_term else { return };
             match silent {
-                None => drop(tenure.unreached.remove(&ip.name)),
+                None => drop(leader_term.unreached.remove(&ip.name)),
                 Some(owner)
-                    if tenure.unreached.get(&ip.name).is_none_or(|(token, _)| *token != owner.token) =>
+                    if leader_term.unreached.get(&ip.name).is_none_or(|(token, _)| *token != owner.token) =>
                 {
-                    tenure.unreached.insert(ip.name.clone(), (owner.token, now));
+                    leader_term.unreached.insert(ip.name.clone(), (owner.token, now));
                 }
                 Some(_) => {}
             }
@@ -364,16 +390,20 @@ impl Controller {
         state: &State,
         call: CallId,
         renewal: Renewal,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<ControllerEffect>,
     ) {
         let round = self.next_round();
-        let Some(tenure) = &mut self.tenure else {
+        let Some(leader_term) = &mut self.leader_term else {
             let why = if self.leading.is_some() { RenewalRefusal::Busy } else { RenewalRefusal::NotLeader };
             let answer = RenewalAnswer::Refused { seq: renewal.seq, why };
-            effects.push(Effect::AnswerRenewal { call, answer });
+            effects.push(ControllerEffect::AnswerRenewal { call, answer });
             return;
         };
-        grant(tenure.grantor.renew(now, &self.timing, state, round, (call, renewal)), &self.timing, effects);
+        grant(
+            leader_term.lease_manager.renew(now, &self.timing, state, round, (call, renewal)),
+            &self.timing,
+            effects,
+        );
     }
 
     fn round_done(
@@ -381,35 +411,35 @@ impl Controller {
         now: BootTime,
         state: &State,
         round: RoundId,
-        outcome: Result<(), RoundFailed>,
-        effects: &mut Vec<Effect>,
+        outcome: Result<(), QuorumRoundError>,
+        effects: &mut Vec<ControllerEffect>,
     ) {
         let next = self.next_round();
-        let Some(tenure) = &mut self.tenure else { return };
-        tenure.caught_up |= outcome.is_ok();
+        let Some(leader_term) = &mut self.leader_term else { return };
+        leader_term.caught_up |= outcome.is_ok();
         grant(
-            tenure.grantor.round_done(now, &self.timing, state, (round, outcome), next),
+            leader_term.lease_manager.round_done(now, &self.timing, state, (round, outcome), next),
             &self.timing,
             effects,
         );
     }
 
-    fn give_up_round(&mut self, now: BootTime, effects: &mut Vec<Effect>) {
+    fn give_up_round(&mut self, now: BootTime, effects: &mut Vec<ControllerEffect>) {
         let next = self.next_round();
-        let Some(tenure) = &mut self.tenure else { return };
-        grant(tenure.grantor.give_up_round(now, &self.timing, next), &self.timing, effects);
+        let Some(leader_term) = &mut self.leader_term else { return };
+        grant(leader_term.lease_manager.give_up_round(now, &self.timing, next), &self.timing, effects);
     }
 
-    fn released(&mut self, state: &State, release: &Release) -> Affected {
-        let Some(tenure) = &mut self.tenure else { return Affected::Nothing };
-        if !state.floating_ips.contains_key(&release.ip) || !tenure.grantor.released(release) {
-            return Affected::Nothing;
+    fn released(&mut self, state: &State, release: &Release) -> EvaluationScope {
+        let Some(leader_term) = &mut self.leader_term else { return EvaluationScope::Nothing };
+        if !state.floating_ips.contains_key(&release.ip) || !leader_term.lease_manager.released(release) {
+            return EvaluationScope::Nothing;
         }
         match release.by {
-            ReleasedBy::Holder => Affected::Addresses(BTreeSet::from([release.ip.clone()])),
-            ReleasedBy::Guardian => {
-                tenure.life_ended(release.node, release.incarnation);
-                Affected::Everything
+            ReleaseSource::Holder => EvaluationScope::Addresses(BTreeSet::from([release.ip.clone()])),
+            ReleaseSource::Guardian => {
+                leader_term.record_exit(release.node, release.incarnation);
+                EvaluationScope::Everything
             }
         }
     }
@@ -419,18 +449,25 @@ impl Controller {
         RoundId(self.rounds)
     }
 
-    pub(crate) fn next_ticket(&mut self) -> Ticket {
+    pub(crate) fn next_proposal_id(&mut self) -> ProposalId {
         self.tickets += 1;
-        Ticket(self.tickets)
+        ProposalId(self.tickets)
     }
 }
 
-fn grant(granting: Granting, timing: &Timing, effects: &mut Vec<Effect>) {
-    let nearly = granting.nearly.into_iter().map(|Nearly { ip, owner, token, silent_for }| {
-        Effect::Notice(Notice::NearlyMoved { ip, owner, token, silent_for, lease: timing.lease })
-    });
-    effects.extend(nearly);
-    let answers = granting.answers.into_iter();
-    effects.extend(answers.map(|(call, answer)| Effect::AnswerRenewal { call, answer }));
-    effects.extend(granting.start.map(|round| Effect::StartRound { round }));
+fn grant(grant_outcome: GrantOutcome, timing: &Timing, effects: &mut Vec<ControllerEffect>) {
+    let near_failover =
+        grant_outcome.near_failover.into_iter().map(|NearFailover { ip, owner, token, silent_for }| {
+            ControllerEffect::Notice(Notice::NearlyMoved {
+                ip,
+                owner,
+                token,
+                silent_for,
+                lease: timing.lease,
+            })
+        });
+    effects.extend(near_failover);
+    let answers = grant_outcome.answers.into_iter();
+    effects.extend(answers.map(|(call, answer)| ControllerEffect::AnswerRenewal { call, answer }));
+    effects.extend(grant_outcome.start.map(|round| ControllerEffect::StartRound { round }));
 }

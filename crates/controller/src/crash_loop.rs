@@ -50,9 +50,17 @@ pub(crate) fn waits_until(
     reason: Reason,
 ) -> Option<BootTime> {
     fatal_version(view, ip, owner, reason)?;
-    let last_seen = view.tenure.grantor.last_grant(&ip.name, owner.token).unwrap_or(view.tenure.elected_at);
+    let last_seen = view
+        .leader_term
+        .lease_manager
+        .last_grant(&ip.name, owner.token)
+        .unwrap_or(view.leader_term.elected_at);
     let until = last_seen + VOTERS_WAIT;
-    let all_heard =
-        view.spec.nodes.iter().filter(|node| node.kind.votes()).all(|node| view.heard(node.id).is_some());
+    let all_heard = view
+        .spec
+        .nodes
+        .iter()
+        .filter(|node| node.kind.votes())
+        .all(|node| view.fresh_report(node.id).is_some());
     (view.now < until && !all_heard).then_some(until)
 }

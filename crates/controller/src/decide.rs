@@ -1,16 +1,16 @@
 //! Derives decisions from the current evidence. The evaluation runs after every input, and schedules a
 //! wake-up for decisions that are not due yet.
 
-use crate::controller::{Affected, Controller};
-use crate::input::Effect;
+use crate::controller::{Controller, EvaluationScope};
+use crate::input::ControllerEffect;
+use crate::leader_term::Subject;
 use crate::notice::Notice;
-use crate::placement::{self, Outlook};
+use crate::placement::{self, PlacementDecision};
 use crate::report::report_freshness;
-use crate::tenure::Subject;
 use crate::view::View;
 use crate::{
-    alarms, certificates, drills, errands, format, journal, leadership, pause, redis, rooms, site_health,
-    withdrawal,
+    alarms, certificates, drills, format, journal, leadership, pause, provider_calls, redis, rooms,
+    site_health, withdrawal,
 };
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,14 +24,14 @@ impl Controller {
         now: BootTime,
         wall: WallTime,
         state: &State,
-        affected: &Affected,
-        effects: &mut Vec<Effect>,
+        affected: &EvaluationScope,
+        effects: &mut Vec<ControllerEffect>,
     ) {
-        let (Some(spec), Some(_)) = (&state.spec, &self.tenure) else { return };
-        let mut round = Round { controller: self, now, wall, state, spec, effects, wake: None };
+        let (Some(spec), Some(_)) = (&state.spec, &self.leader_term) else { return };
+        let mut round = EvaluationPass { controller: self, now, wall, state, spec, effects, wake: None };
         match affected {
-            Affected::Nothing => {}
-            Affected::Addresses(seen) => {
+            EvaluationScope::Nothing => {}
+            EvaluationScope::Addresses(seen) => {
                 for ip in &spec.floating_ips {
                     let moving = state.floating_ips.get(&ip.name).is_some_and(|ip| ip.operation.is_some());
                     if moving || seen.contains(&ip.name) {
@@ -43,7 +43,7 @@ impl Controller {
                 round.redis();
                 round.verdicts();
             }
-            Affected::Everything => {
+            EvaluationScope::Everything => {
                 for ip in &spec.floating_ips {
                     round.address(ip);
                     round.routing(ip);
@@ -51,27 +51,27 @@ impl Controller {
                 round.withdrawals();
                 round.redis();
                 round.verdicts();
-                round.upkeep();
+                round.maintenance();
                 round.alarms();
                 round.leadership();
             }
         }
         let wake = round.wake;
-        self.note_wake(now, matches!(affected, Affected::Everything), wake);
+        self.note_wake(now, matches!(affected, EvaluationScope::Everything), wake);
     }
 
     /// Updates the wake-up time. A full evaluation replaces it; a partial one can only bring it forward.
     fn note_wake(&mut self, now: BootTime, everything: bool, wake: Option<BootTime>) {
         let freshness = report_freshness(&self.timing);
         let lost_round = 2 * self.timing.lease;
-        let Some(tenure) = &mut self.tenure else { return };
+        let Some(leader_term) = &mut self.leader_term else { return };
         if !everything {
-            tenure.wake = earliest([tenure.wake, wake, tenure.next_retry(now)]);
+            leader_term.wake = earliest([leader_term.wake, wake, leader_term.next_retry(now)]);
             return;
         }
         // Also wake up when a report goes stale, and in time to abandon a stuck quorum round.
-        let stale = tenure.reports().map(|(at, _)| at + freshness).filter(|at| *at > now).min();
-        tenure.wake = earliest([wake, stale, tenure.next_retry(now), Some(now + lost_round)]);
+        let stale = leader_term.reports().map(|(at, _)| at + freshness).filter(|at| *at > now).min();
+        leader_term.wake = earliest([wake, stale, leader_term.next_retry(now), Some(now + lost_round)]);
     }
 }
 
@@ -80,21 +80,21 @@ fn earliest(times: impl IntoIterator<Item = Option<BootTime>>) -> Option<BootTim
 }
 
 /// Context of one evaluation pass.
-struct Round<'a> {
+struct EvaluationPass<'a> {
     controller: &'a mut Controller,
     now: BootTime,
     wall: WallTime,
     state: &'a State,
     spec: &'a ClusterSpec,
-    effects: &'a mut Vec<Effect>,
+    effects: &'a mut Vec<ControllerEffect>,
     wake: Option<BootTime>,
 }
 
-impl Round<'_> {
+impl EvaluationPass<'_> {
     fn view(&self) -> Option<View<'_>> {
         let controller = &*self.controller;
         Some(View {
-            tenure: controller.tenure.as_ref()?,
+            leader_term: controller.leader_term.as_ref()?,
             index: &controller.index,
             state: self.state,
             spec: self.spec,
@@ -115,7 +115,7 @@ impl Round<'_> {
     /// Advances the running move of an address, or decides whether to begin one.
     fn address(&mut self, ip: &FloatingIpSpec) {
         let subject = Subject::Journal(ip.name.clone());
-        if self.controller.tenure.as_ref().is_none_or(|tenure| tenure.is_busy(&subject)) {
+        if self.controller.leader_term.as_ref().is_none_or(|leader_term| leader_term.is_busy(&subject)) {
             return; // The address is evaluated again when the pending proposal completes.
         }
         let Some(view) = self.view() else { return };
@@ -128,8 +128,8 @@ impl Round<'_> {
             self.propose(&subject, next.commands);
             return;
         }
-        let outlook = placement::decide(&view, ip);
-        self.follow(ip, &subject, outlook);
+        let placement_decision = placement::decide(&view, ip);
+        self.apply_placement(ip, &subject, placement_decision);
     }
 
     /// Reconciles the provider's routing of an address.
@@ -138,8 +138,8 @@ impl Round<'_> {
             return;
         }
         let subject = Subject::Routing(ip.name.clone());
-        let Some(view) = self.view().filter(|view| !view.tenure.is_busy(&subject)) else { return };
-        let next = errands::next(&view, ip, &self.controller.faults);
+        let Some(view) = self.view().filter(|view| !view.leader_term.is_busy(&subject)) else { return };
+        let next = provider_calls::next(&view, ip, &self.controller.faults);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
             self.propose(&subject, next.commands);
@@ -149,11 +149,13 @@ impl Round<'_> {
     /// Decides which server of the managed Redis is the primary.
     fn redis(&mut self) {
         if self.view().is_some_and(|view| site_health::is_redis_down(&view))
-            && let Some(tenure) = &mut self.controller.tenure
+            && let Some(leader_term) = &mut self.controller.leader_term
         {
-            tenure.redis_down_at = Some(self.now);
+            leader_term.redis_down_at = Some(self.now);
         }
-        let Some(view) = self.view().filter(|view| !view.tenure.is_busy(&Subject::Redis)) else { return };
+        let Some(view) = self.view().filter(|view| !view.leader_term.is_busy(&Subject::Redis)) else {
+            return;
+        };
         let next = redis::next(&view);
         self.wake_at(next.wake);
         if !next.commands.is_empty() {
@@ -175,27 +177,32 @@ impl Round<'_> {
         }
     }
 
-    fn follow(&mut self, ip: &FloatingIpSpec, subject: &Subject, outlook: Outlook) {
+    fn apply_placement(
+        &mut self,
+        ip: &FloatingIpSpec,
+        subject: &Subject,
+        placement_decision: PlacementDecision,
+    ) {
         let owner = self.state.owner(&ip.name);
-        match outlook {
-            Outlook::Stay(at) => {
+        match placement_decision {
+            PlacementDecision::Stay(at) => {
                 self.wake_at(at);
-                if let Some(tenure) = &mut self.controller.tenure {
-                    tenure.nothing_to_say(&ip.name);
+                if let Some(leader_term) = &mut self.controller.leader_term {
+                    leader_term.clear_notice(&ip.name);
                 }
             }
-            Outlook::Listen(at) | Outlook::CalledOff(at) => self.wake_at(Some(at)),
-            Outlook::Move(wanted) => {
+            PlacementDecision::Listen(at) | PlacementDecision::CalledOff(at) => self.wake_at(Some(at)),
+            PlacementDecision::Move(wanted) => {
                 let decision = wanted.decision(ip, owner);
                 if self.spec.policy.observe_only {
-                    self.say(ip, format!("{decision:?}"), Notice::WouldHave(decision));
+                    self.notify_once(ip, format!("{decision:?}"), Notice::WouldHave(decision));
                     return;
                 }
                 if self.propose(subject, vec![wanted.command(ip, owner, Vec::new())]) {
-                    self.effects.push(Effect::Notice(Notice::Decided(decision)));
+                    self.effects.push(ControllerEffect::Notice(Notice::Decided(decision)));
                 }
             }
-            Outlook::Blocked(blocked) => {
+            PlacementDecision::Blocked(blocked) => {
                 let said =
                     format!("{:?} {:?} {:?}", blocked.cause.reason, failing(&blocked.rules), blocked.unfit);
                 let notice = Notice::Blocked {
@@ -204,17 +211,21 @@ impl Round<'_> {
                     rules: blocked.rules,
                     unfit: blocked.unfit,
                 };
-                self.say(ip, said, notice);
+                self.notify_once(ip, said, notice);
                 // A breaker or a pause ends by wall-clock time, without any input, so poll.
                 self.wake_at(Some(self.now + LOOK_AGAIN));
             }
         }
     }
 
-    fn say(&mut self, ip: &FloatingIpSpec, what: String, notice: Notice) {
-        let new = self.controller.tenure.as_mut().is_some_and(|tenure| tenure.say_once(&ip.name, what));
+    fn notify_once(&mut self, ip: &FloatingIpSpec, what: String, notice: Notice) {
+        let new = self
+            .controller
+            .leader_term
+            .as_mut()
+            .is_some_and(|leader_term| leader_term.record_notice(&ip.name, what));
         if new {
-            self.effects.push(Effect::Notice(notice));
+            self.effects.push(ControllerEffect::Notice(notice));
         }
     }
 
@@ -228,20 +239,20 @@ impl Round<'_> {
             self.wake_at(Some(settled));
             return;
         }
-        if !view.tenure.may_propose(self.now, &Subject::Verdicts) {
+        if !view.leader_term.may_propose(self.now, &Subject::Verdicts) {
             return;
         }
         let due = {
             let controller = &mut *self.controller;
             let (index, state, spec) = (&controller.index, self.state, self.spec);
-            let Some(tenure) = &mut controller.tenure else { return };
+            let Some(leader_term) = &mut controller.leader_term else { return };
             let known = |upstream: &twinsite_model::UpstreamName| {
                 index.upstream_site(upstream)?;
                 Some(state.verdicts.get(upstream).map_or(Verdict::Unknown, |record| record.health))
             };
             let name =
                 |node| index.node(spec, node).map_or_else(|| format!("node {node}"), |n| n.name.to_string());
-            tenure.opinions.due(&observers, known, name)
+            leader_term.opinions.due(&observers, known, name)
         };
         if !due.is_empty() {
             self.propose(&Subject::Verdicts, vec![Command::SetVerdicts { verdicts: due }]);
@@ -249,12 +260,12 @@ impl Round<'_> {
     }
 
     /// Maintains pauses, drills, the storage format and rooms, and resolves revocations with an unknown outcome.
-    fn upkeep(&mut self) {
+    fn maintenance(&mut self) {
         let Some(view) = self.view() else { return };
         let wakes = [pause::wake(&view), drills::wake(&view)];
-        let ends = pause::expiry(&view).into_iter().chain(drills::over(&view));
+        let ends = pause::expiry(&view).into_iter().chain(drills::expiry(&view));
         let due: Vec<_> = ends.chain(format::upgrade(&view)).collect();
-        let barrier = view.tenure.needs_barrier().then(barrier);
+        let barrier = view.leader_term.needs_barrier().then(barrier);
         for wake in wakes {
             self.wake_at(wake);
         }
@@ -267,15 +278,15 @@ impl Round<'_> {
     fn rooms(&mut self) {
         let Some(view) = self.view() else { return };
         let Some(interval) = rooms::interval(&view) else { return };
-        let next = view.tenure.rooms_tended + interval;
+        let next = view.leader_term.rooms_tended + interval;
         if self.now < next {
             self.wake_at(Some(next));
             return;
         }
         let commands: Vec<_> = rooms::commands(&view).into_iter().map(|(_, command)| command).collect();
-        if let Some(tenure) = &mut self.controller.tenure {
-            tenure.rooms_tended = self.now;
-            tenure.rooms_in_use.clear(); // Rooms in use will be reported again.
+        if let Some(leader_term) = &mut self.controller.leader_term {
+            leader_term.rooms_tended = self.now;
+            leader_term.rooms_in_use.clear(); // Rooms in use will be reported again.
         }
         self.wake_at(Some(self.now + interval));
         if !commands.is_empty() {
@@ -293,7 +304,7 @@ impl Round<'_> {
         }
         let delay = alarms::delay(&view);
         let pause = delay / 4;
-        if let Some(weighed) = view.tenure.weighed.filter(|weighed| self.now < *weighed + pause) {
+        if let Some(weighed) = view.leader_term.weighed.filter(|weighed| self.now < *weighed + pause) {
             self.wake_at(Some(weighed + pause));
             return;
         }
@@ -301,22 +312,23 @@ impl Round<'_> {
         // Kept out of `conditions`, because those forbid drills.
         conditions.extend(certificates::alarm(&view));
         let now = self.now;
-        let Some(tenure) = &mut self.controller.tenure else { return };
-        tenure.weighed = Some(now);
-        tenure.brewing.retain(|alarm, _| conditions.contains(alarm));
-        let over: Vec<_> = tenure.alarms.difference(&conditions).cloned().collect();
+        let Some(leader_term) = &mut self.controller.leader_term else { return };
+        leader_term.weighed = Some(now);
+        leader_term.brewing.retain(|alarm, _| conditions.contains(alarm));
+        let over: Vec<_> = leader_term.alarms.difference(&conditions).cloned().collect();
         let mut raised = BTreeSet::new();
         for alarm in conditions {
-            let since = *tenure.brewing.entry(alarm.clone()).or_insert(now);
-            if now >= since + delay && tenure.alarms.insert(alarm.clone()) {
+            let since = *leader_term.brewing.entry(alarm.clone()).or_insert(now);
+            if now >= since + delay && leader_term.alarms.insert(alarm.clone()) {
                 raised.insert(alarm);
             }
         }
         for alarm in over {
-            tenure.alarms.remove(&alarm);
-            self.effects.push(Effect::Notice(Notice::AlarmCleared(alarm)));
+            leader_term.alarms.remove(&alarm);
+            self.effects.push(ControllerEffect::Notice(Notice::AlarmCleared(alarm)));
         }
-        self.effects.extend(raised.into_iter().map(|alarm| Effect::Notice(Notice::AlarmRaised(alarm))));
+        self.effects
+            .extend(raised.into_iter().map(|alarm| ControllerEffect::Notice(Notice::AlarmRaised(alarm))));
         self.wake_at(Some(now + pause));
     }
 
@@ -327,8 +339,8 @@ impl Round<'_> {
             Ok(transfer) => {
                 self.controller.transfer_tried = Some(self.now);
                 let notice = Notice::LeadershipMoves { to: transfer.to, why: transfer.why };
-                self.effects.push(Effect::Notice(notice));
-                self.effects.push(Effect::TransferLeadership { to: transfer.to });
+                self.effects.push(ControllerEffect::Notice(notice));
+                self.effects.push(ControllerEffect::TransferLeadership { to: transfer.to });
             }
         }
     }

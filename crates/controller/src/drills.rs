@@ -3,25 +3,25 @@
 //! Decisions about addresses ignore drills, so a failure during a drill is handled like any other.
 
 use crate::alarms;
+use crate::leader_term::Subject;
 use crate::notice::Alarm;
 use crate::operator::OperatorRefusal;
-use crate::tenure::Subject;
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::{BootTime, Command, DrillOutcome, NodeId, Refusal, WallTime};
 
 /// Returns the end time of a drill of this length.
-pub(crate) fn until(view: &View<'_>, within: Duration) -> WallTime {
-    view.wall().plus(within)
+pub(crate) fn until(view: &View<'_>, timeout: Duration) -> WallTime {
+    view.wall().plus(timeout)
 }
 
 /// Returns the reason why a drill of this length may not begin now. The state machine checks again at commit.
 /// The cluster's health is checked only here, because only the leader knows it.
-pub(crate) fn forbidden(view: &View<'_>, me: NodeId, within: Duration) -> Option<OperatorRefusal> {
+pub(crate) fn forbidden(view: &View<'_>, me: NodeId, timeout: Duration) -> Option<OperatorRefusal> {
     if let Some(running) = &view.state.drill {
         return Some(Refusal::DrillRunning(running.id).into());
     }
-    if let Some(why) = view.state.drill_block(view.wall(), until(view, within)) {
+    if let Some(why) = view.state.drill_block(view.wall(), until(view, timeout)) {
         return Some(Refusal::DrillBlocked(why).into());
     }
     if !view.settled() {
@@ -32,7 +32,7 @@ pub(crate) fn forbidden(view: &View<'_>, me: NodeId, within: Duration) -> Option
 }
 
 /// Ends a drill that has timed out or whose runner has restarted, so that no drill blocks indefinitely.
-pub(crate) fn over(view: &View<'_>) -> Option<(Subject, Command)> {
+pub(crate) fn expiry(view: &View<'_>) -> Option<(Subject, Command)> {
     let drill = view.state.drill.as_ref()?;
     let life = view.state.nodes.get(&drill.runner).map(|life| life.incarnation);
     let gone = life != Some(drill.incarnation);
@@ -52,7 +52,7 @@ pub(crate) fn wake(view: &View<'_>) -> Option<BootTime> {
 /// the log; an unresponsive one is not waited for.
 pub(crate) fn stop(view: &View<'_>, me: NodeId, reason: &str) -> Result<Command, OperatorRefusal> {
     let drill = view.state.drill.as_ref().ok_or(OperatorRefusal::NoDrill)?;
-    let heard = drill.runner == me || view.heard(drill.runner).is_some();
+    let heard = drill.runner == me || view.fresh_report(drill.runner).is_some();
     Ok(if heard || !view.settled() {
         Command::StopDrill { drill: drill.id, reason: reason.to_owned() }
     } else {

@@ -1,16 +1,16 @@
 //! `explain`: the current state of an address, with structured reasons.
 
 use crate::explanation::{
-    CandidateExplanation, Explanation, Forecast, MovingExplanation, OwnerExplanation, QuietReason,
+    CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
-use crate::placement::{self, Blocked, Outlook, Preference};
+use crate::leader_term::Subject;
+use crate::placement::{self, BlockedMove, PlacementDecision, Preference};
 use crate::prediction;
-use crate::rules::{self, Urgency};
-use crate::tenure::Subject;
+use crate::rules::{self, MoveUrgency};
 use crate::view::View;
-use crate::{alarms, errands, journal, site_health};
+use crate::{alarms, journal, provider_calls, site_health};
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, Ledger, NodeId, OperationKind, Owner, Reason};
+use twinsite_model::{FailoverStats, FloatingIpName, NodeId, OperationKind, Owner, Reason};
 
 /// Explains one address. Returns `None` for an unknown address.
 pub(crate) fn explain(
@@ -29,7 +29,7 @@ pub(crate) fn explain(
         ip: name.clone(),
         by_leader: leads,
         owner: view.owner(name).map(|owner| explain_owner(view, ip, owner)),
-        quiet: if moving.is_some() { Vec::new() } else { quiet(view, leads, ip) },
+        quiet: if moving.is_some() { Vec::new() } else { no_move_reasons(view, leads, ip) },
         moving,
         failover: if leads { forecast(view, ip) } else { Forecast::Unknown },
         candidates: candidates(view, ip),
@@ -51,14 +51,18 @@ fn explain_owner(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> OwnerEx
         since: owner.since,
         revoked: owner.revoked,
         made_by: made_by.map(|operation| (operation.id, operation.kind, operation.reason)),
-        last_grant_age: view.tenure.grantor.last_grant(&ip.name, owner.token).map(|at| view.now.since(at)),
-        heard: view.heard(owner.node).is_some(),
+        last_grant_age: view
+            .leader_term
+            .lease_manager
+            .last_grant(&ip.name, owner.token)
+            .map(|at| view.now.since(at)),
+        heard: view.fresh_report(owner.node).is_some(),
     }
 }
 
-fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MovingExplanation> {
+fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MoveExplanation> {
     let operation = view.operation(&ip.name)?;
-    Some(MovingExplanation {
+    Some(MoveExplanation {
         operation: operation.id,
         kind: operation.kind,
         reason: operation.reason,
@@ -69,46 +73,46 @@ fn moving(view: &View<'_>, ip: &FloatingIpSpec) -> Option<MovingExplanation> {
 }
 
 /// Returns the reasons why the address is not being moved.
-fn quiet(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<QuietReason> {
+fn no_move_reasons(view: &View<'_>, leads: bool, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     if !leads {
-        return vec![QuietReason::NotLeader];
+        return vec![NoMoveReason::NotLeader];
     }
-    if view.tenure.is_busy(&Subject::Journal(ip.name.clone())) {
-        return vec![QuietReason::Proposing];
+    if view.leader_term.is_busy(&Subject::Journal(ip.name.clone())) {
+        return vec![NoMoveReason::Proposing];
     }
     match placement::decide(view, ip) {
-        Outlook::Stay(_) => stays(view, ip),
-        Outlook::Listen(at) => vec![QuietReason::LeaderYoung { remaining: at.since(view.now) }],
-        Outlook::CalledOff(_) => vec![QuietReason::AbortedByHand],
-        Outlook::Move(_) if view.spec.policy.observe_only => vec![QuietReason::ObserveOnly],
-        Outlook::Move(_) => vec![QuietReason::Proposing],
-        Outlook::Blocked(blocked) => {
-            let Blocked { cause, rules, .. } = *blocked;
+        PlacementDecision::Stay(_) => stays(view, ip),
+        PlacementDecision::Listen(at) => vec![NoMoveReason::LeaderYoung { remaining: at.since(view.now) }],
+        PlacementDecision::CalledOff(_) => vec![NoMoveReason::AbortedByHand],
+        PlacementDecision::Move(_) if view.spec.policy.observe_only => vec![NoMoveReason::ObserveOnly],
+        PlacementDecision::Move(_) => vec![NoMoveReason::Proposing],
+        PlacementDecision::Blocked(blocked) => {
+            let BlockedMove { cause, rules, .. } = *blocked;
             vec![if rules.is_empty() {
-                QuietReason::NoCandidate { reason: cause.reason }
+                NoMoveReason::NoCandidate { reason: cause.reason }
             } else {
-                QuietReason::RulesForbid { reason: cause.reason, rules }
+                NoMoveReason::RulesForbid { reason: cause.reason, rules }
             }]
         }
     }
 }
 
-fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<QuietReason> {
+fn stays(view: &View<'_>, ip: &FloatingIpSpec) -> Vec<NoMoveReason> {
     let Some(owner) = view.owner(&ip.name) else { return Vec::new() };
-    let pending = errands::pending(view, ip).map(|why| QuietReason::FailoverPending { why });
+    let pending = provider_calls::pending(view, ip).map(|why| NoMoveReason::FailoverPending { why });
     let mut quiet: Vec<_> = pending.into_iter().collect();
     if let Some(site) = view.site_of(owner.node)
         && view.health(site).all_bad()
     {
-        quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(QuietReason::NoSiteBetter));
+        quiet.push(site_health::reason_to_stay(view, owner).unwrap_or(NoMoveReason::NoSiteBetter));
     }
-    let last = view.tenure.grantor.last_grant(&ip.name, owner.token);
+    let last = view.leader_term.lease_manager.last_grant(&ip.name, owner.token);
     let renews = last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew);
     if !renews {
         let remaining = view.silent_at(&ip.name, owner).max(view.now).since(view.now);
-        quiet.push(QuietReason::LeaseMayHold { remaining });
+        quiet.push(NoMoveReason::LeaseMayHold { remaining });
     } else if quiet.is_empty() {
-        quiet.push(QuietReason::OwnerWell);
+        quiet.push(NoMoveReason::OwnerWell);
     }
     quiet
 }
@@ -118,12 +122,12 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
     let owner = view.owner(&ip.name).map(|owner| owner.node);
     let near = owner.and_then(|owner| view.site_of(owner));
     let ranked = placement::ranked(view, ip, Preference { near, last: owner, ..Preference::default() });
-    let urgency = Urgency { automatic: true, dark: true, reason: Reason::OwnerSilent };
+    let urgency = MoveUrgency { automatic: true, dark: true, reason: Reason::OwnerSilent };
     let (mut forbidden, mut why) = (Vec::new(), Vec::new());
     if view.spec.policy.observe_only {
         why.push("observe_only is set: moves are only logged".to_owned());
     }
-    let nobody = errands::nobody(view, ip);
+    let nobody = provider_calls::no_caller_reason(view, ip);
     let can_move = nobody.is_none() && !view.spec.policy.observe_only;
     why.extend(nobody);
     for node in ranked.into_iter().filter(|node| Some(node.id) != owner) {
@@ -135,11 +139,11 @@ fn forecast(view: &View<'_>, ip: &FloatingIpSpec) -> Forecast {
         let candidate = placement::candidate(view, ip, node, OperationKind::Failover, urgency, &[]);
         match candidate {
             Some(candidate) if candidate.passes() && can_move => {
-                let ledger = Ledger::of(view.state);
+                let failover_stats = FailoverStats::of(view.state);
                 return Forecast::Possible {
                     target: node.id,
-                    after_crash: prediction::after_crash(view, &ledger),
-                    after_silence: prediction::after_silence(view, &ledger),
+                    after_crash: prediction::after_crash(view, &failover_stats),
+                    after_silence: prediction::after_silence(view, &failover_stats),
                 };
             }
             Some(candidate) => {

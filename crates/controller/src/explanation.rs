@@ -17,9 +17,9 @@ pub struct Explanation {
     /// The owner, and why it is the owner.
     pub owner: Option<OwnerExplanation>,
     /// The running move.
-    pub moving: Option<MovingExplanation>,
+    pub moving: Option<MoveExplanation>,
     /// Reasons why the address is not being moved; empty during a move.
-    pub quiet: Vec<QuietReason>,
+    pub quiet: Vec<NoMoveReason>,
     /// Whether the address could fail over now, if its owner died.
     pub failover: Forecast,
     /// Every node that may own, and whether it could own the address.
@@ -53,7 +53,7 @@ pub struct OwnerExplanation {
 
 /// The running move of an address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct MovingExplanation {
+pub struct MoveExplanation {
     /// The operation.
     pub operation: OperationId,
     /// The kind of move.
@@ -70,7 +70,7 @@ pub struct MovingExplanation {
 
 /// Reason why an address is not being moved.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum QuietReason {
+pub enum NoMoveReason {
     /// This node is not the leader, so it makes no decisions.
     NotLeader,
     /// The owner renews its lease, and its site has healthy upstreams.

@@ -1,8 +1,8 @@
 //! Raises the stored format when all members can read a newer one.
 
-use crate::tenure::Subject;
+use crate::leader_term::Subject;
 use crate::view::View;
-use twinsite_model::{Command, Fault, Faults, Format};
+use twinsite_model::{Command, DisabledRule, DisabledRules, Format};
 
 /// Raises the format when every member can read the newer one.
 pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
@@ -12,7 +12,7 @@ pub(crate) fn upgrade(view: &View<'_>) -> Option<(Subject, Command)> {
 
 /// Returns the newest format that every member and this program can read.
 fn common_format(view: &View<'_>, newest: Format) -> Option<Format> {
-    if Faults::here().has(Fault::FormatRaisedTooEarly) {
+    if DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
         return Some(newest);
     }
     let lives = view.spec.nodes.iter().map(|node| view.state.nodes.get(&node.id));

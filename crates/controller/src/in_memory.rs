@@ -2,15 +2,15 @@
 //! always succeed.
 
 use crate::controller::Controller;
-use crate::input::{CallId, Effect, Input};
-use crate::lease_messages::{Release, ReleasedBy, Renewal};
+use crate::input::{CallId, ControllerEffect, Input};
+use crate::lease_messages::{Release, ReleaseSource, Renewal};
 use crate::report::{FloatingIpView, NodeReport, ProviderView, RoutingView};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    Applied, BootTime, ClusterSpec, Command, ErrandEnd, ErrandId, Event, FloatingIpName, Format, Incarnation,
-    NodeId, Operation, Owner, Proposal, State, Step, WallTime,
+    ApplyResult, BootTime, ClusterSpec, Command, Event, FloatingIpName, Format, Incarnation, NodeId,
+    Operation, Owner, Proposal, ProviderCallId, ProviderCallOutcome, State, Step, WallTime,
 };
 
 /// The replicated state and the leader's controller. The caller supplies time and reports.
@@ -29,7 +29,7 @@ pub enum Output {
     /// A committed command with its events.
     Commit(Command, Vec<Event>),
     /// An answer, a notice or a leadership transfer.
-    Effect(Effect),
+    Effect(ControllerEffect),
 }
 
 impl InMemoryCluster {
@@ -47,7 +47,7 @@ impl InMemoryCluster {
     }
 
     /// Appends a proposal to the log and applies it.
-    pub fn commit(&mut self, proposal: &Proposal) -> Applied {
+    pub fn commit(&mut self, proposal: &Proposal) -> ApplyResult {
         self.index += 1;
         self.state.apply(self.index, proposal)
     }
@@ -60,23 +60,28 @@ impl InMemoryCluster {
     }
 
     /// Passes an input to the controller, and leaves its effects to the caller.
-    pub fn decide(&mut self, now: BootTime, wall: WallTime, input: Input) -> Vec<Effect> {
+    pub fn decide(&mut self, now: BootTime, wall: WallTime, input: Input) -> Vec<ControllerEffect> {
         self.leader.step(now, wall, &self.state, input)
     }
 
     /// Executes effects, and the effects of their results, until none is left.
-    pub fn execute(&mut self, now: BootTime, wall: WallTime, mut effects: Vec<Effect>) -> Vec<Output> {
+    pub fn execute(
+        &mut self,
+        now: BootTime,
+        wall: WallTime,
+        mut effects: Vec<ControllerEffect>,
+    ) -> Vec<Output> {
         let (mut inputs, mut outputs) = (VecDeque::new(), Vec::new());
         loop {
             // All commands of one step enter the log before the controller gets the first result.
             for effect in effects {
                 match effect {
-                    Effect::Propose { ticket, proposal, .. } => {
+                    ControllerEffect::Propose { ticket, proposal, .. } => {
                         let applied = self.commit(&proposal);
                         outputs.push(Output::Commit(proposal.command, applied.events.clone()));
                         inputs.push_back(Input::ProposalDone { ticket, outcome: Ok(applied) });
                     }
-                    Effect::StartRound { round } => {
+                    ControllerEffect::StartRound { round } => {
                         inputs.push_back(Input::RoundDone { round, outcome: Ok(()) });
                     }
                     effect => outputs.push(Output::Effect(effect)),
@@ -139,23 +144,28 @@ pub fn start_command(node: NodeId, incarnation: Incarnation) -> Command {
 }
 
 /// The release of an owner's token.
-pub fn release(ip: &FloatingIpName, owner: &Owner, by: ReleasedBy) -> Input {
+pub fn release(ip: &FloatingIpName, owner: &Owner, by: ReleaseSource) -> Input {
     let Owner { node, incarnation, token, .. } = *owner;
     Input::Released(Release { ip: ip.clone(), node, incarnation, token, by })
 }
 
 /// The outcome of each node's last provider call for one address.
 #[derive(Debug, Clone, Default)]
-pub struct ProviderCalls(BTreeMap<NodeId, (ErrandId, ErrandEnd)>);
+pub struct ProviderCalls(BTreeMap<NodeId, (ProviderCallId, ProviderCallOutcome)>);
 
 impl ProviderCalls {
     /// Ends the node's pending call with `outcome`. Returns the target of an accepted call.
-    pub fn make(&mut self, node: NodeId, entry: &FloatingIpState, outcome: ErrandEnd) -> Option<NodeId> {
+    pub fn make(
+        &mut self,
+        node: NodeId,
+        entry: &FloatingIpState,
+        outcome: ProviderCallOutcome,
+    ) -> Option<NodeId> {
         let last = self.0.get(&node).map(|(id, _)| *id);
         let call = entry.errand.as_ref().filter(|call| call.by == node && last < Some(call.id))?;
-        let outcome = if call.recalled { ErrandEnd::NotMade } else { outcome };
+        let outcome = if call.recalled { ProviderCallOutcome::NotMade } else { outcome };
         self.0.insert(node, (call.id, outcome));
-        (outcome == ErrandEnd::Accepted).then_some(call.to)
+        (outcome == ProviderCallOutcome::Accepted).then_some(call.to)
     }
 
     /// Adds the routing and the node's last call to its view of the address.
@@ -167,7 +177,7 @@ impl ProviderCalls {
         busy: bool,
         view: &mut FloatingIpView,
     ) {
-        let after = ErrandId(entry.errands.0 - u64::from(entry.errand.is_some()));
+        let after = ProviderCallId(entry.errands.0 - u64::from(entry.errand.is_some()));
         view.routing = Some(RoutingView { to, busy, after });
         view.errand = self.0.get(&node).copied();
         view.provider = Some(ProviderView::Able);

@@ -4,7 +4,7 @@ use crate::lease_messages::{Release, Renewal, RenewalAnswer};
 use crate::notice::Notice;
 use crate::operator::{OperatorAnswer, OperatorRefusal, OperatorRequest};
 use crate::report::NodeReport;
-use twinsite_model::{Applied, NodeId, Proposal};
+use twinsite_model::{ApplyResult, NodeId, Proposal};
 
 /// ID of a request that awaits a response. Assigned by the caller, and unique within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -16,16 +16,16 @@ pub struct RoundId(pub u64);
 
 /// ID of a pending proposal. Assigned by the controller, and unique within its lifetime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct ProposalId(pub u64);
 
 /// A quorum round failed, because there is no quorum or this node is not the leader. No conclusion follows from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("no quorum confirmed this leader")]
-pub struct RoundFailed;
+pub struct QuorumRoundError;
 
 /// Reason why a proposal is not known to be applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeFailed {
+pub enum ProposalFailure {
     /// The command was not applied and never will be.
     #[error("the command was not carried out")]
     NotDone,
@@ -60,16 +60,16 @@ pub enum Input {
         /// The round.
         round: RoundId,
         /// Its outcome.
-        outcome: Result<(), RoundFailed>,
+        outcome: Result<(), QuorumRoundError>,
     },
     /// An owner or its guardian has released a token permanently.
     Released(Release),
     /// A proposal has completed. If it was applied, the accompanying `state` includes it.
     ProposalDone {
         /// The proposal.
-        ticket: Ticket,
+        ticket: ProposalId,
         /// Its outcome.
-        outcome: Result<Applied, ProposeFailed>,
+        outcome: Result<ApplyResult, ProposalFailure>,
     },
     /// An operator request.
     Operator {
@@ -84,12 +84,12 @@ pub enum Input {
 
 /// An action that the controller asks its caller to perform.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Effect {
+pub enum ControllerEffect {
     /// Write a command to the log, and respond with one [`Input::ProposalDone`]. The commands of one step
     /// should enter the log in order. Otherwise the model rejects the early one, and it is retried.
     Propose {
         /// ID for the response.
-        ticket: Ticket,
+        ticket: ProposalId,
         /// The term of the decision. The log must reject the command in any other term (openraft:
         /// `with_leader`). A decision rests on one term's evidence, and this node may have lost and regained
         /// the leadership unnoticed.

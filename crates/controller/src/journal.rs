@@ -1,11 +1,11 @@
 //! The journal of a move: derives the next commands from the recorded step. The logic is level-triggered, so
 //! that a new leader can resume at any step.
 
-use crate::errands::{self, Route};
-use crate::next::Next;
+use crate::next::NextAction;
 use crate::placement::{self, Preference};
+use crate::provider_calls::{self, Route};
 use crate::reachability;
-use crate::rules::{self, Urgency};
+use crate::rules::{self, MoveUrgency};
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -30,7 +30,7 @@ pub(crate) fn announce_limit(view: &View<'_>) -> Duration {
 }
 
 /// Returns the next action for a running operation.
-pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> Next {
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, operation: &Operation) -> NextAction {
     let journal = Journal { view, ip, operation };
     if operation.token.is_some() { journal.after_assignment() } else { journal.before_assignment() }
 }
@@ -42,25 +42,25 @@ struct Journal<'a> {
 }
 
 impl Journal<'_> {
-    fn before_assignment(&self) -> Next {
+    fn before_assignment(&self) -> NextAction {
         let target = self.target_fit();
         if let Fitness::Gone(why) = &target
-            && let Some(commands) = self.other_way(why)
+            && let Some(commands) = self.abort_or_retarget(why)
         {
-            return Next::propose([commands]);
+            return NextAction::propose([commands]);
         }
         match self.operation.current() {
             Some(Step::Drain) => self.drain(),
             Some(Step::Fence) => self.fence(&target),
-            _ if self.operation.fence.is_none() => Next::propose([self.start(Step::Fence)]),
+            _ if self.operation.fence.is_none() => NextAction::propose([self.start(Step::Fence)]),
             _ => self.assign(&target),
         }
     }
 
-    fn after_assignment(&self) -> Next {
+    fn after_assignment(&self) -> NextAction {
         if let Some(why) = self.new_owner_gone() {
             let finish = self.operation.current().map(|step| self.finish(step, StepResult::TimedOut, &why));
-            return Next::propose(
+            return NextAction::propose(
                 finish.into_iter().chain([self.close(Outcome::Unverified)]).collect::<Vec<_>>(),
             );
         }
@@ -68,22 +68,24 @@ impl Journal<'_> {
             Some(Step::Observe) => self.observe(),
             Some(Step::Announce) => self.announce(),
             Some(Step::Verify) => self.verify(),
-            Some(step) => Next::propose([self.finish(step, StepResult::Skipped, "not part of this move")]),
+            Some(step) => {
+                NextAction::propose([self.finish(step, StepResult::Skipped, "not part of this move")])
+            }
             None if self.operation.step(Step::Announce).is_none() => {
-                Next::propose([self.start(Step::Announce)])
+                NextAction::propose([self.start(Step::Announce)])
             }
             None => match self.operation.step(Step::Verify).and_then(|verify| verify.finished) {
-                None => Next::propose([self.start(Step::Verify)]),
-                Some((_, StepResult::Done)) => Next::propose([self.close(Outcome::Verified)]),
-                Some(_) => Next::propose([self.close(Outcome::Unverified)]),
+                None => NextAction::propose([self.start(Step::Verify)]),
+                Some((_, StepResult::Done)) => NextAction::propose([self.close(Outcome::Verified)]),
+                Some(_) => NextAction::propose([self.close(Outcome::Unverified)]),
             },
         }
     }
 
     /// Drain step of a planned move: the old owner finishes its running requests under its lease.
-    fn drain(&self) -> Next {
+    fn drain(&self) -> NextAction {
         let begin_fence = |result, detail: &str| {
-            Next::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
+            NextAction::propose([self.finish(Step::Drain, result, detail), self.start(Step::Fence)])
         };
         let Some(from) = &self.operation.from else {
             return begin_fence(StepResult::Skipped, "there was no owner");
@@ -92,7 +94,8 @@ impl Journal<'_> {
             Ok(gone) => return begin_fence(StepResult::Skipped, &gone.evidence.join("; ")),
             Err(silent_at) => silent_at,
         };
-        let report = self.view.heard(from.node).and_then(|report| report.floating_ips.get(&self.ip.name));
+        let report =
+            self.view.fresh_report(from.node).and_then(|report| report.floating_ips.get(&self.ip.name));
         if report.is_some_and(|view| view.drained == Some(from.token)) {
             return begin_fence(StepResult::Done, "nothing runs at the old owner any more");
         }
@@ -104,32 +107,32 @@ impl Journal<'_> {
             return begin_fence(StepResult::TimedOut, "something was still running at the old owner");
         }
         let owner = self.view.name(from.node);
-        Next::wait(Some(limit.min(silent_at)), format!("{owner} to finish what runs"))
+        NextAction::wait(Some(limit.min(silent_at)), format!("{owner} to finish what runs"))
     }
 
-    fn fence(&self, target: &Fitness) -> Next {
+    fn fence(&self, target: &Fitness) -> NextAction {
         let (fence, detail) = match fenced(self.view, &self.ip.name, self.operation) {
             Ok(fenced) => fenced,
-            Err((at, waiting_for)) => return Next::wait(Some(at), waiting_for),
+            Err((at, waiting_for)) => return NextAction::wait(Some(at), waiting_for),
         };
         let complete =
             Command::CompleteFence { ip: self.ip.name.clone(), operation: self.operation.id, fence, detail };
         match target {
-            Fitness::Fit => Next::propose([complete, self.assign_command()]),
-            Fitness::Unheard(_) | Fitness::Gone(_) => Next::propose([complete]),
+            Fitness::Fit => NextAction::propose([complete, self.assign_command()]),
+            Fitness::Unheard(_) | Fitness::Gone(_) => NextAction::propose([complete]),
         }
     }
 
-    fn assign(&self, target: &Fitness) -> Next {
+    fn assign(&self, target: &Fitness) -> NextAction {
         match target {
-            Fitness::Fit => Next::propose([self.assign_command()]),
-            Fitness::Unheard(at) => Next::wait(Some(*at), "the target to be heard by the new leader"),
-            Fitness::Gone(why) => Next::wait(None, format!("a node that can take the address ({why})")),
+            Fitness::Fit => NextAction::propose([self.assign_command()]),
+            Fitness::Unheard(at) => NextAction::wait(Some(*at), "the target to be heard by the new leader"),
+            Fitness::Gone(why) => NextAction::wait(None, format!("a node that can take the address ({why})")),
         }
     }
 
-    fn observe(&self) -> Next {
-        let seen = self.view.heard(self.operation.target);
+    fn observe(&self) -> NextAction {
+        let seen = self.view.fresh_report(self.operation.target);
         let held = seen.and_then(|report| report.floating_ips.get(&self.ip.name)).and_then(|view| view.held);
         let target = self.view.name(self.operation.target);
         let routed = self.ip.provider.is_routed();
@@ -139,16 +142,16 @@ impl Journal<'_> {
                 Err(format!("{target} to hold the address"))
             } else if !routed {
                 Ok(format!("{target} is seen to hold the address"))
-            } else if errands::route(self.view, &self.ip.name) == Route::To(self.operation.target) {
+            } else if provider_calls::route(self.view, &self.ip.name) == Route::To(self.operation.target) {
                 Ok(format!("{target} is seen to hold the address, and the provider to route it there"))
             } else {
-                let why = errands::nobody(self.view, self.ip).map(|why| format!(" ({why})"));
+                let why = provider_calls::no_caller_reason(self.view, self.ip).map(|why| format!(" ({why})"));
                 Err(format!("the provider to route the address to {target}{}", why.unwrap_or_default()))
             }
         })
     }
 
-    fn announce(&self) -> Next {
+    fn announce(&self) -> NextAction {
         self.settle(Step::Announce, Some(Step::Verify), announce_limit(self.view), || {
             match misannounced(self.view).first() {
                 None => Ok("every meeting instance that is read back announces what it should".to_owned()),
@@ -158,15 +161,16 @@ impl Journal<'_> {
     }
 
     /// Verify step: waits until another node's external probe sees the new token.
-    fn verify(&self) -> Next {
+    fn verify(&self) -> NextAction {
         let target = self.operation.target;
         self.settle(Step::Verify, None, self.view.timing.verify_timeout(), || {
             let saw = |node: NodeId| {
-                let outside = self.view.heard(node)?.floating_ips.get(&self.ip.name)?.outside.as_ref()?;
+                let outside =
+                    self.view.fresh_report(node)?.floating_ips.get(&self.ip.name)?.outside.as_ref()?;
                 (outside.token() == self.operation.token).then_some(())
             };
             let others = self.view.spec.nodes.iter().filter(|node| node.id != target);
-            let can_look = |node: &NodeSpec| reachability::can_look(self.view, self.ip, node);
+            let can_look = |node: &NodeSpec| reachability::can_probe(self.view, self.ip, node);
             match others.into_iter().find(|node| saw(node.id).is_some()) {
                 Some(node) => Ok(format!("{} reached the address and saw the new token", node.name)),
                 None if !self.view.spec.nodes.iter().any(can_look) => Ok(
@@ -185,21 +189,21 @@ impl Journal<'_> {
         then: Option<Step>,
         limit: Duration,
         seen: impl FnOnce() -> Result<String, String>,
-    ) -> Next {
+    ) -> NextAction {
         let limit = self.since() + limit;
         let (result, detail) = match seen() {
             Ok(detail) => (StepResult::Done, detail),
             Err(missing) if self.view.now >= limit => {
                 (StepResult::TimedOut, format!("waited in vain for {missing}"))
             }
-            Err(missing) => return Next::wait(Some(limit), missing),
+            Err(missing) => return NextAction::wait(Some(limit), missing),
         };
         let after = match (then, result) {
             (Some(next), _) => self.start(next),
             (None, StepResult::Done) => self.close(Outcome::Verified),
             (None, _) => self.close(Outcome::Unverified),
         };
-        Next::propose([self.finish(step, result, &detail), after])
+        NextAction::propose([self.finish(step, result, &detail), after])
     }
 
     /// Whether the target can still take the address.
@@ -211,7 +215,7 @@ impl Journal<'_> {
         if life != Some(self.operation.target_incarnation) {
             return Fitness::Gone(format!("{} lives another life", node.name));
         }
-        let ended = self.view.tenure.has_ended(node.id, self.operation.target_incarnation);
+        let ended = self.view.leader_term.has_ended(node.id, self.operation.target_incarnation);
         let draining = self.operation.current() == Some(Step::Drain);
         // Abandon an unready target if the owner still serves, or if another candidate is ready.
         let unready = rules::unready(self.view, self.ip, node)
@@ -219,7 +223,7 @@ impl Journal<'_> {
         match rules::absent(self.view, node).or(unready) {
             None => Fitness::Fit,
             Some(_) if self.operation.overrides.contains(&SafetyRule::TargetReady) && !ended => Fitness::Fit,
-            Some(_) if !self.view.settled() && !ended && self.view.tenure.report(node.id).is_none() => {
+            Some(_) if !self.view.settled() && !ended && self.view.leader_term.report(node.id).is_none() => {
                 Fitness::Unheard(self.view.settled_at())
             }
             Some(why) => Fitness::Gone(why),
@@ -228,13 +232,13 @@ impl Journal<'_> {
 
     /// Handles a target that is lost before it gets the token. Aborts the move if the owner is healthy, and
     /// picks another target otherwise.
-    fn other_way(&self, why: &str) -> Option<Command> {
+    fn abort_or_retarget(&self, why: &str) -> Option<Command> {
         let drains = self.operation.current() == Some(Step::Drain);
         if !self.view.settled() {
             return None; // The new leader does not know yet which other nodes are available.
         }
         let other = self.other_target(OldSite::Left);
-        if drains || (other.is_none() && self.owner_is_well()) {
+        if drains || (other.is_none() && self.owner_is_healthy()) {
             return Some(Command::AbortOperation {
                 ip: self.ip.name.clone(),
                 operation: self.operation.id,
@@ -254,7 +258,7 @@ impl Journal<'_> {
     }
 
     /// Whether the old owner could continue if the move were aborted.
-    fn owner_is_well(&self) -> bool {
+    fn owner_is_healthy(&self) -> bool {
         let Some(from) = &self.operation.from else { return false };
         self.operation.fence.is_none() && placement::owner_gone(self.view, self.ip, from).is_err()
     }
@@ -272,7 +276,7 @@ impl Journal<'_> {
             last: old.map(|old| old.node),
             ..Preference::default()
         };
-        let urgency = Urgency { automatic: false, dark: true, reason: self.operation.reason };
+        let urgency = MoveUrgency { automatic: false, dark: true, reason: self.operation.reason };
         let fit = placement::ranked(view, self.ip, preference).into_iter().filter(|node| {
             let wrong_site = leaves && Some(&node.site) == old_site;
             rules::absent(view, node).is_none() && !wrong_site
@@ -307,7 +311,7 @@ impl Journal<'_> {
 
     /// Returns the time at which this leader first saw the current step.
     fn since(&self) -> BootTime {
-        self.view.tenure.step_since(&self.ip.name).unwrap_or(self.view.now)
+        self.view.leader_term.step_since(&self.ip.name).unwrap_or(self.view.now)
     }
 
     fn start(&self, step: Step) -> Command {
@@ -361,19 +365,19 @@ pub(crate) fn fenced(
     let Some(from) = &operation.from else {
         return Ok((Fence::NoOwner, "there was no owner".to_owned()));
     };
-    let grantor = &view.tenure.grantor;
-    if grantor.is_released(ip, from) {
+    let lease_manager = &view.leader_term.lease_manager;
+    if lease_manager.is_released(ip, from) {
         return Ok((Fence::Released, format!("token {} was released", from.token)));
     }
-    if view.tenure.attested.get(ip) == Some(&operation.id) {
+    if view.leader_term.attested.get(ip) == Some(&operation.id) {
         return Ok((Fence::Attested, format!("{} attested that the machine is off", operation.by)));
     }
-    let at = grantor.fence_at(ip);
+    let at = lease_manager.fence_at(ip);
     if view.now < at {
         let what = format!("{} to release token {}, or its lease to end", view.name(from.node), from.token);
         return Err((at, what));
     }
-    if !view.tenure.caught_up {
+    if !view.leader_term.caught_up {
         // An entry that is not applied yet may have allowed a longer lease.
         return Err((at, "this leader to have applied what was agreed before its election".to_owned()));
     }
@@ -387,7 +391,7 @@ pub(crate) fn revokes(command: &Command) -> bool {
 
 /// Returns one line for each instance that announces the wrong address.
 pub(crate) fn misannounced(view: &View<'_>) -> Vec<String> {
-    let heard = view.tenure.reports().filter_map(|(_, report)| view.heard(report.node));
+    let heard = view.leader_term.reports().filter_map(|(_, report)| view.fresh_report(report.node));
     let announced = heard.flat_map(|report| &report.announced);
     let wrong = announced.filter_map(|seen| {
         let expected = view.state.expected_announcement(view.index.upstream_site(&seen.upstream)?)?;

@@ -21,7 +21,7 @@ pub fn election_order(state: &State) -> Vec<NodeId> {
 }
 
 /// Minimum age of a term before a transfer, and minimum time between attempts. A failed transfer costs an election.
-pub(crate) fn patience(view: &View<'_>) -> Duration {
+pub(crate) fn transfer_interval(view: &View<'_>) -> Duration {
     (5 * view.timing.lease).max(Duration::from_secs(5))
 }
 
@@ -34,7 +34,7 @@ pub(crate) struct Transfer {
 
 /// Returns a node's cost as leader; lower is better. It compares the number of addresses owned at its site,
 /// then whether it is a witness.
-fn unsuited(view: &View<'_>, node: &NodeSpec) -> (u32, bool) {
+fn leader_cost(view: &View<'_>, node: &NodeSpec) -> (u32, bool) {
     (view.index.owned(&node.site), node.kind == NodeKind::Witness)
 }
 
@@ -50,21 +50,21 @@ pub(crate) fn transfer(
     if worst_hole >= timing.lease {
         return Err(None);
     }
-    let since = tried.map_or(view.tenure.elected_at, |tried| tried.max(view.tenure.elected_at));
-    if view.now < since + patience(view) {
-        return Err(Some(since + patience(view)));
+    let since = tried.map_or(view.leader_term.elected_at, |tried| tried.max(view.leader_term.elected_at));
+    if view.now < since + transfer_interval(view) {
+        return Err(Some(since + transfer_interval(view)));
     }
-    let mine = unsuited(view, view.node(me).ok_or(None)?);
-    if !view.tenure.is_idle() || !owners_are_well(view) {
+    let mine = leader_cost(view, view.node(me).ok_or(None)?);
+    if !view.leader_term.is_idle() || !owners_are_healthy(view) {
         return Err(None);
     }
     let others = view.spec.nodes.iter().filter(|node| node.id != me && node.kind.votes());
-    let better = others.filter(|node| unsuited(view, node) < mine && can_lead(view, me, node.id));
-    let best = better.min_by_key(|node| (unsuited(view, node), node.id)).ok_or(None)?;
+    let better = others.filter(|node| leader_cost(view, node) < mine && can_lead(view, me, node.id));
+    let best = better.min_by_key(|node| (leader_cost(view, node), node.id)).ok_or(None)?;
     let why = format!(
         "{} addresses are owned at the leader's site, {} at the site of {}",
         mine.0,
-        unsuited(view, best).0,
+        leader_cost(view, best).0,
         best.name
     );
     Ok(Transfer { to: best.id, why })
@@ -73,17 +73,17 @@ pub(crate) fn transfer(
 /// Whether every owner has a fresh grant, no address is moving, and no probe failure is being timed. A new
 /// leader would restart that timer. Addresses removed from the specification are skipped, because their
 /// owners do not renew.
-fn owners_are_well(view: &View<'_>) -> bool {
+fn owners_are_healthy(view: &View<'_>) -> bool {
     let measures = |(ip, (_, since)): (&FloatingIpName, &(Token, BootTime))| {
         view.spec.floating_ip(ip).is_some_and(|ip| view.now < *since + silence_limit(view.timing, ip))
     };
-    if view.tenure.unreached.iter().any(measures) {
+    if view.leader_term.unreached.iter().any(measures) {
         return false;
     }
     let named = view.spec.floating_ips.iter().map(|ip| &ip.name);
     named.filter_map(|ip| Some((ip, view.state.floating_ips.get(ip)?))).all(|(ip, entry)| {
         let recently = |owner: &twinsite_model::Owner| {
-            let last = view.tenure.grantor.last_grant(ip, owner.token);
+            let last = view.leader_term.lease_manager.last_grant(ip, owner.token);
             last.is_some_and(|last| view.now.since(last) < 4 * view.timing.renew)
         };
         entry.operation.is_none() && entry.owner.as_ref().is_none_or(recently)
@@ -93,12 +93,12 @@ fn owners_are_well(view: &View<'_>) -> bool {
 /// Whether a node is live, caught up, and reaches a quorum and every voter that this leader reaches. In a
 /// partial partition, a leader that reaches fewer nodes would consider the others dead.
 fn can_lead(view: &View<'_>, me: NodeId, node: NodeId) -> bool {
-    let Some(report) = view.heard(node) else { return false };
+    let Some(report) = view.fresh_report(node) else { return false };
     let hears = |other: NodeId| other == node || report.peers_heard.contains(&other);
     let mut voters = view.spec.nodes.iter().filter(|node| node.kind.votes());
     let of = voters.clone().count();
     let heard = voters.clone().filter(|voter| hears(voter.id)).count();
-    let heard_here = |other: &NodeSpec| other.id == me || view.heard(other.id).is_some();
+    let heard_here = |other: &NodeSpec| other.id == me || view.fresh_report(other.id).is_some();
     let hears_no_less = voters.all(|voter| !heard_here(voter) || hears(voter.id));
     !report.draining && report.applied >= view.state.revision && heard > of / 2 && hears_no_less
 }

@@ -1,17 +1,19 @@
 //! The owner's side of the lease protocol: a pure state machine that decides when a node may serve a floating
 //! IP and when it must stop. See `docs/how-it-works.md`.
 
-use crate::lease_messages::{Release, ReleasedBy, Renewal, RenewalRefusal};
+use crate::lease_messages::{Release, ReleaseSource, Renewal, RenewalRefusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use twinsite_model::{BootTime, Fault, Faults, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token};
+use twinsite_model::{
+    BootTime, DisabledRule, DisabledRules, FloatingIpName, Incarnation, NodeId, Owner, Timing, Token,
+};
 
 /// Maximum number of unanswered renewals. Older ones are dropped, and their responses are ignored.
 const OUTSTANDING_MAX: usize = 64;
 
 /// An input to the lease client.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum HolderInput {
+pub enum LeaseClientInput {
     /// The committed owner of the address, sent on every state change.
     State {
         /// The owner, which may be another node.
@@ -46,7 +48,7 @@ pub enum HolderInput {
         gap: Duration,
     },
     /// The token is fully stopped: listeners are closed and the address is verified to be gone. Responds to
-    /// [`HolderOutput::Stop`].
+    /// [`LeaseClientAction::Stop`].
     Stopped {
         /// The token.
         token: Token,
@@ -60,13 +62,13 @@ pub enum HolderInput {
     LetGo,
     /// The node is shutting down, so release the address.
     Shutdown,
-    /// Time has passed: [`Holder::next_wake`] is due.
+    /// Time has passed: [`LeaseClient::next_wake`] is due.
     Tick,
 }
 
 /// An action that the lease client asks its caller to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum HolderOutput {
+pub enum LeaseClientAction {
     /// Send this renewal to the leader immediately, because the lease counts from now.
     SendRenew(Renewal),
     /// Serve the address under this token, no longer than `until`.
@@ -76,14 +78,14 @@ pub enum HolderOutput {
         /// End of the lease, on this machine's clock.
         until: BootTime,
     },
-    /// Stop serving, and respond with [`HolderInput::Stopped`] when all resources are released.
+    /// Stop serving, and respond with [`LeaseClientInput::Stopped`] when all resources are released.
     Stop {
         /// The token.
         token: Token,
         /// Sequence number of this stop.
         number: u64,
         /// The reason for the stop.
-        why: StopReason,
+        why: LeaseStopReason,
     },
     /// Send this release to the leader. Repeated until the state shows another owner.
     SendReleased(Release),
@@ -91,7 +93,7 @@ pub enum HolderOutput {
 
 /// Reason why an owner stops serving.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum StopReason {
+pub enum LeaseStopReason {
     /// The cluster revoked the address, or the node is shutting down. There is time for a graceful stop.
     Planned,
     /// The lease has expired. The stop must be immediate.
@@ -114,7 +116,7 @@ enum Phase {
 
 /// Lease client for one floating IP, for one incarnation of a node.
 #[derive(Debug, Clone)]
-pub struct Holder {
+pub struct LeaseClient {
     ip: FloatingIpName,
     node: NodeId,
     incarnation: Incarnation,
@@ -129,10 +131,10 @@ pub struct Holder {
     /// The number of the newest stop.
     stops: u64,
     shutting_down: bool,
-    faults: Faults,
+    faults: DisabledRules,
 }
 
-impl Holder {
+impl LeaseClient {
     /// Creates a client without a lease, regardless of any lease of a previous incarnation.
     pub fn new(ip: FloatingIpName, node: NodeId, incarnation: Incarnation, timing: Timing) -> Self {
         Self {
@@ -147,7 +149,7 @@ impl Holder {
             last_sent: None,
             stops: 0,
             shutting_down: false,
-            faults: Faults::here(),
+            faults: DisabledRules::for_thread(),
         }
     }
 
@@ -157,48 +159,49 @@ impl Holder {
     }
 
     /// Processes one input and returns the resulting actions. `now` is this machine's monotonic clock.
-    pub fn step(&mut self, now: BootTime, input: HolderInput) -> Vec<HolderOutput> {
+    pub fn step(&mut self, now: BootTime, input: LeaseClientInput) -> Vec<LeaseClientAction> {
         let mut out = Vec::new();
         // Check for expiry before handling any input.
-        let ignores = self.faults.has(Fault::IgnoreSuspend) && !matches!(input, HolderInput::Tick);
+        let ignores =
+            self.faults.has(DisabledRule::IgnoreSuspend) && !matches!(input, LeaseClientInput::Tick);
         if !ignores {
             self.expire(now, &mut out);
         }
         match input {
-            HolderInput::State { owner } => self.state(owner.as_ref(), &mut out),
-            HolderInput::Granted { token, seq, lease } => self.granted(now, token, seq, lease, &mut out),
-            HolderInput::Refused { token, seq, why } => self.refused(token, seq, why, &mut out),
-            HolderInput::Suspended { gap } => self.suspended(now, gap, &mut out),
-            HolderInput::Stopped { token, number } => self.stopped(token, number),
-            HolderInput::LetGo => self.end(&mut out),
-            HolderInput::Shutdown => {
+            LeaseClientInput::State { owner } => self.state(owner.as_ref(), &mut out),
+            LeaseClientInput::Granted { token, seq, lease } => self.granted(now, token, seq, lease, &mut out),
+            LeaseClientInput::Refused { token, seq, why } => self.refused(token, seq, why, &mut out),
+            LeaseClientInput::Suspended { gap } => self.suspended(now, gap, &mut out),
+            LeaseClientInput::Stopped { token, number } => self.stopped(token, number),
+            LeaseClientInput::LetGo => self.end(&mut out),
+            LeaseClientInput::Shutdown => {
                 self.shutting_down = true;
                 self.end(&mut out);
             }
-            HolderInput::NewLeader => self.last_sent = None,
-            HolderInput::Tick => {}
+            LeaseClientInput::NewLeader => self.last_sent = None,
+            LeaseClientInput::Tick => {}
         }
         self.send(now, &mut out);
         out
     }
 
-    fn expire(&mut self, now: BootTime, out: &mut Vec<HolderOutput>) {
+    fn expire(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, until } = self.phase
             && now >= until
         {
             // This node may still own the token, so a new grant may follow.
             self.phase = Phase::Acquiring { token, lit: true };
-            self.stop(token, StopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, out);
         }
     }
 
     /// Returns the owner if it is this incarnation.
     fn mine<'o>(&self, owner: Option<&'o Owner>) -> Option<&'o Owner> {
-        let any_life = self.faults.has(Fault::OldIncarnationRenews);
+        let any_life = self.faults.has(DisabledRule::OldIncarnationRenews);
         owner.filter(|owner| owner.node == self.node && (any_life || owner.incarnation == self.incarnation))
     }
 
-    fn state(&mut self, owner: Option<&Owner>, out: &mut Vec<HolderOutput>) {
+    fn state(&mut self, owner: Option<&Owner>, out: &mut Vec<LeaseClientAction>) {
         let newest = owner.map(|owner| owner.token);
         if let Some(held) = self.token()
             && newest.is_some_and(|newest| newest < held)
@@ -212,7 +215,7 @@ impl Holder {
                 }
             }
             Some(owner) => {
-                self.let_go_at_once(out);
+                self.stop_immediately(out);
                 self.sent.clear();
                 self.last_sent = None;
                 self.phase = if self.ended.is_some_and(|ended| owner.token <= ended) {
@@ -225,7 +228,7 @@ impl Holder {
                 }
             }
             None => {
-                self.let_go_at_once(out);
+                self.stop_immediately(out);
                 self.sent.clear();
                 self.phase = Phase::Idle;
             }
@@ -233,30 +236,30 @@ impl Holder {
     }
 
     /// Stops immediately because there is a new owner. Resources under the former token must not remain.
-    fn let_go_at_once(&mut self, out: &mut Vec<HolderOutput>) {
+    fn stop_immediately(&mut self, out: &mut Vec<LeaseClientAction>) {
         if let Phase::Holding { token, .. }
         | Phase::Acquiring { token, lit: true }
         | Phase::Ending { token } = self.phase
         {
-            self.stop(token, StopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, out);
         }
         self.ended = self.ended.max(self.token());
     }
 
-    fn stop(&mut self, token: Token, why: StopReason, out: &mut Vec<HolderOutput>) {
+    fn stop(&mut self, token: Token, why: LeaseStopReason, out: &mut Vec<LeaseClientAction>) {
         self.stops += 1;
-        out.push(HolderOutput::Stop { token, number: self.stops, why });
+        out.push(LeaseClientAction::Stop { token, number: self.stops, why });
     }
 
     /// Gives up the token permanently: first stops serving, then releases it.
-    fn end(&mut self, out: &mut Vec<HolderOutput>) {
+    fn end(&mut self, out: &mut Vec<LeaseClientAction>) {
         let (Phase::Acquiring { token, .. } | Phase::Holding { token, .. }) = self.phase else { return };
         // Stop even if the address was never held, so that `Released` always rests on an observation.
-        self.stop(token, StopReason::Planned, out);
+        self.stop(token, LeaseStopReason::Planned, out);
         self.ended = self.ended.max(Some(token));
         self.last_sent = None;
         self.sent.clear();
-        self.phase = if self.faults.has(Fault::ReleasedBeforeStopped) {
+        self.phase = if self.faults.has(DisabledRule::ReleasedBeforeStopped) {
             Phase::Released { token }
         } else {
             Phase::Ending { token }
@@ -269,7 +272,7 @@ impl Holder {
         granted: Token,
         seq: u64,
         lease: Duration,
-        out: &mut Vec<HolderOutput>,
+        out: &mut Vec<LeaseClientAction>,
     ) {
         // Ignore responses that are duplicates, or belong to a former token or a dropped renewal.
         let Some(sent) = self.sent.remove(&seq) else { return };
@@ -277,7 +280,7 @@ impl Holder {
         if token != granted {
             return;
         }
-        let from = if self.faults.has(Fault::LeaseFromReceipt) { now } else { sent };
+        let from = if self.faults.has(DisabledRule::LeaseFromReceipt) { now } else { sent };
         let until = from + lease;
         let later = match self.phase {
             Phase::Holding { until: current, .. } => until > current,
@@ -285,11 +288,11 @@ impl Holder {
         };
         if later && now < until {
             self.phase = Phase::Holding { token, until };
-            out.push(HolderOutput::Hold { token, until });
+            out.push(LeaseClientAction::Hold { token, until });
         }
     }
 
-    fn refused(&mut self, refused: Token, seq: u64, why: RenewalRefusal, out: &mut Vec<HolderOutput>) {
+    fn refused(&mut self, refused: Token, seq: u64, why: RenewalRefusal, out: &mut Vec<LeaseClientAction>) {
         if self.sent.remove(&seq).is_none() || self.token() != Some(refused) {
             return;
         }
@@ -299,21 +302,21 @@ impl Holder {
     }
 
     /// Accounts for time that passed elsewhere while this clock was paused.
-    fn suspended(&mut self, now: BootTime, gap: Duration, out: &mut Vec<HolderOutput>) {
-        if self.faults.has(Fault::IgnoreSuspend) {
+    fn suspended(&mut self, now: BootTime, gap: Duration, out: &mut Vec<LeaseClientAction>) {
+        if self.faults.has(DisabledRule::IgnoreSuspend) {
             return;
         }
         self.sent.clear(); // The recorded send times are too late by the gap.
         self.last_sent = None;
         if let Phase::Ending { token } = self.phase {
             // The time for a graceful stop may have run out during the pause.
-            self.stop(token, StopReason::Involuntary, out);
+            self.stop(token, LeaseStopReason::Involuntary, out);
         }
         if let Phase::Holding { token, until } = self.phase {
             let until = until - gap;
             self.phase = Phase::Holding { token, until };
             if now < until {
-                out.push(HolderOutput::Hold { token, until });
+                out.push(LeaseClientAction::Hold { token, until });
             } else {
                 self.expire(now, out);
             }
@@ -321,7 +324,7 @@ impl Holder {
     }
 
     fn stopped(&mut self, gone: Token, number: u64) {
-        if number != self.stops && !self.faults.has(Fault::AnyStopCounts) {
+        if number != self.stops && !self.faults.has(DisabledRule::AnyStopCounts) {
             return;
         }
         match self.phase {
@@ -336,7 +339,7 @@ impl Holder {
         }
     }
 
-    fn send(&mut self, now: BootTime, out: &mut Vec<HolderOutput>) {
+    fn send(&mut self, now: BootTime, out: &mut Vec<LeaseClientAction>) {
         if self.last_sent.is_some_and(|sent| now.since(sent) < self.timing.renew) {
             return;
         }
@@ -348,7 +351,7 @@ impl Holder {
                     self.sent.pop_first();
                 }
                 self.last_sent = Some(now);
-                out.push(HolderOutput::SendRenew(Renewal {
+                out.push(LeaseClientAction::SendRenew(Renewal {
                     ip: self.ip.clone(),
                     node: self.node,
                     incarnation: self.incarnation,
@@ -359,19 +362,19 @@ impl Holder {
             }
             Phase::Released { token } => {
                 self.last_sent = Some(now);
-                out.push(HolderOutput::SendReleased(Release {
+                out.push(LeaseClientAction::SendReleased(Release {
                     ip: self.ip.clone(),
                     node: self.node,
                     incarnation: self.incarnation,
                     token,
-                    by: ReleasedBy::Holder,
+                    by: ReleaseSource::Holder,
                 }));
             }
             Phase::Idle | Phase::Ending { .. } => {}
         }
     }
 
-    /// Returns the deadline for the next [`HolderInput::Tick`].
+    /// Returns the deadline for the next [`LeaseClientInput::Tick`].
     pub fn next_wake(&self) -> Option<BootTime> {
         let next = self.last_sent.map_or(BootTime::default(), |sent| sent + self.timing.renew);
         match self.phase {
@@ -408,14 +411,14 @@ mod tests {
 
     const ME: NodeId = NodeId(1);
 
-    fn holder() -> Holder {
+    fn holder() -> LeaseClient {
         let ip = FloatingIpName::new("public").unwrap();
-        Holder::new(ip, ME, Incarnation(7), Timing::of(Profile::Lan))
+        LeaseClient::new(ip, ME, Incarnation(7), Timing::of(Profile::Lan))
     }
 
-    fn mine(epoch: u64) -> HolderInput {
+    fn mine(epoch: u64) -> LeaseClientInput {
         let (token, incarnation) = (Token::new(1, epoch), Incarnation(7));
-        HolderInput::State {
+        LeaseClientInput::State {
             owner: Some(Owner {
                 node: ME,
                 incarnation,
@@ -432,23 +435,23 @@ mod tests {
 
     /// A token that cannot be held is given up permanently, but the next token is still accepted.
     #[test]
-    fn an_address_that_is_let_go_is_released_only_once_it_is_gone() {
+    fn a_release_is_sent_only_after_the_stop_completes() {
         let (mut holder, token) = (holder(), Token::new(1, 1));
         let asked = holder.step(at(1_000), mine(1));
-        assert!(matches!(&asked[..], [HolderOutput::SendRenew(renewal)] if renewal.seq == 1));
+        assert!(matches!(&asked[..], [LeaseClientAction::SendRenew(renewal)] if renewal.seq == 1));
         let lease = Duration::from_millis(320);
-        holder.step(at(1_001), HolderInput::Granted { token, seq: 1, lease });
-        let out = holder.step(at(1_002), HolderInput::LetGo);
-        let stop = HolderOutput::Stop { token, number: 1, why: StopReason::Planned };
+        holder.step(at(1_001), LeaseClientInput::Granted { token, seq: 1, lease });
+        let out = holder.step(at(1_002), LeaseClientInput::LetGo);
+        let stop = LeaseClientAction::Stop { token, number: 1, why: LeaseStopReason::Planned };
         assert_eq!(out, [stop], "nothing is said before it is gone");
-        assert_eq!(holder.step(at(1_003), HolderInput::LetGo), [], "once");
+        assert_eq!(holder.step(at(1_003), LeaseClientInput::LetGo), [], "once");
         assert_eq!(holder.step(at(1_003), mine(1)), [], "the same token is not taken again");
-        let out = holder.step(at(1_004), HolderInput::Stopped { token, number: 1 });
-        assert!(matches!(&out[..], [HolderOutput::SendReleased(release)] if release.token == token));
+        let out = holder.step(at(1_004), LeaseClientInput::Stopped { token, number: 1 });
+        assert!(matches!(&out[..], [LeaseClientAction::SendReleased(release)] if release.token == token));
 
         let out = holder.step(at(1_005), mine(2));
         assert!(
-            matches!(&out[..], [HolderOutput::SendRenew(renewal)] if renewal.token == Token::new(1, 2)),
+            matches!(&out[..], [LeaseClientAction::SendRenew(renewal)] if renewal.token == Token::new(1, 2)),
             "{out:?}"
         );
     }

@@ -92,12 +92,12 @@ pub struct Release {
     /// The token.
     pub token: Token,
     /// The sender of the release.
-    pub by: ReleasedBy,
+    pub by: ReleaseSource,
 }
 
 /// Sender of a release.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum ReleasedBy {
+pub enum ReleaseSource {
     /// The owner itself.
     Holder,
     /// Its guardian, after the process had ended.

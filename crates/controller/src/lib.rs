@@ -5,24 +5,24 @@
 
 mod alarms;
 mod breaker;
-mod by_hand;
 mod certificates;
 mod controller;
 mod crash_loop;
 mod decide;
 mod drills;
-mod errands;
 mod explain;
 mod explanation;
 mod format;
-mod grantor;
 pub mod in_memory;
 mod index;
 mod input;
 mod journal;
+mod leader_term;
 mod leadership;
 pub mod lease;
+mod lease_manager;
 mod lease_messages;
+mod manual_moves;
 mod next;
 mod notice;
 mod operator;
@@ -31,6 +31,7 @@ mod placement;
 mod plan;
 mod prediction;
 mod proposals;
+mod provider_calls;
 mod reachability;
 mod records;
 mod redis;
@@ -39,7 +40,6 @@ mod rooms;
 mod rule_result;
 mod rules;
 mod site_health;
-mod tenure;
 mod verdicts;
 mod view;
 mod withdrawal;
@@ -47,20 +47,20 @@ mod withdrawal;
 pub use certificates::RENEWAL_DUE;
 pub use controller::Controller;
 pub use explanation::{
-    CandidateExplanation, Explanation, Forecast, MovingExplanation, OwnerExplanation, QuietReason,
+    CandidateExplanation, Explanation, Forecast, MoveExplanation, NoMoveReason, OwnerExplanation,
 };
-pub use input::{CallId, Effect, Input, ProposeFailed, RoundFailed, RoundId, Ticket};
+pub use input::{CallId, ControllerEffect, Input, ProposalFailure, ProposalId, QuorumRoundError, RoundId};
 pub use leadership::election_order;
-pub use lease::{Holder, HolderInput, HolderOutput, StopReason};
-pub use lease_messages::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
+pub use lease::{LeaseClient, LeaseClientAction, LeaseClientInput, LeaseStopReason};
+pub use lease_messages::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
 pub use notice::{Alarm, Decision, Drift, Notice, Obstacle};
 pub use operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-pub use plan::{Plan, PlannedStep};
+pub use plan::{MovePlanStep, Plan};
 pub use prediction::Prediction;
 pub use report::CertificateView;
 pub use report::{
     AnnouncedView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport, OutsideView, ProviderView,
-    RedisPart, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
+    RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
 };
 pub use rule_result::RuleResult;
 pub use verdicts::ProbeEvidence;

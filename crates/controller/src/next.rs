@@ -4,7 +4,7 @@ use twinsite_model::{BootTime, Command};
 
 /// The next action of a running operation.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub(crate) struct Next {
+pub(crate) struct NextAction {
     /// Commands to propose, in this order. The model rejects a command that arrives out of order.
     pub(crate) commands: Vec<Command>,
     /// Time at which the next action is due without further input.
@@ -13,7 +13,7 @@ pub(crate) struct Next {
     pub(crate) waiting_for: String,
 }
 
-impl Next {
+impl NextAction {
     pub(crate) fn propose(commands: impl Into<Vec<Command>>) -> Self {
         Self { commands: commands.into(), wake: None, waiting_for: "the log".to_owned() }
     }

@@ -1,6 +1,6 @@
 //! Ends a pause when it expires.
 
-use crate::tenure::Subject;
+use crate::leader_term::Subject;
 use crate::view::View;
 use twinsite_model::{BootTime, Command};
 

@@ -1,18 +1,18 @@
 //! Placement: decides which node should own an address, and why a move should begin.
 
-use crate::lease_messages::ReleasedBy;
+use crate::lease_messages::ReleaseSource;
 use crate::notice::Decision;
 use crate::reachability::{self, silence_limit};
 use crate::rule_result::RuleResult;
-use crate::rules::{self, Urgency};
+use crate::rules::{self, MoveUrgency};
 use crate::view::View;
 use crate::{crash_loop, site_health};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{Failback, FloatingIpSpec, NodeSpec};
 use twinsite_model::{
-    BootTime, Command, FailedOwners, Fault, Faults, Incarnation, NodeId, OperationKind, Owner, Reason,
-    SafetyRule, SiteName, Step, StepRecord, StepResult, Verdict,
+    BootTime, Command, DisabledRule, DisabledRules, FailedOwners, Incarnation, NodeId, OperationKind, Owner,
+    Reason, SafetyRule, SiteName, Step, StepRecord, StepResult, Verdict,
 };
 
 /// Time for which non-urgent moves are suppressed after an operator aborted a move.
@@ -32,12 +32,12 @@ pub(crate) struct Cause {
 
 impl Cause {
     /// A reason to move an unserved address.
-    fn dark(reason: Reason, line: String) -> Self {
+    fn unserved(reason: Reason, line: String) -> Self {
         Self { reason, evidence: vec![line], dark: true }
     }
 
     /// A reason to move an address from an owner that serves.
-    fn lit(reason: Reason, line: String) -> Self {
+    fn served(reason: Reason, line: String) -> Self {
         Self { reason, evidence: vec![line], dark: false }
     }
 }
@@ -61,14 +61,14 @@ impl Candidate {
 
 /// A move to begin.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Move {
+pub(crate) struct ProposedMove {
     pub(crate) cause: Cause,
     pub(crate) target: Candidate,
 }
 
 /// A needed move that is blocked.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Blocked {
+pub(crate) struct BlockedMove {
     pub(crate) cause: Cause,
     /// The rule results for the best candidate; empty if there is none.
     pub(crate) rules: Vec<RuleResult>,
@@ -78,7 +78,7 @@ pub(crate) struct Blocked {
 
 /// Placement decision for an address without a running move.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Outlook {
+pub(crate) enum PlacementDecision {
     /// No move is needed. Holds the earliest time at which that may change without new input.
     Stay(Option<BootTime>),
     /// A move is needed, but the leader waits for more reports until this time.
@@ -86,9 +86,9 @@ pub(crate) enum Outlook {
     /// A non-urgent move is needed, but an operator aborted the last one.
     CalledOff(BootTime),
     /// Begin this move.
-    Move(Box<Move>),
+    Move(Box<ProposedMove>),
     /// A move is needed, but not possible.
-    Blocked(Box<Blocked>),
+    Blocked(Box<BlockedMove>),
 }
 
 /// Preferences for ranking the candidates.
@@ -105,37 +105,37 @@ pub(crate) struct Preference<'a> {
 }
 
 /// Decides the placement of an address without a running move.
-pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> Outlook {
+pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> PlacementDecision {
     let owner = view.owner(&ip.name);
     let cause = match cause(view, ip, owner) {
         Ok(cause) => cause,
-        Err(wake) => return Outlook::Stay(wake),
+        Err(wake) => return PlacementDecision::Stay(wake),
     };
-    if !view.settled() && !everybody_heard(view, ip) {
-        return Outlook::Listen(view.settled_at());
+    if !view.settled() && !all_candidates_reported(view, ip) {
+        return PlacementDecision::Listen(view.settled_at());
     }
     if !cause.dark
-        && let Some(at) = view.tenure.called_off.get(&ip.name)
+        && let Some(at) = view.leader_term.called_off.get(&ip.name)
         && view.now < *at + CALLED_OFF
     {
-        return Outlook::CalledOff(*at + CALLED_OFF);
+        return PlacementDecision::CalledOff(*at + CALLED_OFF);
     }
     if let Some(until) =
         owner.filter(|_| cause.dark).and_then(|owner| crash_loop::waits_until(view, ip, owner, cause.reason))
     {
-        return Outlook::Listen(until);
+        return PlacementDecision::Listen(until);
     }
     let cause = match owner {
         Some(owner) => match after_crash(view, ip, owner, cause) {
             Ok(cause) => cause,
-            Err(until) => return Outlook::Listen(until),
+            Err(until) => return PlacementDecision::Listen(until),
         },
         None => cause,
     };
     match choose(view, ip, owner, &cause) {
-        Ok(target) if awaits_probes(view, ip, &target) => Outlook::Listen(view.ready_at()),
-        Ok(target) => Outlook::Move(Box::new(Move { cause, target })),
-        Err((rules, unfit)) => Outlook::Blocked(Box::new(Blocked { cause, rules, unfit })),
+        Ok(target) if awaits_probes(view, ip, &target) => PlacementDecision::Listen(view.ready_at()),
+        Ok(target) => PlacementDecision::Move(Box::new(ProposedMove { cause, target })),
+        Err((rules, unfit)) => PlacementDecision::Blocked(Box::new(BlockedMove { cause, rules, unfit })),
     }
 }
 
@@ -143,7 +143,8 @@ pub(crate) fn decide(view: &View<'_>, ip: &FloatingIpSpec) -> Outlook {
 ///
 /// The first placement waits for all of them. Otherwise the fastest node would get the address, and not the preferred site.
 fn awaits_probes(view: &View<'_>, ip: &FloatingIpSpec, target: &Candidate) -> bool {
-    let is_starting = |node: &NodeSpec| view.heard(node.id).is_some_and(|report| report.not_ready.is_some());
+    let is_starting =
+        |node: &NodeSpec| view.fresh_report(node.id).is_some_and(|report| report.not_ready.is_some());
     let is_first = view.state.history.is_empty() && view.owner(&ip.name).is_none();
     let lacks_verdicts = view.state.verdicts.len() < view.spec.upstreams.len();
     let is_founding = is_first && (lacks_verdicts || view.spec.candidates(ip).any(is_starting));
@@ -159,17 +160,17 @@ fn after_crash(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner, cause: Cause
     let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
     if life.is_some_and(|life| life > owner.incarnation) {
         let line = format!("{} lives again after a crash", view.name(owner.node));
-        return Ok(Cause::dark(Reason::OwnerRestarted, line));
+        return Ok(Cause::unserved(Reason::OwnerRestarted, line));
     }
-    let until = view.tenure.grantor.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
+    let until = view.leader_term.lease_manager.last_grant(&ip.name, owner.token).map(|seen| seen + RESTART);
     until.filter(|until| view.now < *until).map_or(Ok(cause), Err)
 }
 
 /// Whether every node that may own the address has reported or is known to have exited.
-fn everybody_heard(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
+fn all_candidates_reported(view: &View<'_>, ip: &FloatingIpSpec) -> bool {
     let sites = view.spec.owner_sites(ip);
     let mut nodes = view.spec.nodes.iter().filter(|node| node.kind.may_own() && sites.contains(&&node.site));
-    nodes.all(|node| view.heard(node.id).is_some() || view.has_ended(node.id))
+    nodes.all(|node| view.fresh_report(node.id).is_some() || view.has_ended(node.id))
 }
 
 /// Returns the reason to move the address. Otherwise returns the time at which one may arise without new input.
@@ -180,7 +181,7 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
         } else {
             Reason::NoOwner
         };
-        return Ok(Cause::dark(reason, "nobody owns the address".to_owned()));
+        return Ok(Cause::unserved(reason, "nobody owns the address".to_owned()));
     };
     let silent_at = match owner_gone(view, ip, owner) {
         Ok(cause) => return Ok(cause),
@@ -195,34 +196,35 @@ fn cause(view: &View<'_>, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Result<
     if let Some(cause) = cause {
         return Ok(cause);
     }
-    let attached_by = view.tenure.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
+    let attached_by =
+        view.leader_term.unattached.get(&ip.name).map(|(_, since)| *since + unattached_limit(view));
     let reached_by =
-        view.tenure.unreached.get(&ip.name).map(|(_, since)| *since + silence_limit(view.timing, ip));
+        view.leader_term.unreached.get(&ip.name).map(|(_, since)| *since + silence_limit(view.timing, ip));
     Err([Some(silent_at), attached_by, reached_by].into_iter().flatten().min())
 }
 
 /// Returns the reason why the owner can no longer serve, or else the time at which it will count as silent.
 pub(crate) fn owner_gone(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Result<Cause, BootTime> {
     let name = view.name(owner.node);
-    match view.tenure.grantor.released_by(&ip.name, owner) {
-        Some(ReleasedBy::Holder) => {
+    match view.leader_term.lease_manager.released_by(&ip.name, owner) {
+        Some(ReleaseSource::Holder) => {
             let line = format!("{name} has let go of token {}", owner.token);
-            return Ok(Cause::dark(Reason::OwnerStopped, line));
+            return Ok(Cause::unserved(Reason::OwnerStopped, line));
         }
-        Some(ReleasedBy::Guardian) => {
+        Some(ReleaseSource::Guardian) => {
             let line = format!("the guardian of {name} saw the holder of token {} end", owner.token);
-            return Ok(Cause::dark(Reason::OwnerReleased, line));
+            return Ok(Cause::unserved(Reason::OwnerReleased, line));
         }
         None => {}
     }
     let life = view.state.nodes.get(&owner.node).map(|life| life.incarnation);
     if life.is_some_and(|life| life > owner.incarnation) {
-        return Ok(Cause::dark(Reason::OwnerRestarted, format!("{name} lives a later life")));
+        return Ok(Cause::unserved(Reason::OwnerRestarted, format!("{name} lives a later life")));
     }
     let silent_at = view.silent_at(&ip.name, owner);
     if view.now >= silent_at {
         let line = format!("no grant to {name} can be valid any more: it is silent, or hears nothing");
-        return Ok(Cause::dark(Reason::OwnerSilent, line));
+        return Ok(Cause::unserved(Reason::OwnerSilent, line));
     }
     Err(silent_at)
 }
@@ -239,18 +241,19 @@ fn owner_ineligible(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Opti
         node.is_some_and(|node| node.kind.may_own() && view.spec.owner_sites(ip).contains(&&node.site));
     if !eligible {
         let line = format!("the specification does not let {name} own the address");
-        return Some(Cause::lit(Reason::OwnerIneligible, line));
+        return Some(Cause::served(Reason::OwnerIneligible, line));
     }
-    let (_, since) = view.tenure.unattached.get(&ip.name)?;
-    (view.now >= *since + unattached_limit(view))
-        .then(|| Cause::dark(Reason::OwnerIneligible, format!("{name} holds the lease and not the address")))
+    let (_, since) = view.leader_term.unattached.get(&ip.name)?;
+    (view.now >= *since + unattached_limit(view)).then(|| {
+        Cause::unserved(Reason::OwnerIneligible, format!("{name} holds the lease and not the address"))
+    })
 }
 
 /// Returns a cause if external probes have been failing for a while although the owner is alive.
 fn unreachable(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cause> {
-    let (_, since) = view.tenure.unreached.get(&ip.name).filter(|(token, _)| *token == owner.token)?;
+    let (_, since) = view.leader_term.unreached.get(&ip.name).filter(|(token, _)| *token == owner.token)?;
     let line = reachability::unreached(view, ip, owner)?;
-    (view.now >= *since + silence_limit(view.timing, ip)).then(|| Cause::lit(Reason::Unreachable, line))
+    (view.now >= *since + silence_limit(view.timing, ip)).then(|| Cause::served(Reason::Unreachable, line))
 }
 
 /// Returns a cause if every upstream at the owner's site has an unhealthy verdict and another site is demonstrably better.
@@ -265,7 +268,7 @@ fn site_unhealthy(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option
         view.health(site).upstreams,
         view.health(better).healthy
     );
-    Some(Cause::lit(Reason::SiteUnhealthy, line))
+    Some(Cause::served(Reason::SiteUnhealthy, line))
 }
 
 /// Returns a site that is demonstrably better than one without healthy upstreams.
@@ -301,7 +304,10 @@ fn preference(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<Cau
             && view.state.nodes.get(&node.id).is_some_and(|life| long_ago(life.since))
     });
     (well && node_well).then(|| {
-        Cause::lit(Reason::Preference, format!("the preferred site {preferred} has been well for {stable}"))
+        Cause::served(
+            Reason::Preference,
+            format!("the preferred site {preferred} has been well for {stable}"),
+        )
     })
 }
 
@@ -362,7 +368,7 @@ fn failures(view: &View<'_>, ip: &FloatingIpSpec) -> FailedOwners {
 fn has_failed(view: &View<'_>, failures: &FailedOwners, node: &NodeSpec) -> bool {
     let life = view.state.nodes.get(&node.id).map(|life| life.incarnation);
     life.is_some_and(|life| failures.contains(node.id, life))
-        && !Faults::here().has(Fault::FailedOwnersForgotten)
+        && !DisabledRules::for_thread().has(DisabledRule::FailedOwnersForgotten)
 }
 
 /// Returns the best target for a move with this cause. Otherwise returns the rule results of the best
@@ -396,7 +402,7 @@ fn choose(
         }
         let obstacle = if cause.dark { rules::absent(view, node) } else { rules::unfit(view, ip, node) };
         let obstacle = obstacle
-            .or_else(|| same_life(view, owner, cause.reason, node))
+            .or_else(|| misses_grants(view, owner, cause.reason, node))
             .or_else(|| failed_lately(view, ip, cause, node));
         if let Some(why) = obstacle {
             unfit.push(why);
@@ -405,7 +411,7 @@ fn choose(
         let kind = kind_of(cause.reason, owner_node == Some(node.id));
         // An address that external clients cannot reach counts as unserved.
         let dark = cause.dark || cause.reason == Reason::Unreachable;
-        let urgency = Urgency { automatic: true, dark, reason: cause.reason };
+        let urgency = MoveUrgency { automatic: true, dark, reason: cause.reason };
         let Some(candidate) = candidate(view, ip, node, kind, urgency, &[]) else { continue };
         if candidate.passes() {
             return Ok(candidate);
@@ -440,7 +446,7 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     let held =
         attempts.find(|made| made.target == node.id).is_some_and(|made| made.steps.iter().any(is_held));
     let repaired = view
-        .tenure
+        .leader_term
         .repaired
         .get(&node.id)
         .is_some_and(|at| view.now.since(*at) < view.timing.takeover_limit());
@@ -449,9 +455,9 @@ fn can_hold(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
 
 /// Skips an incarnation that lost the address because it receives no responses from the leader. It would lose
 /// the address again, even though its reports arrive.
-fn same_life(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
+fn misses_grants(view: &View<'_>, owner: Option<&Owner>, reason: Reason, node: &NodeSpec) -> Option<String> {
     let owner = owner.filter(|owner| owner.node == node.id && reason == Reason::OwnerSilent)?;
-    let report = view.heard(node.id)?;
+    let report = view.fresh_report(node.id)?;
     (report.incarnation == owner.incarnation).then(|| format!("{} does not hear the leader", node.name))
 }
 
@@ -473,7 +479,7 @@ pub(crate) fn candidate(
     ip: &FloatingIpSpec,
     node: &NodeSpec,
     kind: OperationKind,
-    urgency: Urgency,
+    urgency: MoveUrgency,
     overrides: &[SafetyRule],
 ) -> Option<Candidate> {
     Some(Candidate {
@@ -481,11 +487,11 @@ pub(crate) fn candidate(
         incarnation: view.state.nodes.get(&node.id)?.incarnation,
         site: node.site.clone(),
         kind,
-        rules: rules::ask(view, ip, node, kind, urgency, overrides),
+        rules: rules::evaluate(view, ip, node, kind, urgency, overrides),
     })
 }
 
-impl Move {
+impl ProposedMove {
     /// Returns the decision for the notice to operators.
     pub(crate) fn decision(&self, ip: &FloatingIpSpec, owner: Option<&Owner>) -> Decision {
         Decision {

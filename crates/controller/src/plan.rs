@@ -4,10 +4,10 @@ use crate::operator::OperatorRefusal;
 use crate::prediction::{self, Prediction};
 use crate::rule_result::RuleResult;
 use crate::view::View;
-use crate::{by_hand, journal, placement};
+use crate::{journal, manual_moves, placement};
 use std::time::Duration;
 use twinsite_model::spec::FloatingIpSpec;
-use twinsite_model::{FloatingIpName, Ledger, MoveKind, MoveRequest, NodeId, OperationKind, Step};
+use twinsite_model::{FailoverStats, FloatingIpName, MoveKind, MoveRequest, NodeId, OperationKind, Step};
 
 /// Result of the dry run of a move.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -21,7 +21,7 @@ pub struct Plan {
     /// The new owner; `None` if there is no candidate.
     pub target: Option<NodeId>,
     /// The steps, in order.
-    pub steps: Vec<PlannedStep>,
+    pub steps: Vec<MovePlanStep>,
     /// The current rule results.
     pub rules: Vec<RuleResult>,
     /// Reason why the move would be rejected; `None` if it would begin.
@@ -36,7 +36,7 @@ pub struct Plan {
 
 /// One step of a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlannedStep {
+pub struct MovePlanStep {
     /// The step.
     pub step: Step,
     /// Description of the step.
@@ -49,10 +49,10 @@ pub struct PlannedStep {
 pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, OperatorRefusal> {
     let ip = view.ip(&request.ip);
     let ip = ip.ok_or_else(|| OperatorRefusal::UnknownFloatingIp(request.ip.clone()))?;
-    let choice = by_hand::choose(view, ip, request)?;
+    let choice = manual_moves::choose(view, ip, request)?;
     let running = view.operation(&ip.name).map(|running| OperatorRefusal::OperationRunning(running.id));
     let owner = view.owner(&ip.name);
-    let load = owner.and_then(|owner| view.heard(owner.node)).map(|report| report.load);
+    let load = owner.and_then(|owner| view.fresh_report(owner.node)).map(|report| report.load);
     let fence = fence(view, ip, choice.kind, request);
     let commit = commit(view);
     let steps = steps(view, ip, choice.kind, &fence, commit);
@@ -74,7 +74,7 @@ pub(crate) fn plan(view: &View<'_>, request: &MoveRequest) -> Result<Plan, Opera
 /// the rest of the lease.
 fn outage(view: &View<'_>, kind: OperationKind, by_timings: Duration) -> Prediction {
     if kind.drains() {
-        prediction::planned(&Ledger::of(view.state), by_timings)
+        prediction::planned(&FailoverStats::of(view.state), by_timings)
     } else {
         Prediction::by_timings(by_timings)
     }
@@ -85,8 +85,8 @@ fn commit(view: &View<'_>) -> Duration {
     view.timing.heartbeat
 }
 
-fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &MoveRequest) -> PlannedStep {
-    let step = |what: String, at_most| PlannedStep { step: Step::Fence, what, at_most };
+fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &MoveRequest) -> MovePlanStep {
+    let step = |what: String, at_most| MovePlanStep { step: Step::Fence, what, at_most };
     let Some(owner) = view.owner(&ip.name) else {
         return step("nobody owns the address".to_owned(), Duration::ZERO);
     };
@@ -95,13 +95,17 @@ fn fence(view: &View<'_>, ip: &FloatingIpSpec, kind: OperationKind, request: &Mo
         return step(format!("{name} was attested to be off"), Duration::ZERO);
     }
     match placement::owner_gone(view, ip, owner) {
-        Err(_) if view.heard(owner.node).is_some() => {
+        Err(_) if view.fresh_report(owner.node).is_some() => {
             let what = if kind.drains() { "lets go" } else { "loses the right to renew and lets go" };
             step(format!("{name} {what} of token {}", owner.token), commit(view) + view.timing.slack)
         }
         _ => {
-            let wait = view.tenure.grantor.fence_at(&ip.name).max(view.now).since(view.now);
-            let wait = if view.tenure.grantor.is_released(&ip.name, owner) { Duration::ZERO } else { wait };
+            let wait = view.leader_term.lease_manager.fence_at(&ip.name).max(view.now).since(view.now);
+            let wait = if view.leader_term.lease_manager.is_released(&ip.name, owner) {
+                Duration::ZERO
+            } else {
+                wait
+            };
             step(format!("every lease of {name} has ended"), wait)
         }
     }
@@ -111,11 +115,11 @@ fn steps(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     kind: OperationKind,
-    fence: &PlannedStep,
+    fence: &MovePlanStep,
     commit: Duration,
-) -> Vec<PlannedStep> {
+) -> Vec<MovePlanStep> {
     let observe = journal::observe_limit(view, ip.provider.is_routed());
-    let step = |step, what: &str, at_most| PlannedStep { step, what: what.to_owned(), at_most };
+    let step = |step, what: &str, at_most| MovePlanStep { step, what: what.to_owned(), at_most };
     let mut steps = vec![step(Step::Decide, "the rules are asked again, and the decision is agreed", commit)];
     if kind.drains() {
         let limit = view.spec.policy.drain_timeout.0;

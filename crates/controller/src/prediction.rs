@@ -3,8 +3,8 @@
 
 use crate::view::View;
 use std::time::Duration;
-use twinsite_model::Ledger;
-use twinsite_model::ledger::{Spread, Way};
+use twinsite_model::FailoverStats;
+use twinsite_model::failover_stats::{DurationPercentiles, MoveTrigger};
 
 /// A predicted duration and its basis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,14 +21,14 @@ impl Prediction {
         Self { about, moves: 0 }
     }
 
-    fn measured(spread: Spread, beside: Duration) -> Self {
+    fn measured(spread: DurationPercentiles, beside: Duration) -> Self {
         Self { about: spread.median + beside, moves: u32::try_from(spread.count).unwrap_or(u32::MAX) }
     }
 }
 
 /// Predicts the outage when the owner's process crashes and its guardian reports that.
-pub(crate) fn after_crash(view: &View<'_>, ledger: &Ledger) -> Prediction {
-    match ledger.handover(Way::Released) {
+pub(crate) fn after_crash(view: &View<'_>, failover_stats: &FailoverStats) -> Prediction {
+    match failover_stats.handover(MoveTrigger::Released) {
         Some(handover) => Prediction::measured(handover, Duration::ZERO),
         None => Prediction::by_timings(4 * view.timing.heartbeat),
     }
@@ -36,16 +36,16 @@ pub(crate) fn after_crash(view: &View<'_>, ledger: &Ledger) -> Prediction {
 
 /// Predicts the outage when the owner's host goes silent. It always includes the full wait for the lease,
 /// regardless of past moves.
-pub(crate) fn after_silence(view: &View<'_>, ledger: &Ledger) -> Prediction {
-    match ledger.arrival() {
+pub(crate) fn after_silence(view: &View<'_>, failover_stats: &FailoverStats) -> Prediction {
+    match failover_stats.arrival() {
         Some(arrival) => Prediction::measured(arrival, view.timing.wait()),
         None => Prediction::by_timings(view.timing.wait() + 4 * view.timing.heartbeat),
     }
 }
 
 /// Predicts the outage of a planned move. `by_timings` is the upper bound from its plan.
-pub(crate) fn planned(ledger: &Ledger, by_timings: Duration) -> Prediction {
-    match ledger.handover(Way::Planned) {
+pub(crate) fn planned(failover_stats: &FailoverStats, by_timings: Duration) -> Prediction {
+    match failover_stats.handover(MoveTrigger::Planned) {
         Some(handover) => Prediction::measured(handover, Duration::ZERO),
         None => Prediction::by_timings(by_timings),
     }

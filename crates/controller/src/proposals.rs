@@ -1,13 +1,13 @@
 //! Tracks proposals from submission to outcome. An operator request is a proposal with a waiting caller.
 
 use crate::controller::Controller;
-use crate::input::{CallId, Effect, ProposeFailed, Ticket};
+use crate::input::{CallId, ControllerEffect, ProposalFailure, ProposalId};
+use crate::leader_term::{PendingProposal, Subject};
 use crate::operator::{OperatorAction, OperatorAnswer, OperatorRefusal, OperatorRequest};
-use crate::tenure::{Pending, Subject};
 use crate::view::View;
-use crate::{by_hand, drills, journal, records, redis};
+use crate::{drills, journal, manual_moves, records, redis};
 use twinsite_model::{
-    Applied, BootTime, Command, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand, Refusal,
+    ApplyResult, BootTime, Command, MoveKind, NodeId, OperationKind, Proposal, Reason, RedisCommand, Refusal,
     State, WallTime, apply,
 };
 
@@ -20,9 +20,9 @@ impl Controller {
         wall: WallTime,
         subject: &Subject,
         commands: Vec<Command>,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<ControllerEffect>,
     ) -> bool {
-        let may = self.tenure.as_ref().is_some_and(|tenure| tenure.may_propose(now, subject));
+        let may = self.leader_term.as_ref().is_some_and(|leader_term| leader_term.may_propose(now, subject));
         if !may {
             return false;
         }
@@ -36,74 +36,76 @@ impl Controller {
                 Command::BeginOperation { kind: OperationKind::Failover, reason, .. }
                     if *reason != Reason::OwnerStopped
             );
-            let pending = Pending { revokes, fails_over, ..Pending::own(subject.clone()) };
-            self.hand_out(pending, Proposal::by_controller(wall, command), effects);
+            let pending = PendingProposal { revokes, fails_over, ..PendingProposal::own(subject.clone()) };
+            self.submit(pending, Proposal::by_controller(wall, command), effects);
         }
         true
     }
 
-    fn hand_out(&mut self, pending: Pending, proposal: Proposal, effects: &mut Vec<Effect>) {
-        let ticket = self.next_ticket();
-        let Some(tenure) = &mut self.tenure else { return };
-        tenure.hand_out(ticket, pending);
-        effects.push(Effect::Propose { ticket, term: tenure.term, proposal });
+    fn submit(&mut self, pending: PendingProposal, proposal: Proposal, effects: &mut Vec<ControllerEffect>) {
+        let ticket = self.next_proposal_id();
+        let Some(leader_term) = &mut self.leader_term else { return };
+        leader_term.add_proposal(ticket, pending);
+        effects.push(ControllerEffect::Propose { ticket, term: leader_term.term, proposal });
     }
 
     /// Handles the outcome of a proposal, which may be "unknown".
     pub(crate) fn proposal_done(
         &mut self,
         now: BootTime,
-        ticket: Ticket,
-        outcome: Result<Applied, ProposeFailed>,
-        effects: &mut Vec<Effect>,
+        ticket: ProposalId,
+        outcome: Result<ApplyResult, ProposalFailure>,
+        effects: &mut Vec<ControllerEffect>,
     ) {
-        let next = Ticket(self.tickets + 1);
-        let Some(tenure) = &mut self.tenure else { return };
-        let Some(pending) = tenure.take_back(ticket) else { return };
-        let done = matches!(&outcome, Ok(Applied { result: Ok(_), .. }));
+        let next = ProposalId(self.tickets + 1);
+        let Some(leader_term) = &mut self.leader_term else { return };
+        let Some(pending) = leader_term.remove_proposal(ticket) else { return };
+        let done = matches!(&outcome, Ok(ApplyResult { result: Ok(_), .. }));
         if let Ok(applied) = &outcome {
-            tenure.conclusive(ticket);
+            leader_term.conclusive(ticket);
             if let (Ok(apply::Effect::Began(operation)), Some(ip)) = (&applied.result, &pending.attests) {
-                tenure.attested.insert(ip.clone(), *operation);
+                leader_term.attested.insert(ip.clone(), *operation);
             }
         }
         if let Some(ip) = pending.revokes {
             match &outcome {
-                Ok(applied) if done => tenure.revocation_applied(ip, ticket, applied.revision),
-                Ok(_) | Err(ProposeFailed::NotDone) => tenure.grantor.revocation_settled(&ip, ticket),
-                Err(ProposeFailed::Unknown) => tenure.revocation_unknown(ip, ticket, next),
+                Ok(applied) if done => leader_term.revocation_applied(ip, ticket, applied.revision),
+                Ok(_) | Err(ProposalFailure::NotDone) => {
+                    leader_term.lease_manager.revocation_settled(&ip, ticket);
+                }
+                Err(ProposalFailure::Unknown) => leader_term.revocation_unknown(ip, ticket, next),
             }
         }
         if done {
-            tenure.succeeded(&pending.subject);
+            leader_term.succeeded(&pending.subject);
             if let Some(ip) = pending.calls_off {
-                tenure.called_off.insert(ip, now);
+                leader_term.called_off.insert(ip, now);
             }
         } else {
-            tenure.failed(now, &pending.subject);
+            leader_term.failed(now, &pending.subject);
             if pending.subject == Subject::Verdicts {
-                tenure.opinions.count_all_again();
+                leader_term.opinions.count_all_again();
             }
         }
         if let Some(call) = pending.call {
-            effects.push(Effect::AnswerOperator { call, answer: answer(outcome) });
+            effects.push(ControllerEffect::AnswerOperator { call, answer: answer(outcome) });
         }
     }
 
     /// Proposes the records that follow from a node's latest report: its incarnation and the announcements
     /// that it read back.
-    pub(crate) fn propose_upkeep_of(
+    pub(crate) fn propose_records(
         &mut self,
         now: BootTime,
         wall: WallTime,
         state: &State,
         node: NodeId,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<ControllerEffect>,
     ) {
-        let (Some(spec), Some(tenure)) = (&state.spec, &self.tenure) else { return };
+        let (Some(spec), Some(leader_term)) = (&state.spec, &self.leader_term) else { return };
         let (timing, index) = (&self.timing, &self.index);
-        let view = View { tenure, index, state, spec, timing, now, wall };
-        let Some((_, report)) = tenure.report(node) else { return };
+        let view = View { leader_term, index, state, spec, timing, now, wall };
+        let Some((_, report)) = leader_term.report(node) else { return };
         for (subject, command) in records::from_report(&view, report) {
             self.propose_own(now, wall, &subject, vec![command], effects);
         }
@@ -117,23 +119,23 @@ impl Controller {
         state: &State,
         call: CallId,
         request: OperatorRequest,
-        effects: &mut Vec<Effect>,
+        effects: &mut Vec<ControllerEffect>,
     ) {
         match self.prepare(now, wall, state, call, &request) {
-            Ok(Prepared::Known(answer)) => {
-                effects.push(Effect::AnswerOperator { call, answer: Ok(answer) });
+            Ok(PreparedRequest::Known(answer)) => {
+                effects.push(ControllerEffect::AnswerOperator { call, answer: Ok(answer) });
             }
             // Reject the command before it enters the log, because a member with an older version could not decode it.
-            Ok(Prepared::Propose(_, command)) if command.required_format() > state.format => {
+            Ok(PreparedRequest::Propose(_, command)) if command.required_format() > state.format => {
                 let refusal = Refusal::FormatTooNew(command.required_format()).into();
-                effects.push(Effect::AnswerOperator { call, answer: Err(refusal) });
+                effects.push(ControllerEffect::AnswerOperator { call, answer: Err(refusal) });
             }
-            Ok(Prepared::Propose(pending, command)) => {
+            Ok(PreparedRequest::Propose(pending, command)) => {
                 let OperatorRequest { by, request, expected_revision, .. } = request;
                 let proposal = Proposal { at: wall, by, request, expected_revision, command: *command };
-                self.hand_out(*pending, proposal, effects);
+                self.submit(*pending, proposal, effects);
             }
-            Err(refusal) => effects.push(Effect::AnswerOperator { call, answer: Err(refusal) }),
+            Err(refusal) => effects.push(ControllerEffect::AnswerOperator { call, answer: Err(refusal) }),
         }
     }
 
@@ -144,32 +146,33 @@ impl Controller {
         state: &State,
         call: CallId,
         request: &OperatorRequest,
-    ) -> Result<Prepared, OperatorRefusal> {
+    ) -> Result<PreparedRequest, OperatorRefusal> {
         if self.term().is_none() {
             return Err(OperatorRefusal::NotLeader);
         }
-        let (Some(spec), Some(tenure)) = (&state.spec, &mut self.tenure) else {
+        let (Some(spec), Some(leader_term)) = (&state.spec, &mut self.leader_term) else {
             return Err(OperatorRefusal::NoSpec);
         };
         if let Some(revision) = request.request.as_ref().and_then(|id| state.request(id)) {
-            return Ok(Prepared::Known(OperatorAnswer::Repeated { revision }));
+            return Ok(PreparedRequest::Known(OperatorAnswer::Repeated { revision }));
         }
-        let pending = Pending { call: Some(call), ..Pending::own(Subject::Request(call)) };
-        let plain = |command| Ok(Prepared::Propose(Box::new(pending.clone()), Box::new(command)));
+        let pending = PendingProposal { call: Some(call), ..PendingProposal::own(Subject::Request(call)) };
+        let plain = |command| Ok(PreparedRequest::Propose(Box::new(pending.clone()), Box::new(command)));
         match &request.action {
             OperatorAction::Move(wanted) => {
-                tenure.called_off.remove(&wanted.ip);
-                let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
-                let command = by_hand::begin(&view, wanted)?;
+                leader_term.called_off.remove(&wanted.ip);
+                let view =
+                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
+                let command = manual_moves::begin(&view, wanted)?;
                 let attests = matches!(wanted.kind, MoveKind::Forced { attested: true });
                 // Use the journal's subject, so that no automatic decision overtakes the request.
-                let pending = Pending {
+                let pending = PendingProposal {
                     subject: Subject::Journal(wanted.ip.clone()),
                     revokes: Some(wanted.ip.clone()),
                     attests: attests.then(|| wanted.ip.clone()),
                     ..pending
                 };
-                Ok(Prepared::Propose(Box::new(pending), Box::new(command)))
+                Ok(PreparedRequest::Propose(Box::new(pending), Box::new(command)))
             }
             OperatorAction::Abort { ip, detail } => {
                 let entry = state.floating_ips.get(ip);
@@ -178,8 +181,8 @@ impl Controller {
                 let running = running.ok_or_else(|| OperatorRefusal::NoOperation(ip.clone()))?;
                 let command =
                     Command::AbortOperation { ip: ip.clone(), operation: running.id, detail: detail.clone() };
-                let pending = Pending { calls_off: Some(ip.clone()), ..pending };
-                Ok(Prepared::Propose(Box::new(pending), Box::new(command)))
+                let pending = PendingProposal { calls_off: Some(ip.clone()), ..pending };
+                Ok(PreparedRequest::Propose(Box::new(pending), Box::new(command)))
             }
             OperatorAction::Pause { duration, reason } => {
                 let until = wall.max(state.wall).plus(duration.unwrap_or(spec.policy.pause_default.0));
@@ -201,15 +204,19 @@ impl Controller {
             }
             OperatorAction::RetireNode(node) => plain(Command::RetireNode { node: *node }),
             OperatorAction::SwitchRedis { to, why } => {
-                let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
+                let view =
+                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 if !redis::may_switch(&view, *to)? {
-                    return Ok(Prepared::Known(OperatorAnswer::Unchanged { revision: state.revision }));
+                    return Ok(PreparedRequest::Known(OperatorAnswer::Unchanged {
+                        revision: state.revision,
+                    }));
                 }
                 let from = state.redis.token();
                 plain(Command::Redis(RedisCommand::Begin { from, to: Some(*to), why: why.clone() }))
             }
             OperatorAction::BeginDrill { name, person, runner, incarnation, within } => {
-                let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
+                let view =
+                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 if let Some(refusal) = drills::forbidden(&view, self.me, *within) {
                     return Err(refusal);
                 }
@@ -222,7 +229,8 @@ impl Controller {
                 })
             }
             OperatorAction::StopDrill { reason } => {
-                let view = View { tenure, index: &self.index, state, spec, timing: &self.timing, now, wall };
+                let view =
+                    View { leader_term, index: &self.index, state, spec, timing: &self.timing, now, wall };
                 plain(drills::stop(&view, self.me, reason)?)
             }
             OperatorAction::EndDrill { drill, outcome, summary } => {
@@ -233,17 +241,17 @@ impl Controller {
 }
 
 /// Result of validating an operator request.
-enum Prepared {
+enum PreparedRequest {
     /// The response is known without a proposal.
     Known(OperatorAnswer),
     /// This command must be proposed.
-    Propose(Box<Pending>, Box<Command>),
+    Propose(Box<PendingProposal>, Box<Command>),
 }
 
-fn answer(outcome: Result<Applied, ProposeFailed>) -> Result<OperatorAnswer, OperatorRefusal> {
+fn answer(outcome: Result<ApplyResult, ProposalFailure>) -> Result<OperatorAnswer, OperatorRefusal> {
     let applied = outcome.map_err(|failed| match failed {
-        ProposeFailed::NotDone => OperatorRefusal::NotDone,
-        ProposeFailed::Unknown => OperatorRefusal::OutcomeUnknown,
+        ProposalFailure::NotDone => OperatorRefusal::NotDone,
+        ProposalFailure::Unknown => OperatorRefusal::OutcomeUnknown,
     })?;
     let revision = applied.revision;
     Ok(match applied.result? {

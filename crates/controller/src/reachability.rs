@@ -5,7 +5,7 @@ use crate::report::{FloatingIpView, OutsideView};
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{Fault, Faults, Format, Outcome, Owner, Reason, Timing};
+use twinsite_model::{DisabledRule, DisabledRules, Format, Outcome, Owner, Reason, Timing};
 
 /// Time for which a routed address must be unreachable, with no client at its owner, before it moves.
 const ROUTED_SILENCE: Duration = Duration::from_mins(1);
@@ -21,22 +21,24 @@ pub(crate) fn silence_limit(timing: &Timing, ip: &FloatingIpSpec) -> Duration {
 
 /// Whether a node can probe an address from outside. Candidates for a routed address cannot, because they
 /// have it bound locally.
-pub(crate) fn can_look(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
+pub(crate) fn can_probe(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> bool {
     !ip.provider.is_routed() || view.spec.candidates(ip).all(|candidate| candidate.id != node.id)
 }
 
 /// Returns the reason why clients are not served at the owner, according to its own report or those of other nodes.
 pub(crate) fn unreached(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<String> {
-    if view.state.format < Format::AVAILABILITY || Faults::here().has(Fault::SilenceMovesNothing) {
+    if view.state.format < Format::AVAILABILITY
+        || DisabledRules::for_thread().has(DisabledRule::SilenceMovesNothing)
+    {
         return None;
     }
-    let served = view.heard(owner.node)?.floating_ips.get(&ip.name)?;
+    let served = view.fresh_report(owner.node)?.floating_ips.get(&ip.name)?;
     if served.held != Some(owner.token) {
         return None;
     }
     let name = view.name(owner.node);
     if let Some(why) = &served.unable
-        && !Faults::here().has(Fault::UnableOwnerStays)
+        && !DisabledRules::for_thread().has(DisabledRule::UnableOwnerStays)
     {
         return Some(format!("{name} holds the address and cannot serve it: {why}"));
     }
@@ -67,8 +69,8 @@ fn silent_observers(
     }
     let owner_site = view.site_of(owner.node);
     let mut silent = Vec::new();
-    for node in view.spec.nodes.iter().filter(|node| node.id != owner.node && can_look(view, ip, node)) {
-        let Some(report) = view.heard(node.id) else { continue };
+    for node in view.spec.nodes.iter().filter(|node| node.id != owner.node && can_probe(view, ip, node)) {
+        let Some(report) = view.fresh_report(node.id) else { continue };
         match report.floating_ips.get(&ip.name).and_then(|seen| seen.outside.as_ref()) {
             Some(OutsideView::Answered { .. }) if Some(&node.site) != owner_site => return None,
             Some(OutsideView::Silent { port, detail })

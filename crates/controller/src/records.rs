@@ -1,17 +1,17 @@
 //! Records the incarnations and announced addresses that nodes report.
 
+use crate::leader_term::Subject;
 use crate::report::{AnnouncedView, NodeReport};
-use crate::tenure::Subject;
 use crate::view::View;
 use twinsite_model::Command;
 
 /// Returns the commands that record one node's report.
 pub(crate) fn from_report(view: &View<'_>, report: &NodeReport) -> Vec<(Subject, Command)> {
-    life(view, report).into_iter().chain(announced(view, report)).collect()
+    incarnation(view, report).into_iter().chain(announced(view, report)).collect()
 }
 
 /// Returns the command that records a new incarnation. A report from an earlier incarnation is stale and is ignored.
-fn life(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
+fn incarnation(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
     view.node(report.node)?;
     if view.state.retired_nodes.contains(&report.node) {
         return None;
@@ -34,7 +34,7 @@ fn life(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
 /// Returns the command that records announcements which differ from the state. Several nodes may read an
 /// instance back, before and after a change. A value is therefore recorded only if all of them agree.
 fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)> {
-    view.heard(report.node)?;
+    view.fresh_report(report.node)?;
     let differs = |seen: &&AnnouncedView| {
         let known = view.state.announced.get(&seen.upstream);
         known.is_none_or(|known| {
@@ -45,7 +45,7 @@ fn announced(view: &View<'_>, report: &NodeReport) -> Option<(Subject, Command)>
     let known = differing.filter(|seen| view.index.upstream_site(&seen.upstream).is_some());
     let news: Vec<_> = known
         .filter(|seen| {
-            let reports = view.tenure.reports().filter_map(|(_, other)| view.heard(other.node));
+            let reports = view.leader_term.reports().filter_map(|(_, other)| view.fresh_report(other.node));
             let mut others = reports.flat_map(|other| &other.announced);
             others.all(|other| other.upstream != seen.upstream || other.address == seen.address)
         })

@@ -4,17 +4,17 @@
 //! is not seen, and appointed again if it turns out to be healthy. Another server is appointed only when no
 //! endpoint can use the last one (see `twinsite_model::redis`).
 
-use crate::next::Next;
+use crate::next::NextAction;
 use crate::notice::Alarm;
 use crate::operator::OperatorRefusal;
-use crate::report::{EndpointView, RedisPart, RedisServerView};
+use crate::report::{EndpointView, RedisRole, RedisServerView};
 use crate::view::View;
 use std::cmp::Reverse;
 use std::time::Duration;
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{
-    BootTime, Command, Fault, Faults, Format, NodeId, Reason, RedisCommand, RedisLoss, RedisMode,
-    RedisPrimary, RedisSwitch, Token,
+    BootTime, Command, DisabledRule, DisabledRules, Format, NodeId, Reason, RedisCommand, RedisLoss,
+    RedisMode, RedisPrimary, RedisSwitch, Token,
 };
 
 /// Timeout for two servers to swap roles gracefully, after which the old primary continues. Together with the
@@ -26,9 +26,9 @@ const FOLLOW_DELAY: Duration = Duration::from_mins(10);
 const COUNTS_WITHIN: Duration = Duration::from_secs(3);
 
 /// Returns the next action for the managed Redis.
-pub(crate) fn next(view: &View<'_>) -> Next {
+pub(crate) fn next(view: &View<'_>) -> NextAction {
     if view.spec.redis.servers.is_empty() || view.state.format < Format::REDIS {
-        return Next::default();
+        return NextAction::default();
     }
     let redis = &view.state.redis;
     match (&redis.primary, &redis.switch) {
@@ -52,7 +52,7 @@ pub(crate) fn may_switch(view: &View<'_>, to: NodeId) -> Result<bool, OperatorRe
         return Ok(false);
     }
     let why = match server(view, to).map(|server| server.part) {
-        Some(RedisPart::Replica { linked: true }) => return Ok(true),
+        Some(RedisRole::Replica { linked: true }) => return Ok(true),
         Some(_) => "it does not follow the present primary",
         None => "it does not answer",
     };
@@ -77,7 +77,7 @@ pub(crate) fn alarm(view: &View<'_>) -> Option<Alarm> {
 /// Returns a node's Redis server from its fresh report.
 fn server(view: &View<'_>, node: NodeId) -> Option<RedisServerView> {
     view.spec.redis_server(node)?;
-    view.heard(node)?.redis.server
+    view.fresh_report(node)?.redis.server
 }
 
 fn servers<'v>(view: &'v View<'_>) -> impl Iterator<Item = (NodeId, RedisServerView)> + 'v {
@@ -95,10 +95,10 @@ fn is_at_owner(view: &View<'_>, node: NodeId) -> bool {
 fn best(view: &View<'_>, last: Option<&RedisPrimary>) -> Option<(NodeId, RedisServerView)> {
     let rank = |(node, server): &(NodeId, RedisServerView)| {
         let kind = match (last, server.part) {
-            (Some(last), RedisPart::Primary { .. }) if (last.node, last.life) == (*node, server.life) => {
+            (Some(last), RedisRole::Primary { .. }) if (last.node, last.life) == (*node, server.life) => {
                 (3, 0)
             }
-            (Some(last), RedisPart::Replica { .. })
+            (Some(last), RedisRole::Replica { .. })
                 if last.mode == RedisMode::Paired
                     && has_followed(view, last, (*node, *server), COUNTS_WITHIN) =>
             {
@@ -121,13 +121,13 @@ fn has_followed(
     shortly: Duration,
 ) -> bool {
     let primary_for = view.wall.since(last.since) + shortly;
-    let heard = heard_of_primary(view, node, server);
+    let heard = last_primary_contact(view, node, server);
     server.offset > 0 && heard.is_some_and(|heard| view.now.since(heard) < primary_for)
 }
 
 /// Returns a lower bound on a replica's last contact with its primary. The replica has all earlier writes.
-fn heard_of_primary(view: &View<'_>, node: NodeId, server: RedisServerView) -> Option<BootTime> {
-    let (seen, server) = view.tenure.redis_last_seen(node, server.life)?;
+fn last_primary_contact(view: &View<'_>, node: NodeId, server: RedisServerView) -> Option<BootTime> {
+    let (seen, server) = view.leader_term.redis_last_seen(node, server.life)?;
     Some(seen - server.silence?)
 }
 
@@ -136,45 +136,45 @@ fn appoint(
     after: Option<Token>,
     (node, server): (NodeId, RedisServerView),
     loss: Option<RedisLoss>,
-) -> Next {
+) -> NextAction {
     // Start in solo mode until a replica is seen to follow.
     let (mode, permit) = (RedisMode::Solo, view.timing.permit());
     let appoint = RedisCommand::Appoint { after, node, life: server.life, mode, permit, loss };
-    Next::propose([Command::Redis(appoint)])
+    NextAction::propose([Command::Redis(appoint)])
 }
 
-fn first(view: &View<'_>) -> Next {
+fn first(view: &View<'_>) -> NextAction {
     let expected = view.spec.redis.servers.len();
     if servers(view).count() < expected && !view.settled() {
-        return Next::wait(Some(view.settled_at()), "everybody to be heard");
+        return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
     }
     match best(view, None) {
         Some(best) => appoint(view, None, best, None),
-        None => Next::wait(None, "a Redis that answers"),
+        None => NextAction::wait(None, "a Redis that answers"),
     }
 }
 
-fn watch(view: &View<'_>, primary: &RedisPrimary) -> Next {
+fn watch(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
     let is_automatic = !view.spec.policy.observe_only && view.state.pause.is_none();
-    let ignores_life = Faults::here().has(Fault::RedisLifeIgnored);
+    let ignores_life = DisabledRules::for_thread().has(DisabledRule::RedisLifeIgnored);
     let is_it = |server: &RedisServerView| server.life == primary.life || ignores_life;
     let Some(seen) = server(view, primary.node).filter(is_it) else {
-        if view.heard(primary.node).is_none() && !view.settled() {
-            return Next::wait(Some(view.settled_at()), "everybody to be heard");
+        if view.fresh_report(primary.node).is_none() && !view.settled() {
+            return NextAction::wait(Some(view.settled_at()), "everybody to be heard");
         }
         if !is_automatic || best(view, Some(primary)).is_none() {
-            return Next::wait(None, "the primary Redis, or another one, to answer");
+            return NextAction::wait(None, "the primary Redis, or another one, to answer");
         }
         return begin(primary, None, lost(view, primary));
     };
-    let RedisPart::Primary { replicas } = seen.part else {
-        return Next::wait(None, "the server to become primary");
+    let RedisRole::Primary { replicas } = seen.part else {
+        return NextAction::wait(None, "the server to become primary");
     };
     let mode = if replicas > 0 { RedisMode::Paired } else { RedisMode::Solo };
     if mode != primary.mode {
-        return Next::propose([Command::Redis(RedisCommand::SetMode { token: primary.token, mode })]);
+        return NextAction::propose([Command::Redis(RedisCommand::SetMode { token: primary.token, mode })]);
     }
-    let is_stopping = view.heard(primary.node).is_some_and(|report| report.draining);
+    let is_stopping = view.fresh_report(primary.node).is_some_and(|report| report.draining);
     if let Some(to) = successors(view).next().filter(|_| is_stopping && is_automatic) {
         return begin(primary, Some(to), format!("{} is stopping", view.name(primary.node)));
     }
@@ -182,22 +182,22 @@ fn watch(view: &View<'_>, primary: &RedisPrimary) -> Next {
         Some(to) if is_automatic => {
             begin(primary, Some(to), "the floating IP has moved to its site".to_owned())
         }
-        _ => Next::default(),
+        _ => NextAction::default(),
     }
 }
 
 /// Describes in one line how the primary was lost.
 fn lost(view: &View<'_>, primary: &RedisPrimary) -> String {
     let node = view.name(primary.node);
-    match view.heard(primary.node).map(|report| report.redis.server) {
+    match view.fresh_report(primary.node).map(|report| report.redis.server) {
         None => format!("{node} is not heard"),
         Some(None) => format!("the Redis beside {node} does not answer"),
         Some(Some(_)) => format!("the Redis beside {node} was started anew"),
     }
 }
 
-fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> Next {
-    Next::propose([Command::Redis(RedisCommand::Begin { from: Some(primary.token), to, why })])
+fn begin(primary: &RedisPrimary, to: Option<NodeId>, why: String) -> NextAction {
+    NextAction::propose([Command::Redis(RedisCommand::Begin { from: Some(primary.token), to, why })])
 }
 
 /// Returns a replica at the site to which the floating IP moved after this primary's appointment, so that
@@ -218,13 +218,15 @@ fn follower(view: &View<'_>, primary: &RedisPrimary) -> Option<NodeId> {
 /// Returns the nodes that can take over as primary without loss: their server is a linked replica, and they
 /// are not stopping.
 fn successors<'v>(view: &'v View<'_>) -> impl Iterator<Item = NodeId> + 'v {
-    let linked = servers(view).filter(|(_, server)| server.part == RedisPart::Replica { linked: true });
-    linked.map(|(node, _)| node).filter(|node| view.heard(*node).is_some_and(|report| !report.draining))
+    let linked = servers(view).filter(|(_, server)| server.part == RedisRole::Replica { linked: true });
+    linked
+        .map(|(node, _)| node)
+        .filter(|node| view.fresh_report(*node).is_some_and(|report| !report.draining))
 }
 
 /// Waits until every endpoint has confirmed its stop, or until all permits have expired.
-fn fence(view: &View<'_>, primary: &RedisPrimary) -> Next {
-    let may_use = |node: &&NodeSpec| match view.heard(node.id).map(|report| report.redis.endpoint) {
+fn fence(view: &View<'_>, primary: &RedisPrimary) -> NextAction {
+    let may_use = |node: &&NodeSpec| match view.fresh_report(node.id).map(|report| report.redis.endpoint) {
         Some(EndpointView::Stopped(token)) => token < primary.token,
         Some(EndpointView::InUse) => true,
         // The endpoint of a serving host may get permits from other nodes.
@@ -232,53 +234,54 @@ fn fence(view: &View<'_>, primary: &RedisPrimary) -> Next {
     };
     let wait = view.timing.outlast(primary.permit);
     // Every permit stems from a request made before the primary was revoked.
-    let ended = view.tenure.redis_since() + wait;
-    if view.now < ended && !Faults::here().has(Fault::RedisNotWaitedFor) {
+    let ended = view.leader_term.redis_since() + wait;
+    if view.now < ended && !DisabledRules::for_thread().has(DisabledRule::RedisNotWaitedFor) {
         if let Some(node) = view.spec.nodes.iter().find(may_use) {
-            return Next::wait(
+            return NextAction::wait(
                 Some(ended),
                 format!("the endpoint of {} to stop, or its permit to end", node.name),
             );
         }
-        if view.tenure.removals.1.is_some_and(|at| view.now < at + wait) {
-            return Next::wait(Some(ended), "the permit of a removed node's endpoint to end");
+        if view.leader_term.removals.1.is_some_and(|at| view.now < at + wait) {
+            return NextAction::wait(Some(ended), "the permit of a removed node's endpoint to end");
         }
     }
-    Next::propose([Command::Redis(RedisCommand::Fence { token: primary.token })])
+    NextAction::propose([Command::Redis(RedisCommand::Fence { token: primary.token })])
 }
 
-fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> Next {
+fn succeed(view: &View<'_>, last: &RedisPrimary, switch: &RedisSwitch) -> NextAction {
     let after = Some(last.token);
     if let Some(to) = switch.to.filter(|to| *to != last.node)
         && let Some(target) = server(view, to)
     {
-        if matches!(target.part, RedisPart::Primary { .. }) && has_handed_over(view, last) {
+        if matches!(target.part, RedisRole::Primary { .. }) && has_handed_over(view, last) {
             return appoint(view, after, (to, target), None);
         }
-        let limit = view.tenure.redis_since() + CHANGE_MAX;
+        let limit = view.leader_term.redis_since() + CHANGE_MAX;
         if view.now < limit && server(view, last.node).is_some() {
-            return Next::wait(Some(limit), "the servers to change their parts");
+            return NextAction::wait(Some(limit), "the servers to change their parts");
         }
     }
     // A solo primary has more data on its disk than any other server, and restarts quickly if its host is alive.
-    let limit = view.tenure.redis_since() + CHANGE_MAX;
-    let may_return = last.mode == RedisMode::Solo && view.heard(last.node).is_some() && view.now < limit;
+    let limit = view.leader_term.redis_since() + CHANGE_MAX;
+    let may_return =
+        last.mode == RedisMode::Solo && view.fresh_report(last.node).is_some() && view.now < limit;
     match best(view, Some(last)) {
         Some((node, _)) if may_return && node != last.node => {
-            Next::wait(Some(limit), format!("the Redis beside {} to come back", view.name(last.node)))
+            NextAction::wait(Some(limit), format!("the Redis beside {} to come back", view.name(last.node)))
         }
         Some(best) => appoint(view, after, best, loss(view, last, best)),
-        None => Next::wait(None, "a Redis that answers"),
+        None => NextAction::wait(None, "a Redis that answers"),
     }
 }
 
 /// Whether the last primary has promoted its replica, which then has all of its data. The other server's
 /// primary role is no proof, because its node may have missed an earlier replacement.
 fn has_handed_over(view: &View<'_>, last: &RedisPrimary) -> bool {
-    view.tenure.redis_last_seen(last.node, last.life).is_some_and(|(at, server)| {
+    view.leader_term.redis_last_seen(last.node, last.life).is_some_and(|(at, server)| {
         // The server was also a replica before it became primary. In paired mode it has since been seen as primary.
-        let has_led = last.mode == RedisMode::Paired || at >= view.tenure.redis_since();
-        has_led && matches!(server.part, RedisPart::Replica { .. })
+        let has_led = last.mode == RedisMode::Paired || at >= view.leader_term.redis_since();
+        has_led && matches!(server.part, RedisRole::Replica { .. })
     })
 }
 
@@ -295,15 +298,15 @@ fn loss(
         // The data on disk was at most a second old when the server exited (`appendfsync everysec`).
         return Some(RedisLoss { last: Some(Duration::from_secs(1)), bytes: 0 });
     }
-    let Some(heard) = heard_of_primary(view, node, server) else {
+    let Some(heard) = last_primary_contact(view, node, server) else {
         return Some(RedisLoss { last: None, bytes: 0 });
     };
-    let over = view.tenure.redis_since();
+    let over = view.leader_term.redis_since();
     // The last data that the replica received may have been delayed. A primary accepts no writes once its
     // replica lags by more than this.
     let followed = over.since(heard) + COUNTS_WITHIN;
     // Use a tighter estimate if this leader has seen the last primary.
-    let seen = view.tenure.redis_last_seen(last.node, last.life);
+    let seen = view.leader_term.redis_last_seen(last.node, last.life);
     let seen = seen.filter(|_| has_followed(view, last, (node, server), Duration::ZERO));
     // One node's link may be slower than a quorum's. Its reports time out only after a lease.
     let delay = view.timing.lease;

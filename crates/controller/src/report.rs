@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 use twinsite_model::{
-    CertificateSerial, ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId,
-    RedisLife, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
+    CertificateSerial, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId,
+    ProviderCallOutcome, RedisIncarnation, Revision, RoomKey, Timing, Token, UpstreamName, WallTime,
 };
 
 /// Maximum length of a detail line that is kept from a report, in characters.
@@ -100,9 +100,9 @@ pub enum EndpointView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedisServerView {
     /// The server's incarnation.
-    pub life: RedisLife,
+    pub life: RedisIncarnation,
     /// The server's role.
-    pub part: RedisPart,
+    pub part: RedisRole,
     /// Replication offset, in bytes.
     pub offset: u64,
     /// Number of keys.
@@ -116,7 +116,7 @@ pub struct RedisServerView {
 
 /// The role that a Redis server reports.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RedisPart {
+pub enum RedisRole {
     /// Primary.
     Primary {
         /// Number of replicas that follow closely.
@@ -167,7 +167,7 @@ pub struct FloatingIpView {
     /// The provider's routing, if the address is routed and the provider responded.
     pub routing: Option<RoutingView>,
     /// This incarnation's last finished provider call and its outcome.
-    pub errand: Option<(ErrandId, ErrandEnd)>,
+    pub errand: Option<(ProviderCallId, ProviderCallOutcome)>,
     /// Whether the node could move the address at its provider; `None` if it has no credentials.
     pub provider: Option<ProviderView>,
     /// Result of probing the address like an external client.
@@ -216,7 +216,7 @@ pub struct RoutingView {
     /// Whether the provider is still processing an earlier request.
     pub busy: bool,
     /// The latest provider call that the node knew to have ended before its query.
-    pub after: ErrandId,
+    pub after: ProviderCallId,
 }
 
 /// Result of an external probe of an address.

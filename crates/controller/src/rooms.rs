@@ -1,6 +1,6 @@
 //! Confirms rooms in use and expires the others, for the embedded session store.
 
-use crate::tenure::{Subject, rooms_before};
+use crate::leader_term::{Subject, rooms_before};
 use crate::view::View;
 use std::time::Duration;
 use twinsite_model::spec::SessionStoreKind;
@@ -27,7 +27,7 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let tick = late.then_some(Command::ExpireRooms { before: WallTime(0) });
     // Select rooms in use that were not confirmed recently. Those closest to expiry come first.
     let mut stale: Vec<(WallTime, RoomKey)> = view
-        .tenure
+        .leader_term
         .rooms_in_use
         .iter()
         .filter_map(|room| Some((pins.get(room)?.touched, *room)))
@@ -38,7 +38,7 @@ pub(crate) fn commands(view: &View<'_>) -> Vec<(Subject, Command)> {
     let touches = stale.chunks(TOUCH_MAX).map(|rooms| Command::TouchRooms { rooms: rooms.to_vec(), token });
     let before = rooms_before(view.wall(), ttl);
     let expire = before.filter(|before| {
-        pins.iter().any(|(room, pin)| pin.touched < *before && !view.tenure.rooms_in_use.contains(room))
+        pins.iter().any(|(room, pin)| pin.touched < *before && !view.leader_term.rooms_in_use.contains(room))
     });
     // Touches come first in the log. If they arrive late, live rooms are pinned again at their current instance.
     let expire = expire.map(|before| Command::ExpireRooms { before });

@@ -3,13 +3,13 @@
 use crate::report::StoreView;
 use crate::rule_result::RuleResult;
 use crate::view::View;
-use crate::{breaker, errands};
+use crate::{breaker, provider_calls};
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
-use twinsite_model::{Fault, Faults, Format, OperationKind, Reason, SafetyRule};
+use twinsite_model::{DisabledRule, DisabledRules, Format, OperationKind, Reason, SafetyRule};
 
 /// Urgency and origin of the move that the rules evaluate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Urgency {
+pub(crate) struct MoveUrgency {
     /// Whether the controller decided the move, rather than an operator.
     pub(crate) automatic: bool,
     /// Whether the address is unserved. Precautionary rules then only rank the candidates: a bad owner beats none.
@@ -19,12 +19,12 @@ pub(crate) struct Urgency {
 }
 
 /// Evaluates every rule for a move of this kind to this node.
-pub(crate) fn ask(
+pub(crate) fn evaluate(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     target: &NodeSpec,
     kind: OperationKind,
-    urgency: Urgency,
+    urgency: MoveUrgency,
     overrides: &[SafetyRule],
 ) -> Vec<RuleResult> {
     let answer = |rule| match rule {
@@ -45,20 +45,25 @@ pub(crate) fn ask(
 /// Suffix for a finding that does not block the move, because the address is unserved.
 const BETTER_THAN_NOBODY: &str = "; nobody answers for the address as it is";
 
-fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
+fn target_healthy(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
     let site = &target.site;
     let (healthy, wanted) = (view.health(site).healthy, view.healthy_min());
     let found = format!("site {site} has {healthy} healthy upstreams; {wanted} are needed");
     match healthy >= wanted {
         true => (true, found),
-        false if urgency.dark && !Faults::here().has(Fault::UnhealthySiteNeverOwns) => {
+        false if urgency.dark && !DisabledRules::for_thread().has(DisabledRule::UnhealthySiteNeverOwns) => {
             (true, found + BETTER_THAN_NOBODY)
         }
         false => (false, found),
     }
 }
 
-fn target_ready(view: &View<'_>, ip: &FloatingIpSpec, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
+fn target_ready(
+    view: &View<'_>,
+    ip: &FloatingIpSpec,
+    target: &NodeSpec,
+    urgency: MoveUrgency,
+) -> (bool, String) {
     if let Some(why) = absent(view, target) {
         return (false, why);
     }
@@ -71,13 +76,13 @@ fn target_ready(view: &View<'_>, ip: &FloatingIpSpec, target: &NodeSpec, urgency
 
 /// Whether a node does not reach the session store although another node does.
 pub(crate) fn lacks_store(view: &View<'_>, target: &NodeSpec) -> bool {
-    let store = |node: &NodeSpec| view.heard(node.id).map(|report| &report.store);
+    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
     matches!(store(target), Some(StoreView::Unreachable { .. }))
         && view.spec.nodes.iter().any(|node| store(node) == Some(&StoreView::Reachable))
 }
 
-fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: Urgency) -> (bool, String) {
-    let store = |node: &NodeSpec| view.heard(node.id).map(|report| &report.store);
+fn target_reaches_store(view: &View<'_>, target: &NodeSpec, urgency: MoveUrgency) -> (bool, String) {
+    let store = |node: &NodeSpec| view.fresh_report(node.id).map(|report| &report.store);
     match store(target) {
         Some(StoreView::Embedded) => (true, "the session store is embedded".to_owned()),
         Some(StoreView::Reachable) => (true, format!("{} reaches the session store", target.name)),
@@ -105,14 +110,15 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
         return Some(format!("{name} may not own addresses"));
     }
     let used = view.state.format;
-    if let Some((_, report)) = view.tenure.report(node.id).filter(|(_, report)| report.format_max < used) {
+    if let Some((_, report)) = view.leader_term.report(node.id).filter(|(_, report)| report.format_max < used)
+    {
         let reads = report.format_max.0;
         return Some(format!(
             "{name} reads format {reads} at most, and the cluster uses {}: upgrade it",
             used.0
         ));
     }
-    let Some(report) = view.heard(node.id) else { return Some(format!("{name} is not heard")) };
+    let Some(report) = view.fresh_report(node.id) else { return Some(format!("{name} is not heard")) };
     if report.draining {
         return Some(format!("{name} is being emptied"));
     }
@@ -121,7 +127,7 @@ pub(crate) fn absent(view: &View<'_>, node: &NodeSpec) -> Option<String> {
 
 /// Returns the reason why a live node would probably not serve this address. Such a node remains the last resort.
 pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> Option<String> {
-    let (name, report) = (&node.name, view.heard(node.id)?);
+    let (name, report) = (&node.name, view.fresh_report(node.id)?);
     if let Some(why) = &report.not_ready {
         return Some(format!("{name} is not ready: {why}"));
     }
@@ -131,7 +137,7 @@ pub(crate) fn unready(view: &View<'_>, ip: &FloatingIpSpec, node: &NodeSpec) -> 
     view.lags(node.id).then(|| format!("{name} is heard, and does not hear what is agreed"))
 }
 
-fn not_paused(view: &View<'_>, kind: OperationKind, urgency: Urgency) -> (bool, String) {
+fn not_paused(view: &View<'_>, kind: OperationKind, urgency: MoveUrgency) -> (bool, String) {
     match &view.state.pause {
         Some(pause) if view.wall() < pause.until => {
             let detail = format!("paused by {} until {}: {}", pause.by, pause.until, pause.reason);
@@ -153,10 +159,10 @@ fn breaker_closed(
     view: &View<'_>,
     ip: &FloatingIpSpec,
     kind: OperationKind,
-    urgency: Urgency,
+    urgency: MoveUrgency,
 ) -> (bool, String) {
     let policy = &view.spec.policy;
-    let counted = breaker::counted(view.state, policy, view.wall()) + view.tenure.failovers_under_way();
+    let counted = breaker::counted(view.state, policy, view.wall()) + view.leader_term.failovers_under_way();
     let detail = format!(
         "{counted} automatic failovers within {}; {} are allowed",
         policy.failover_window, policy.failovers_max
@@ -169,7 +175,7 @@ fn breaker_closed(
     // A limit of zero is an operator's decision, so it blocks every automatic failover.
     let can_wait = view.state.format < Format::AVAILABILITY && kind == OperationKind::Failover
         || policy.failovers_max == 0
-        || Faults::here().has(Fault::LostOwnerWaitsForBreaker)
+        || DisabledRules::for_thread().has(DisabledRule::LostOwnerWaitsForBreaker)
         || urgency.reason.leaves_living_owner();
     let same_loss = owner.is_some_and(|owner| view.state.is_counted(owner, urgency.reason, view.wall()));
     if can_wait && !same_loss {
@@ -181,8 +187,8 @@ fn breaker_closed(
 
 /// Draining an address that no node can then move at the provider would cause an outage. An unserved address
 /// is exempt: its move is committed, and completes as soon as the provider responds.
-fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: Urgency) -> (bool, String) {
-    match errands::unmovable(view, ip) {
+fn provider_ready(view: &View<'_>, ip: &FloatingIpSpec, urgency: MoveUrgency) -> (bool, String) {
+    match provider_calls::unmovable(view, ip) {
         Some(why) if urgency.dark => (true, format!("{why}; nobody answers for the address as it is")),
         Some(why) => (false, why),
         None if ip.provider.is_routed() => {

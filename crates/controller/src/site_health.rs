@@ -2,7 +2,7 @@
 
 use crate::report::StoreView;
 use crate::view::View;
-use crate::{Alarm, QuietReason, redis};
+use crate::{Alarm, NoMoveReason, redis};
 use std::time::Duration;
 use twinsite_model::Owner;
 
@@ -14,7 +14,7 @@ const RECONNECT: Duration = Duration::from_secs(10);
 /// Whether the Redis of the meeting servers is unusable now. A health page behind the session store then fails at every site, one
 /// instance after the other.
 pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
-    let heard = || view.spec.nodes.iter().filter_map(|node| view.heard(node.id));
+    let heard = || view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
     // Without endpoints, the meeting servers usually share the Redis of the cluster's own session store.
     let is_store_down = heard().any(|report| matches!(report.store, StoreView::Unreachable { .. }))
         && !heard().any(|report| report.store == StoreView::Reachable);
@@ -24,15 +24,15 @@ pub(crate) fn is_redis_down(view: &View<'_>) -> bool {
 }
 
 /// Returns the reason to stay. There is none if the owner cannot connect to any upstream of its site.
-pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<QuietReason> {
-    if !view.tenure.report(owner.node)?.1.site_reachable {
+pub(crate) fn reason_to_stay(view: &View<'_>, owner: &Owner) -> Option<NoMoveReason> {
+    if !view.leader_term.report(owner.node)?.1.site_reachable {
         return None;
     }
     let health = &view.spec.health;
     let recovery = RECOVERY + health.interval.0.saturating_mul(health.rise) + health.timeout.0;
-    if is_redis_down(view) || view.tenure.redis_down_at.is_some_and(|at| view.now < at + recovery) {
-        return Some(QuietReason::RedisOutage);
+    if is_redis_down(view) || view.leader_term.redis_down_at.is_some_and(|at| view.now < at + recovery) {
+        return Some(NoMoveReason::RedisOutage);
     }
-    let last_tunnel = *view.tenure.tunnels_at.get(&owner.node)?;
-    (view.now < last_tunnel + RECONNECT).then_some(QuietReason::OpenTunnels)
+    let last_tunnel = *view.leader_term.tunnels_at.get(&owner.node)?;
+    (view.now < last_tunnel + RECONNECT).then_some(NoMoveReason::OpenTunnels)
 }

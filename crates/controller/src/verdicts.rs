@@ -12,7 +12,7 @@ use twinsite_model::{BootTime, NewVerdict, NodeId, UpstreamName, Verdict};
 
 /// The observers' health votes, and the upstreams that need a recount.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Opinions {
+pub(crate) struct HealthVotes {
     votes: BTreeMap<UpstreamName, BTreeMap<NodeId, Vote>>,
     /// The upstreams that each observer has voted on, so that an omitted vote can be withdrawn.
     voted: BTreeMap<NodeId, BTreeSet<UpstreamName>>,
@@ -39,7 +39,7 @@ pub struct ProbeEvidence {
     pub age: Duration,
 }
 
-impl Opinions {
+impl HealthVotes {
     /// Stores the votes of a report.
     pub(crate) fn take(&mut self, received: BootTime, report: &NodeReport) {
         let Some(views) = &report.upstreams else { return };
@@ -189,15 +189,15 @@ mod tests {
         NodeReport { upstreams, ..NodeReport::empty(NodeId(node), Incarnation(1), 1) }
     }
 
-    fn due(opinions: &mut Opinions, nodes: &[u64], known: Verdict) -> Vec<(UpstreamName, Verdict)> {
+    fn due(opinions: &mut HealthVotes, nodes: &[u64], known: Verdict) -> Vec<(UpstreamName, Verdict)> {
         let observers = nodes.iter().copied().map(NodeId).collect();
         let due = opinions.due(&observers, |_| Some(known), |node| format!("n{node}"));
         due.into_iter().map(|verdict| (verdict.upstream, verdict.health)).collect()
     }
 
     #[test]
-    fn evidence_has_the_age_of_the_oldest_probe_of_a_heard_observer() {
-        let mut opinions = Opinions::default();
+    fn evidence_has_the_age_of_the_oldest_live_probe() {
+        let mut opinions = HealthVotes::default();
         (1..=3).for_each(|node| opinions.take(NOW, &report(node, &[("m1", true)])));
         let heard = BTreeSet::from([NodeId(1), NodeId(2)]);
         let evidence = &opinions.evidence(NOW + Duration::from_secs(10), &heard, |node| node.to_string())
@@ -206,8 +206,8 @@ mod tests {
     }
 
     #[test]
-    fn one_bad_cable_takes_out_nothing() {
-        let mut opinions = Opinions::default();
+    fn one_bad_link_ejects_no_upstream() {
+        let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", false), ("m2", false)]));
         opinions.take(NOW, &report(2, &[("m1", true), ("m2", true)]));
         opinions.take(NOW, &report(3, &[("m1", true), ("m2", false)]));
@@ -216,8 +216,8 @@ mod tests {
     }
 
     #[test]
-    fn a_tie_changes_nothing_and_silence_of_the_others_breaks_it() {
-        let mut opinions = Opinions::default();
+    fn a_tie_keeps_the_verdict_until_an_observer_drops_out() {
+        let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", false)]));
         opinions.take(NOW, &report(2, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2], Verdict::Healthy), []);
@@ -225,8 +225,8 @@ mod tests {
     }
 
     #[test]
-    fn the_first_to_speak_does_not_decide_for_those_who_are_heard() {
-        let mut opinions = Opinions::default();
+    fn the_first_vote_does_not_decide_without_a_majority() {
+        let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", true)]));
         assert_eq!(due(&mut opinions, &[1, 2, 3], Verdict::Unknown), []);
         opinions.take(NOW, &report(2, &[("m1", true)]));
@@ -234,8 +234,8 @@ mod tests {
     }
 
     #[test]
-    fn a_report_without_a_list_changes_no_mind_and_one_that_leaves_out_withdraws() {
-        let mut opinions = Opinions::default();
+    fn a_missing_list_keeps_votes_and_an_omission_withdraws() {
+        let mut opinions = HealthVotes::default();
         opinions.take(NOW, &report(1, &[("m1", true)]));
         let silent = NodeReport { upstreams: None, ..report(1, &[]) };
         opinions.take(NOW, &silent);
@@ -245,10 +245,10 @@ mod tests {
     }
 
     #[test]
-    fn a_change_of_one_mind_counts_one_upstream_again() {
+    fn a_changed_vote_recounts_only_its_upstream() {
         let names: Vec<_> = (0..1_000).map(|n| format!("m{n}")).collect();
         let mut views: Vec<_> = names.iter().map(|name| (name.as_str(), true)).collect();
-        let mut opinions = Opinions::default();
+        let mut opinions = HealthVotes::default();
         for node in 1..=5 {
             opinions.take(NOW, &report(node, &views));
         }

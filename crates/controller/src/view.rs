@@ -1,8 +1,8 @@
 //! A read-only view of all inputs to a decision.
 
 use crate::index::{Index, SiteHealth};
+use crate::leader_term::LeaderTerm;
 use crate::report::NodeReport;
-use crate::tenure::Tenure;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
@@ -16,7 +16,7 @@ const READY_MAX: Duration = Duration::from_secs(10);
 /// The inputs that a decision may read.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
-    pub(crate) tenure: &'a Tenure,
+    pub(crate) leader_term: &'a LeaderTerm,
     pub(crate) index: &'a Index,
     pub(crate) state: &'a State,
     pub(crate) spec: &'a ClusterSpec,
@@ -27,8 +27,8 @@ pub(crate) struct View<'a> {
 
 impl<'a> View<'a> {
     /// Returns the latest report of a node, if it is fresh and comes from the recorded incarnation.
-    pub(crate) fn heard(&self, node: NodeId) -> Option<&'a NodeReport> {
-        let (at, report) = self.tenure.report(node)?;
+    pub(crate) fn fresh_report(&self, node: NodeId) -> Option<&'a NodeReport> {
+        let (at, report) = self.leader_term.report(node)?;
         let fresh = self.now < at + crate::report::report_freshness(self.timing);
         let life = self.state.nodes.get(&node)?.incarnation;
         (fresh && life == report.incarnation && !self.has_ended(node)).then_some(report)
@@ -37,19 +37,19 @@ impl<'a> View<'a> {
     /// Whether a node reports, but lacks a revision that was committed a lease before its report. Such a node is not
     /// receiving from the leader.
     pub(crate) fn lags(&self, node: NodeId) -> bool {
-        self.heard(node).is_some() && self.tenure.lags(node, self.timing)
+        self.fresh_report(node).is_some() && self.leader_term.lags(node, self.timing)
     }
 
     /// Whether the recorded incarnation of a node is known to have exited.
     pub(crate) fn has_ended(&self, node: NodeId) -> bool {
         let life = self.state.nodes.get(&node).map(|life| life.incarnation);
-        life.is_some_and(|life| self.tenure.has_ended(node, life))
+        life.is_some_and(|life| self.leader_term.has_ended(node, life))
     }
 
     /// Returns the serving nodes with a fresh report. Only their votes count.
     pub(crate) fn observers(&self) -> BTreeSet<NodeId> {
         let serving = self.spec.nodes.iter().filter(|node| node.kind.serves()).map(|node| node.id);
-        serving.filter(|node| self.heard(*node).is_some()).collect()
+        serving.filter(|node| self.fresh_report(*node).is_some()).collect()
     }
 
     pub(crate) fn node(&self, node: NodeId) -> Option<&'a NodeSpec> {
@@ -88,7 +88,7 @@ impl<'a> View<'a> {
 
     /// Returns the time by which every live node can have reported since the election.
     pub(crate) fn settled_at(&self) -> BootTime {
-        self.tenure.elected_at + crate::report::report_freshness(self.timing)
+        self.leader_term.elected_at + crate::report::report_freshness(self.timing)
     }
 
     /// Whether every live node has had time to report since the election.
@@ -101,13 +101,13 @@ impl<'a> View<'a> {
         let health = &self.spec.health;
         let probes = health.rise.max(health.fall) + 1;
         let time = health.interval.0.saturating_mul(probes).saturating_add(health.timeout.0);
-        self.tenure.elected_at + time.min(READY_MAX)
+        self.leader_term.elected_at + time.min(READY_MAX)
     }
 
     /// Returns the time at which the owner counts as silent.
     pub(crate) fn silent_at(&self, ip: &FloatingIpName, owner: &Owner) -> BootTime {
-        let seen = self.tenure.owner_seen(ip, owner.token).unwrap_or(self.now);
-        self.tenure.grantor.silent_at(ip, owner, seen, self.timing)
+        let seen = self.leader_term.owner_seen(ip, owner.token).unwrap_or(self.now);
+        self.leader_term.lease_manager.silent_at(ip, owner, seen, self.timing)
     }
 
     /// Returns the wall clock, clamped as the state will clamp it.

@@ -2,7 +2,7 @@
 //! first fences the last token. The specification then takes effect: a changed address goes to its target,
 //! and the move of a removed address is aborted.
 
-use crate::next::Next;
+use crate::next::NextAction;
 use crate::placement::{self, Preference};
 use crate::view::View;
 use crate::{journal, rules};
@@ -15,14 +15,14 @@ use twinsite_model::{
 
 /// Change that the specification requires of a held address.
 #[derive(Debug, Clone, Copy)]
-enum Wanted<'a> {
+enum RequiredChange<'a> {
     /// Removal: the specification does not name the address.
     Gone,
     /// The same name at another address, or by another provider.
     Changed(&'a FloatingIpSpec),
 }
 
-impl Wanted<'_> {
+impl RequiredChange<'_> {
     const fn why(self) -> &'static str {
         match self {
             Self::Gone => "the specification does not name the address any more",
@@ -32,13 +32,13 @@ impl Wanted<'_> {
 }
 
 /// Returns the change that the specification requires of an address, if the current owner blocks it.
-fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
-    let Some(in_force) = view.ip(ip) else { return Some(Wanted::Gone) };
+fn required_change<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<RequiredChange<'a>> {
+    let Some(in_force) = view.ip(ip) else { return Some(RequiredChange::Gone) };
     let pending = view.state.pending_spec.as_ref()?;
     match pending.floating_ip(ip) {
-        None => Some(Wanted::Gone),
+        None => Some(RequiredChange::Gone),
         Some(new) => ((new.address, new.provider) != (in_force.address, in_force.provider))
-            .then_some(Wanted::Changed(new)),
+            .then_some(RequiredChange::Changed(new)),
     }
 }
 
@@ -46,7 +46,7 @@ fn wanted<'a>(view: &View<'a>, ip: &FloatingIpName) -> Option<Wanted<'a>> {
 pub(crate) fn concerns(view: &View<'_>, ip: &FloatingIpName) -> bool {
     let entry = view.state.floating_ips.get(ip);
     let in_use = entry.is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some());
-    in_use && wanted(view, ip).is_some()
+    in_use && required_change(view, ip).is_some()
 }
 
 /// Returns the addresses that must be withdrawn from their owners.
@@ -56,30 +56,32 @@ pub(crate) fn due<'a>(view: &View<'a>) -> impl Iterator<Item = (&'a FloatingIpNa
 }
 
 /// Returns the next action for an address that is being withdrawn.
-pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState) -> Next {
-    let Some(wanted) = wanted(view, ip) else { return Next::default() };
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpName, entry: &FloatingIpState) -> NextAction {
+    let Some(wanted) = required_change(view, ip) else { return NextAction::default() };
     match (&entry.operation, &entry.owner) {
         (Some(operation), _) => end(view, ip, operation, wanted),
         (None, Some(owner)) => begin(view, ip, owner, wanted),
-        (None, None) => Next::default(),
+        (None, None) => NextAction::default(),
     }
 }
 
 /// Begins the withdrawal by revoking the right to renew.
-fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: Wanted<'_>) -> Next {
+fn begin(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, wanted: RequiredChange<'_>) -> NextAction {
     let target = match wanted {
-        Wanted::Changed(new) => successor(view, new, owner).or_else(|| stand_in(view, owner)),
-        Wanted::Gone => stand_in(view, owner),
+        RequiredChange::Changed(new) => {
+            successor(view, new, owner).or_else(|| placeholder_target(view, owner))
+        }
+        RequiredChange::Gone => placeholder_target(view, owner),
     };
     let Some((target, target_incarnation)) = target else {
-        return Next::wait(None, "a node that lives");
+        return NextAction::wait(None, "a node that lives");
     };
     let reason = if view.state.format >= Format::AVAILABILITY {
         Reason::Reconfigured
     } else {
         Reason::OwnerIneligible
     };
-    Next::propose([Command::BeginOperation {
+    NextAction::propose([Command::BeginOperation {
         ip: ip.clone(),
         kind: OperationKind::Placement,
         reason,
@@ -105,13 +107,18 @@ fn successor(view: &View<'_>, ip: &FloatingIpSpec, owner: &Owner) -> Option<(Nod
 }
 
 /// Picks a placeholder target, because a move must name one. That node is never given the address.
-fn stand_in(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarnation)> {
+fn placeholder_target(view: &View<'_>, owner: &Owner) -> Option<(NodeId, Incarnation)> {
     let owners = view.spec.nodes.iter().filter(|node| node.kind.may_own());
     let living = owners.filter_map(|node| Some((node.id, view.state.nodes.get(&node.id)?.incarnation)));
     living.min_by_key(|(node, _)| (*node != owner.node, *node))
 }
 
-fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation, wanted: Wanted<'_>) -> Next {
+fn end(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    operation: &Operation,
+    wanted: RequiredChange<'_>,
+) -> NextAction {
     let (id, why) = (operation.id, wanted.why());
     let abort = || Command::AbortOperation { ip: ip.clone(), operation: id, detail: why.to_owned() };
     let finish = |step| Command::FinishStep {
@@ -124,23 +131,25 @@ fn end(view: &View<'_>, ip: &FloatingIpName, operation: &Operation, wanted: Want
     if operation.token.is_some() {
         // The target already has the address. End this move, then withdraw the address from the target.
         let close = Command::CloseOperation { ip: ip.clone(), operation: id, outcome: Outcome::Unverified };
-        return Next::propose(operation.current().map(finish).into_iter().chain([close]).collect::<Vec<_>>());
+        return NextAction::propose(
+            operation.current().map(finish).into_iter().chain([close]).collect::<Vec<_>>(),
+        );
     }
     if operation.fence.is_some() {
-        return Next::propose([abort()]);
+        return NextAction::propose([abort()]);
     }
     match operation.current() {
         Some(Step::Fence) => match journal::fenced(view, ip, operation) {
             Ok((fence, detail)) => {
                 // Propose only the fence, because a move aborted before its fence completes would restart
                 // endlessly. The journal of a changed address continues from here.
-                Next::propose([Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail }])
+                NextAction::propose([Command::CompleteFence { ip: ip.clone(), operation: id, fence, detail }])
             }
-            Err((at, what)) => Next::wait(Some(at), what),
+            Err((at, what)) => NextAction::wait(Some(at), what),
         },
         step => {
             let start = Command::StartStep { ip: ip.clone(), operation: id, step: Step::Fence };
-            Next::propose(step.map(finish).into_iter().chain([start]).collect::<Vec<_>>())
+            NextAction::propose(step.map(finish).into_iter().chain([start]).collect::<Vec<_>>())
         }
     }
 }

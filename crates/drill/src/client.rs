@@ -1,7 +1,7 @@
 //! A drill's access to the cluster. It uses the public API like any other caller.
 
-use crate::engine::{ApiError, ClusterApi, ClusterStatus, RedisStatus, WatchItem};
-use crate::live::{LiveCluster, LiveStatus, PlannedMove, RuleSeen};
+use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent, RedisStatus};
+use crate::live::{LiveCluster, LiveStatus, PlannedMove, RuleEvaluation};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +40,7 @@ impl DrillApi {
     }
 
     /// Fetches the current state and the leader's view of health.
-    async fn answer(&self) -> Result<v1::GetStateResponse, ApiError> {
+    async fn answer(&self) -> Result<v1::GetStateResponse, ClusterApiError> {
         self.client.state().await.map_err(refused)
     }
 
@@ -48,7 +48,7 @@ impl DrillApi {
         self.ip.as_ref().map(ToString::to_string)
     }
 
-    fn status_of(&self, answer: v1::GetStateResponse) -> Result<ClusterStatus, ApiError> {
+    fn status_of(&self, answer: v1::GetStateResponse) -> Result<ClusterStatus, ClusterApiError> {
         let (state, health) = (answer.state.unwrap_or_default(), answer.health.unwrap_or_default());
         let wanted = self.ip.as_ref().map(FloatingIpName::as_str);
         let ip = state.floating_ips.iter().find(|ip| wanted.is_none_or(|wanted| ip.name == wanted));
@@ -83,7 +83,7 @@ impl DrillApi {
     }
 
     /// Returns a reason why a switchover to some node would be refused now, if there is one.
-    pub async fn obstacle_to_moves(&self) -> Result<Option<String>, ApiError> {
+    pub async fn obstacle_to_moves(&self) -> Result<Option<String>, ClusterApiError> {
         let state = self.answer().await?.state.unwrap_or_default();
         if let Some(upstream) =
             state.upstreams.iter().find(|upstream| upstream.verdict() != v1::Verdict::Healthy)
@@ -97,12 +97,12 @@ impl DrillApi {
     }
 
     /// Returns the names of the cluster's nodes, for human-readable output.
-    pub async fn names(&self) -> twinsite_api::describe::Names {
+    pub async fn names(&self) -> twinsite_api::describe::NodeNames {
         let state = self.client.state().await.ok().and_then(|answer| answer.state);
-        state.as_ref().map(twinsite_api::describe::Names::of).unwrap_or_default()
+        state.as_ref().map(twinsite_api::describe::NodeNames::of).unwrap_or_default()
     }
 
-    async fn move_to(&self, kind: MoveKind, to: &SiteName) -> Result<(), ApiError> {
+    async fn move_to(&self, kind: MoveKind, to: &SiteName) -> Result<(), ClusterApiError> {
         let wanted = v1::Move {
             floating_ip: self.named().unwrap_or_default(),
             to: Some(To::Site(to.to_string())),
@@ -113,26 +113,26 @@ impl DrillApi {
     }
 }
 
-fn refused(error: twinsite_api::ApiError) -> ApiError {
-    let forbidden = error.reason == twinsite_api::Reason::RuleForbids;
-    ApiError { retryable: error.retryable(), forbidden, message: error.message }
+fn refused(error: twinsite_api::ApiError) -> ClusterApiError {
+    let forbidden = error.reason == twinsite_api::ErrorReason::RuleForbids;
+    ClusterApiError { retryable: error.retryable(), forbidden, message: error.message }
 }
 
 /// Returns an error that a retry cannot fix.
-fn nonsense(message: String) -> ApiError {
-    ApiError { message, retryable: false, forbidden: false }
+fn permanent_error(message: String) -> ClusterApiError {
+    ClusterApiError { message, retryable: false, forbidden: false }
 }
 
-fn name<T>(made: Result<T, twinsite_model::NameError>) -> Result<T, ApiError> {
-    made.map_err(|error| nonsense(error.to_string()))
+fn name<T>(made: Result<T, twinsite_model::NameError>) -> Result<T, ClusterApiError> {
+    made.map_err(|error| permanent_error(error.to_string()))
 }
 
 impl ClusterApi for DrillApi {
-    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
+    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterApiError>> {
         Box::pin(async move { self.status_of(self.answer().await?) })
     }
 
-    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<WatchItem>, ApiError>> {
+    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>> {
         Box::pin(async move {
             let now = self.client.state().await.map_err(refused)?;
             let mut messages = self.client.watch(Some(Revision(now.revision))).await.map_err(refused)?;
@@ -141,7 +141,7 @@ impl ClusterApi for DrillApi {
                 while let Some(message) = messages.recv().await {
                     let WatchMessage::Change { revision, at, events } = message else { continue };
                     for event in events {
-                        if sender.send(WatchItem { revision, at, event }).await.is_err() {
+                        if sender.send(DrillEvent { revision, at, event }).await.is_err() {
                             return;
                         }
                     }
@@ -151,53 +151,53 @@ impl ClusterApi for DrillApi {
         })
     }
 
-    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(self.move_to(MoveKind::Switchover, to))
     }
 
-    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(self.move_to(MoveKind::Failover, to))
     }
 
-    fn pause(&self, duration: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn pause(&self, duration: Duration) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async move { self.client.pause(Some(duration), "drill").await.map(drop).map_err(refused) })
     }
 
-    fn resume(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn resume(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async move { self.client.resume().await.map(drop).map_err(refused) })
     }
 
-    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async move { self.client.reset_breaker().await.map(drop).map_err(refused) })
     }
 
-    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ApiError>> {
+    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ClusterApiError>> {
         Box::pin(async move {
             let answer = self.client.state().await.map_err(refused)?;
             let json = answer.state.unwrap_or_default().spec_json;
             let spec = twinsite_model::spec::from_json(json.as_bytes());
-            spec.map_err(|error| nonsense(error.to_string()))
+            spec.map_err(|error| permanent_error(error.to_string()))
         })
     }
 
-    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             let json = String::from_utf8_lossy(&twinsite_model::spec::to_json(spec)).into_owned();
             self.client.apply_spec(json, None).await.map(drop).map_err(refused)
         })
     }
 
-    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             let id = self.nodes.iter().find(|(name, _)| name == node).map(|(_, id)| *id);
-            let unknown = || nonsense(format!("there is no node {node}"));
+            let unknown = || permanent_error(format!("there is no node {node}"));
             self.client.transfer_leadership(id.ok_or_else(unknown)?).await.map_err(refused)
         })
     }
 }
 
 impl LiveCluster for DrillApi {
-    fn look(&self) -> BoxFuture<'_, Result<LiveStatus, ApiError>> {
+    fn live_status(&self) -> BoxFuture<'_, Result<LiveStatus, ClusterApiError>> {
         Box::pin(async move {
             let answer = self.answer().await?;
             let state = answer.state.as_ref();
@@ -212,7 +212,7 @@ impl LiveCluster for DrillApi {
         })
     }
 
-    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ApiError>> {
+    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ClusterApiError>> {
         Box::pin(async move {
             let wanted = v1::Move {
                 floating_ip: self.named().unwrap_or_default(),
@@ -221,7 +221,7 @@ impl LiveCluster for DrillApi {
                 plan_only: true,
             };
             let plan = self.client.move_ip(MoveKind::Switchover, wanted).await.map_err(refused)?.plan;
-            let plan = plan.ok_or_else(|| nonsense("the answer holds no plan".to_owned()))?;
+            let plan = plan.ok_or_else(|| permanent_error("the answer holds no plan".to_owned()))?;
             Ok(PlannedMove {
                 target: NodeName::new(plan.target_name.as_str()).ok(),
                 refusal: (!plan.refusal.is_empty()).then_some(plan.refusal),
@@ -231,13 +231,17 @@ impl LiveCluster for DrillApi {
                 rules: plan
                     .rules
                     .into_iter()
-                    .map(|rule| RuleSeen { name: rule.rule, holds: rule.satisfied, detail: rule.detail })
+                    .map(|rule| RuleEvaluation {
+                        name: rule.rule,
+                        holds: rule.satisfied,
+                        detail: rule.detail,
+                    })
                     .collect(),
             })
         })
     }
 
-    fn call_off<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn cancel_move<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(
             async move { self.client.abort(self.named().as_deref(), why).await.map(drop).map_err(refused) },
         )

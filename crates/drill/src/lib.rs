@@ -6,9 +6,9 @@ mod check;
 pub mod client;
 pub mod engine;
 pub mod live;
+pub mod persistent_lab;
 pub mod random;
 pub mod scenario;
-pub mod standing;
 mod time;
 
 /// Records a check that cannot run here, for the summary of `cargo xtask test`.

@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 /// The endpoints of a TCP connection to a floating IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Connection {
+pub struct ConnectionTuple {
     /// The client's address, as the owner sees it.
     pub client: IpAddr,
     /// The client's port.
@@ -13,7 +13,7 @@ pub struct Connection {
     pub port: u16,
 }
 
-impl Connection {
+impl ConnectionTuple {
     /// Creates the record of a client's connection to a port of the floating IP.
     pub const fn new(client: SocketAddr, port: u16) -> Self {
         Self { client: client.ip(), client_port: client.port(), port }

@@ -1,6 +1,6 @@
 //! The listener of one socket address: a task that passes every connection to a handler.
 
-use crate::provider::{Accepted, ProviderError};
+use crate::provider::{AddressProviderError, ConnectionAcceptor};
 use socket2::{SockFilter, SockRef};
 use std::io;
 use std::net::SocketAddr;
@@ -39,29 +39,29 @@ const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 const WARN_EVERY: Duration = Duration::from_secs(30);
 
 /// A listener and its task.
-pub(crate) struct Listening {
+pub(crate) struct ActiveListener {
     address: SocketAddr,
     listener: Arc<TcpListener>,
-    taker: Arc<dyn Accepted>,
+    acceptor: Arc<dyn ConnectionAcceptor>,
     task: JoinHandle<()>,
     stop: DropGuard,
 }
 
-impl Listening {
-    /// Listens, and passes connections to `taker`. Accepts on `runtime`, to keep load off the caller's
+impl ActiveListener {
+    /// Listens, and passes connections to `acceptor`. Accepts on `runtime`, to keep load off the caller's
     /// runtime, which holds the address.
     pub(crate) fn start(
         address: SocketAddr,
-        taker: Arc<dyn Accepted>,
+        acceptor: Arc<dyn ConnectionAcceptor>,
         runtime: &Handle,
-    ) -> Result<Self, ProviderError> {
+    ) -> Result<Self, AddressProviderError> {
         let _entered = runtime.enter();
-        let listener =
-            bind(address).map_err(|error| ProviderError::Refused { address, why: error.to_string() })?;
+        let listener = bind(address)
+            .map_err(|error| AddressProviderError::Refused { address, why: error.to_string() })?;
         let stop = CancellationToken::new();
         let listener = Arc::new(listener);
-        let task = runtime.spawn(accept(Arc::clone(&listener), Arc::clone(&taker), stop.clone()));
-        Ok(Self { address, listener, taker, task, stop: stop.drop_guard() })
+        let task = runtime.spawn(accept(Arc::clone(&listener), Arc::clone(&acceptor), stop.clone()));
+        Ok(Self { address, listener, acceptor, task, stop: stop.drop_guard() })
     }
 
     /// The address that was requested for the listener.
@@ -85,26 +85,26 @@ impl Listening {
             // Needs CAP_NET_RAW before Linux 5.7. Only clients that connect in the next microseconds are reset.
             tracing::debug!(%error, "listener cannot refuse new connections before closing");
         }
-        drop(self.take_last().await);
+        drop(self.drain_queue().await);
     }
 
     /// Stops accepting and returns the inactive listener. It drops new SYNs instead of refusing them, like a
     /// blocked host. The client's kernel retries a second later, and reaches the new owner.
-    pub(crate) async fn fall_silent(self) -> Deaf {
+    pub(crate) async fn deactivate(self) -> InactiveListener {
         if let Err(error) = SockRef::from(&*self.listener).attach_filter(&NO_NEW_CONNECTIONS) {
             tracing::debug!(%error, "listener cannot drop new connections");
         }
-        Deaf(self.take_last().await)
+        InactiveListener(self.drain_queue().await)
     }
 
-    async fn take_last(self) -> Arc<TcpListener> {
+    async fn drain_queue(self) -> Arc<TcpListener> {
         tokio::time::sleep(HANDSHAKES_END).await;
         drop(self.stop);
         drop(self.task.await); // the task never panics and is never aborted
         for _ in 0..BACKLOG {
             match SockRef::from(&*self.listener).accept() {
-                Ok((stream, _)) => self.taker.accept(stream.into()),
-                Err(error) if is_the_clients(&error) => {}
+                Ok((stream, _)) => self.acceptor.accept(stream.into()),
+                Err(error) if is_client_error(&error) => {}
                 Err(_) => break,
             }
         }
@@ -113,7 +113,7 @@ impl Listening {
 }
 
 /// A listener that ignores new connections until it is dropped.
-pub(crate) struct Deaf(#[expect(dead_code, reason = "it is only there")] Arc<TcpListener>);
+pub(crate) struct InactiveListener(#[expect(dead_code, reason = "it is only there")] Arc<TcpListener>);
 
 fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
@@ -123,7 +123,7 @@ fn bind(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-async fn accept(listener: Arc<TcpListener>, taker: Arc<dyn Accepted>, stop: CancellationToken) {
+async fn accept(listener: Arc<TcpListener>, acceptor: Arc<dyn ConnectionAcceptor>, stop: CancellationToken) {
     let mut warned: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
@@ -132,9 +132,9 @@ async fn accept(listener: Arc<TcpListener>, taker: Arc<dyn Accepted>, stop: Canc
             accepted = listener.accept() => accepted,
         };
         match accepted.and_then(|(stream, _)| stream.into_std()) {
-            Ok(stream) => taker.accept(stream),
+            Ok(stream) => acceptor.accept(stream),
             // A client that left the queue is harmless. Running out of descriptors must not make this loop spin.
-            Err(error) if is_the_clients(&error) => {}
+            Err(error) if is_client_error(&error) => {}
             Err(error) => {
                 metrics::counter!("twinsite_accept_failures_total", "at" => "floating_ip").increment(1);
                 if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
@@ -150,7 +150,7 @@ async fn accept(listener: Arc<TcpListener>, taker: Arc<dyn Accepted>, stop: Canc
     }
 }
 
-fn is_the_clients(error: &io::Error) -> bool {
+fn is_client_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }
 
@@ -161,25 +161,25 @@ mod tests {
     use tokio::sync::mpsc;
     use tokio::time::timeout;
 
-    struct Told(mpsc::UnboundedSender<TcpStream>);
+    struct ChannelAcceptor(mpsc::UnboundedSender<TcpStream>);
 
-    impl Accepted for Told {
+    impl ConnectionAcceptor for ChannelAcceptor {
         fn accept(&self, stream: TcpStream) {
             self.0.send(stream).unwrap();
         }
     }
 
-    fn start(address: SocketAddr) -> (Listening, mpsc::UnboundedReceiver<TcpStream>) {
+    fn start(address: SocketAddr) -> (ActiveListener, mpsc::UnboundedReceiver<TcpStream>) {
         let (tell, told) = mpsc::unbounded_channel();
-        (Listening::start(address, Arc::new(Told(tell)), &Handle::current()).unwrap(), told)
+        (ActiveListener::start(address, Arc::new(ChannelAcceptor(tell)), &Handle::current()).unwrap(), told)
     }
 
     #[tokio::test]
-    async fn who_comes_between_two_holders_is_not_refused_but_served_by_the_next() {
+    async fn a_client_between_two_holders_reaches_the_next_one() {
         let (first, mut served) = start("127.0.0.1:0".parse().unwrap());
         let address = first.listener.local_addr().unwrap();
         tokio::net::TcpStream::connect(address).await.unwrap();
-        let deaf = first.fall_silent().await;
+        let deaf = first.deactivate().await;
         assert!(served.recv().await.is_some(), "who came before is served");
 
         let mut late = tokio::spawn(tokio::net::TcpStream::connect(address));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_after_the_end_is_refused() {
+    async fn a_client_is_refused_after_stop() {
         let (only, _served) = start("127.0.0.1:0".parse().unwrap());
         let address = only.listener.local_addr().unwrap();
         only.stop().await;

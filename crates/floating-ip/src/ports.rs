@@ -1,7 +1,7 @@
 //! The listeners on the ports of one address. Ports can be added and removed while the others serve.
 
-use crate::listen::Listening;
-use crate::provider::{Accepted, ProviderError};
+use crate::listen::ActiveListener;
+use crate::provider::{AddressProviderError, ConnectionAcceptor};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use tokio::runtime::Handle;
@@ -14,9 +14,9 @@ pub(crate) fn at(ip: IpAddr, ports: &[u16]) -> Vec<SocketAddr> {
 /// The listeners of one address.
 #[derive(Default)]
 pub(crate) struct PortListeners {
-    open: Vec<Listening>,
+    open: Vec<ActiveListener>,
     /// Reason why one of the ports is not open.
-    error: Option<ProviderError>,
+    error: Option<AddressProviderError>,
 }
 
 impl PortListeners {
@@ -25,16 +25,16 @@ impl PortListeners {
     pub(crate) fn open(
         &mut self,
         addresses: &[SocketAddr],
-        taker: &Arc<dyn Accepted>,
+        acceptor: &Arc<dyn ConnectionAcceptor>,
         runtime: &Handle,
-    ) -> Result<(), ProviderError> {
-        self.open.retain(Listening::is_listening);
+    ) -> Result<(), AddressProviderError> {
+        self.open.retain(ActiveListener::is_listening);
         let mut error = None;
         for address in addresses {
             if self.open.iter().any(|listening| listening.address() == *address) {
                 continue;
             }
-            match Listening::start(*address, Arc::clone(taker), runtime) {
+            match ActiveListener::start(*address, Arc::clone(acceptor), runtime) {
                 Ok(listening) => self.open.push(listening),
                 Err(refused) => error = error.or(Some(refused)),
             }
@@ -48,7 +48,7 @@ impl PortListeners {
     }
 
     /// Records why a port is not open, and logs it once.
-    pub(crate) fn note(&mut self, error: Option<ProviderError>) {
+    pub(crate) fn note(&mut self, error: Option<AddressProviderError>) {
         if let Some(error) = error.as_ref().filter(|error| self.error.as_ref() != Some(error)) {
             tracing::error!(
                 %error,
@@ -61,20 +61,20 @@ impl PortListeners {
 
     /// Removes the listeners at all other addresses; the caller stops them.
     #[must_use]
-    pub(crate) fn take_others(&mut self, addresses: &[SocketAddr]) -> Vec<Listening> {
+    pub(crate) fn take_others(&mut self, addresses: &[SocketAddr]) -> Vec<ActiveListener> {
         self.open.extract_if(.., |listening| !addresses.contains(&listening.address())).collect()
     }
 
     /// Removes all listeners.
     #[must_use]
-    pub(crate) fn take_all(&mut self) -> Vec<Listening> {
+    pub(crate) fn take_all(&mut self) -> Vec<ActiveListener> {
         self.error = None;
         std::mem::take(&mut self.open)
     }
 
     /// Addresses of the open listeners.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
-        self.open.iter().map(Listening::address)
+        self.open.iter().map(ActiveListener::address)
     }
 
     /// Whether no listener is open.
@@ -84,7 +84,7 @@ impl PortListeners {
 
     /// Whether at least one socket is open, and the kernel reports all of them as listening.
     pub(crate) fn are_listening(&self) -> bool {
-        !self.open.is_empty() && self.open.iter().all(Listening::is_listening)
+        !self.open.is_empty() && self.open.iter().all(ActiveListener::is_listening)
     }
 
     /// Whether exactly these addresses are open.

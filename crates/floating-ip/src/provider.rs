@@ -38,7 +38,7 @@ pub struct Observation {
 
 /// Why an address cannot be attached or released.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum ProviderError {
+pub enum AddressProviderError {
     /// Another process holds it.
     #[error("{0} is held by another process on this machine")]
     Held(SocketAddr),
@@ -70,7 +70,7 @@ pub enum ProviderError {
     StillThere(SocketAddr),
 }
 
-impl ProviderError {
+impl AddressProviderError {
     /// Whether a retry may succeed.
     pub const fn retryable(&self) -> bool {
         true
@@ -78,22 +78,22 @@ impl ProviderError {
 }
 
 /// Handles the connections that arrive at a floating IP.
-pub trait Accepted: Send + Sync + 'static {
+pub trait ConnectionAcceptor: Send + Sync + 'static {
     /// Takes a client connection. The stream may be blocking or not; the handler sets the mode that it needs.
     fn accept(&self, stream: TcpStream);
 }
 
 /// A boxed future.
-pub type Work<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type ProviderFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A mechanism for holding one floating IP on this node.
-pub trait Provider: Send + Sync {
+pub trait AddressProvider: Send + Sync {
     /// How this provider keeps two nodes from answering at the same instant.
     fn fencing(&self) -> Fencing;
 
     /// Answers for the address under this token, until `until` at most. Called for every grant, and cheap if
     /// no change is needed.
-    fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>>;
+    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
     /// Sets the exact ports to serve. Open listeners change with the next [`Self::hold`], which touches neither the address nor
     /// its other ports. Connections at a closed port continue until they end.
@@ -106,10 +106,10 @@ pub trait Provider: Send + Sync {
     fn until(&self, token: Token) -> Option<BootTime>;
 
     /// Stops accepting connections. Accepted ones continue.
-    fn close(&self) -> Work<'_, ()>;
+    fn close(&self) -> ProviderFuture<'_, ()>;
 
     /// Releases the address and verifies that it is gone. Call this after all accepted connections are closed.
-    fn release(&self) -> Work<'_, Result<(), ProviderError>>;
+    fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>>;
 
     /// Returns the actual state of the address.
     fn observe(&self) -> Observation;

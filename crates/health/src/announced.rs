@@ -2,14 +2,14 @@
 //! remembered from the last write.
 
 use crate::cookies::CookieJar;
-use crate::exchange::{Answer, NoAnswer, get};
+use crate::exchange::{ProbeError, ProbeResponse, get};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_connector::{Connector, Target};
+use twinsite_connector::{ConnectTarget, Connector};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 
@@ -33,27 +33,27 @@ pub enum AnnouncedPage {
 }
 
 /// Polls the instances until dropped.
-pub struct ReadBack {
-    targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>>,
+pub struct AnnouncementPoller {
+    targets: Arc<Mutex<BTreeMap<UpstreamName, ConnectTarget>>>,
     announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
     _stop: DropGuard,
 }
 
-impl ReadBack {
+impl AnnouncementPoller {
     /// Starts the task, with no targets yet.
     pub fn start(dial: DialMap, every: Duration) -> Self {
-        let targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>> = Arc::default();
+        let targets: Arc<Mutex<BTreeMap<UpstreamName, ConnectTarget>>> = Arc::default();
         let (announced, soon, stop) =
             (watch::Sender::default(), Arc::new(Notify::new()), CancellationToken::new());
-        let work = ask_all(dial, every, Arc::clone(&targets), announced.clone(), Arc::clone(&soon));
+        let work = poll_loop(dial, every, Arc::clone(&targets), announced.clone(), Arc::clone(&soon));
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
         Self { targets, announced, soon, _stop: stop.drop_guard() }
     }
 
     /// Replaces the instances to poll.
-    pub fn configure(&self, targets: Vec<(UpstreamName, Target)>) {
+    pub fn configure(&self, targets: Vec<(UpstreamName, ConnectTarget)>) {
         *self.targets.lock().unwrap_or_else(PoisonError::into_inner) = targets.into_iter().collect();
         self.soon.notify_one();
     }
@@ -69,16 +69,16 @@ impl ReadBack {
     }
 }
 
-async fn ask_all(
+async fn poll_loop(
     dial: DialMap,
     every: Duration,
-    targets: Arc<Mutex<BTreeMap<UpstreamName, Target>>>,
+    targets: Arc<Mutex<BTreeMap<UpstreamName, ConnectTarget>>>,
     announced: watch::Sender<BTreeMap<UpstreamName, AnnouncedPage>>,
     soon: Arc<Notify>,
 ) {
     let connector = Arc::new(Connector::new(dial));
     let mut hurried = 0_u32;
-    let mut readers: BTreeMap<(UpstreamName, Target), PageReader> = BTreeMap::new();
+    let mut readers: BTreeMap<(UpstreamName, ConnectTarget), PageReader> = BTreeMap::new();
     loop {
         let pause = if hurried > 0 { every / HURRY_FACTOR } else { every };
         hurried = hurried.saturating_sub(1);
@@ -121,7 +121,7 @@ struct PageReader {
 }
 
 impl PageReader {
-    async fn read(&mut self, connector: &Connector, target: &Target, interval: Duration) {
+    async fn read(&mut self, connector: &Connector, target: &ConnectTarget, interval: Duration) {
         if self.next.is_some_and(|next| Instant::now() < next) {
             return;
         }
@@ -130,7 +130,7 @@ impl PageReader {
         self.next = Some(Instant::now() + self.backoff);
     }
 
-    fn record(&mut self, answer: &Result<Answer, NoAnswer>, interval: Duration) {
+    fn record(&mut self, answer: &Result<ProbeResponse, ProbeError>, interval: Duration) {
         if let Ok(answer) = answer {
             self.cookies.store(&answer.headers);
         }
@@ -138,13 +138,13 @@ impl PageReader {
         if let Some(page) = &self.page {
             self.has_page = *page != AnnouncedPage::Absent;
         }
-        let is_wasted = !self.has_page && matches!(answer, Ok(_) | Err(NoAnswer::Late(_)));
+        let is_wasted = !self.has_page && matches!(answer, Ok(_) | Err(ProbeError::Late(_)));
         self.backoff =
             if is_wasted { (2 * self.backoff).max(interval).min(BACKOFF_MAX) } else { Duration::ZERO };
     }
 }
 
-fn page(answer: &Answer) -> AnnouncedPage {
+fn page(answer: &ProbeResponse) -> AnnouncedPage {
     let json: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
     let text = match json.get("announcedIp") {
         None => return AnnouncedPage::Absent,
@@ -163,14 +163,18 @@ mod tests {
     fn only_an_instance_without_the_page_is_asked_less_often() {
         let second = Duration::from_secs(1);
         let body = |body: &'static str| {
-            Ok(Answer { status: http::StatusCode::OK, headers: http::HeaderMap::new(), body: body.into() })
+            Ok(ProbeResponse {
+                status: http::StatusCode::OK,
+                headers: http::HeaderMap::new(),
+                body: body.into(),
+            })
         };
         let mut reader = PageReader::default();
         (0..10).for_each(|_| reader.record(&body("<html>"), second));
         assert_eq!((&reader.page, reader.backoff), (&Some(AnnouncedPage::Absent), BACKOFF_MAX));
         reader.record(&body(r#"{"announcedIp":"a\nb"}"#), second);
         assert_eq!(reader.page, Some(AnnouncedPage::Text("a\\nb".to_owned())));
-        reader.record(&Err(NoAnswer::Late(second)), second);
+        reader.record(&Err(ProbeError::Late(second)), second);
         assert_eq!((reader.page, reader.backoff), (None, Duration::ZERO));
     }
 }

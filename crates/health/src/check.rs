@@ -1,13 +1,13 @@
 //! One health check of an upstream, and the classification of its result.
 
 use crate::cookies::CookieJar;
-use crate::exchange::{Answer, Extent, Get, NoAnswer};
+use crate::exchange::{Extent, ProbeError, ProbeRequest, ProbeResponse};
 use http::{HeaderValue, header};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use twinsite_connector::{Connector, Purpose, Target};
+use twinsite_connector::{ConnectTarget, Connector, Purpose};
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeSettings};
 
 /// A Socket.IO handshake without a room: the server answers and forgets it.
@@ -56,7 +56,7 @@ pub(crate) struct Checker {
     /// Address at which the upstream serves clients.
     service: String,
     /// Target of the checks; it may have another port.
-    target: Target,
+    target: ConnectTarget,
     settings: ProbeSettings,
     timeout: Duration,
     handshake: bool,
@@ -69,7 +69,7 @@ pub(crate) struct Checker {
 impl Checker {
     pub(crate) fn new(
         connector: Arc<Connector>,
-        mut target: Target,
+        mut target: ConnectTarget,
         settings: ProbeSettings,
         health: &HealthSpec,
     ) -> Self {
@@ -121,37 +121,37 @@ impl Checker {
 
     async fn connect(&self, address: &str) -> Result<(), Failure> {
         let connected =
-            self.connector.connect(&Target::in_clear(address), Purpose::Requests, self.timeout).await;
+            self.connector.connect(&ConnectTarget::cleartext(address), Purpose::Requests, self.timeout).await;
         connected.map(drop).map_err(|error| classify(&error.into(), self.late_streak))
     }
 
-    async fn get(&self, path: &str, extent: Extent, timeout: Duration) -> Result<Answer, Failure> {
+    async fn get(&self, path: &str, extent: Extent, timeout: Duration) -> Result<ProbeResponse, Failure> {
         let mut headers = self.cookies.headers();
         let etag = self.etag.clone().filter(|_| extent == Extent::Head);
         headers.extend(etag.map(|etag| (header::IF_NONE_MATCH, etag)));
         let host = self.settings.host.as_deref().unwrap_or(&self.target.address);
-        let request = Get { host, path, headers: &headers, extent };
+        let request = ProbeRequest { host, path, headers: &headers, extent };
         let answer = request.send(&self.connector, &self.target, timeout).await;
         answer.map_err(|error| classify(&error, self.late_streak))
     }
 }
 
-fn classify(error: &NoAnswer, late_streak: u32) -> Failure {
+fn classify(error: &ProbeError, late_streak: u32) -> Failure {
     let kind = match error {
-        NoAnswer::ConnectTimeout(_) if late_streak >= LATE_BEFORE_FULL_QUEUE => FailureKind::Late,
-        NoAnswer::Late(_) => FailureKind::Late,
-        NoAnswer::Tls(_) | NoAnswer::Broken(_) => FailureKind::Sick,
+        ProbeError::ConnectTimeout(_) if late_streak >= LATE_BEFORE_FULL_QUEUE => FailureKind::Late,
+        ProbeError::Late(_) => FailureKind::Late,
+        ProbeError::Tls(_) | ProbeError::Broken(_) => FailureKind::Sick,
         // A port forwarder accepts and closes when its backend is dead.
-        NoAnswer::Closed(_)
-        | NoAnswer::Unresolved { .. }
-        | NoAnswer::Connect(_)
-        | NoAnswer::ConnectTimeout(_) => FailureKind::Gone,
+        ProbeError::Closed(_)
+        | ProbeError::Unresolved { .. }
+        | ProbeError::Connect(_)
+        | ProbeError::ConnectTimeout(_) => FailureKind::Gone,
     };
     Failure { kind, detail: error.to_string() }
 }
 
 /// Requires an accepted status code. A successful JSON response with a field `status` must have a good value there.
-pub(crate) fn judge_response(settings: &ProbeSettings, answer: &Answer) -> Result<(), String> {
+pub(crate) fn judge_response(settings: &ProbeSettings, answer: &ProbeResponse) -> Result<(), String> {
     if !settings.accepts(answer.status.as_u16()) {
         return Err(format!("answers {} at {}", answer.status, settings.path()));
     }
@@ -174,7 +174,7 @@ fn is_good_word(status: &serde_json::Value) -> bool {
     }
 }
 
-pub(crate) fn judge_handshake(answer: &Answer) -> Result<(), String> {
+pub(crate) fn judge_handshake(answer: &ProbeResponse) -> Result<(), String> {
     if !answer.status.is_success() {
         return Err(format!("Socket.IO answers {}", answer.status));
     }
@@ -188,9 +188,9 @@ mod tests {
 
     #[test]
     fn the_full_accept_queue_of_a_stopped_process_is_late() {
-        let timeout = NoAnswer::ConnectTimeout(Duration::from_secs(1));
+        let timeout = ProbeError::ConnectTimeout(Duration::from_secs(1));
         assert_eq!(classify(&timeout, 1).kind, FailureKind::Gone, "a host that died during a check");
         assert_eq!(classify(&timeout, 2).kind, FailureKind::Late);
-        assert_eq!(classify(&NoAnswer::Connect("refused".to_owned()), 9).kind, FailureKind::Gone);
+        assert_eq!(classify(&ProbeError::Connect("refused".to_owned()), 9).kind, FailureKind::Gone);
     }
 }

@@ -9,14 +9,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use twinsite_connector::{ConnectError, Connector, Purpose, Spoken, Stream, Target};
+use twinsite_connector::{ConnectError, ConnectTarget, Connector, HttpVersion, Purpose, Stream};
 
 /// Number of body bytes that are kept. The rest is read and discarded.
 const BODY_BYTES_KEPT: usize = 64 * 1024;
 
 /// A response.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct ProbeResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -24,7 +24,7 @@ pub(crate) struct Answer {
 
 /// Reasons for which a request gets no response. They contain no varying numbers, so that equal failures compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NoAnswer {
+pub(crate) enum ProbeError {
     #[error("{host} is not known: {why}")]
     Unresolved { host: String, why: String },
     #[error("cannot connect: {0}")]
@@ -53,36 +53,38 @@ pub(crate) enum Extent {
 /// Gets `path` from a target and reads the whole body.
 pub(crate) async fn get(
     connector: &Connector,
-    target: &Target,
+    target: &ConnectTarget,
     path: &str,
     headers: &[(HeaderName, HeaderValue)],
     timeout: Duration,
-) -> Result<Answer, NoAnswer> {
-    Get { host: &target.address, path, headers, extent: Extent::Body }.send(connector, target, timeout).await
+) -> Result<ProbeResponse, ProbeError> {
+    ProbeRequest { host: &target.address, path, headers, extent: Extent::Body }
+        .send(connector, target, timeout)
+        .await
 }
 
 /// A `GET` request.
-pub(crate) struct Get<'a> {
+pub(crate) struct ProbeRequest<'a> {
     pub(crate) host: &'a str,
     pub(crate) path: &'a str,
     pub(crate) headers: &'a [(HeaderName, HeaderValue)],
     pub(crate) extent: Extent,
 }
 
-impl Get<'_> {
+impl ProbeRequest<'_> {
     /// Connects, sends the request and reads the response, all within `timeout`.
     pub(crate) async fn send(
         &self,
         connector: &Connector,
-        target: &Target,
+        target: &ConnectTarget,
         timeout: Duration,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<ProbeResponse, ProbeError> {
         let deadline = Instant::now() + timeout;
         let (stream, spoken) = connector.connect(target, Purpose::Requests, timeout).await?;
-        timeout_at(deadline, self.exchange(stream, spoken)).await.unwrap_or(Err(NoAnswer::Late(timeout)))
+        timeout_at(deadline, self.exchange(stream, spoken)).await.unwrap_or(Err(ProbeError::Late(timeout)))
     }
 
-    async fn exchange(&self, stream: Stream, spoken: Spoken) -> Result<Answer, NoAnswer> {
+    async fn exchange(&self, stream: Stream, spoken: HttpVersion) -> Result<ProbeResponse, ProbeError> {
         let agent = concat!("twinsite/", env!("CARGO_PKG_VERSION"));
         let mut request = Request::get(self.path).header(header::USER_AGENT, agent);
         for (name, value) in self.headers {
@@ -90,16 +92,16 @@ impl Get<'_> {
         }
         let io = TokioIo::new(stream);
         match spoken {
-            Spoken::Http1 => {
+            HttpVersion::Http1 => {
                 let request = request.header(header::HOST, self.host).header(header::CONNECTION, "close");
-                let (mut sender, connection) = http1::handshake(io).await.map_err(headless)?;
-                self.read(sender.send_request(whole(request)?), connection).await
+                let (mut sender, connection) = http1::handshake(io).await.map_err(error_before_head)?;
+                self.read(sender.send_request(build_request(request)?), connection).await
             }
-            Spoken::Http2 => {
+            HttpVersion::Http2 => {
                 let request = request.uri(format!("http://{}{}", self.host, self.path));
                 let (mut sender, connection) =
-                    http2::handshake(TokioExecutor::new(), io).await.map_err(headless)?;
-                self.read(sender.send_request(whole(request)?), connection).await
+                    http2::handshake(TokioExecutor::new(), io).await.map_err(error_before_head)?;
+                self.read(sender.send_request(build_request(request)?), connection).await
             }
         }
     }
@@ -109,11 +111,11 @@ impl Get<'_> {
         &self,
         response: impl Future<Output = hyper::Result<Response<Incoming>>>,
         connection: impl Future<Output = hyper::Result<()>>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<ProbeResponse, ProbeError> {
         let answer = async {
-            let (head, body) = response.await.map_err(headless)?.into_parts();
+            let (head, body) = response.await.map_err(error_before_head)?.into_parts();
             let body = if self.extent == Extent::Body { read_body(body).await? } else { Bytes::new() };
-            Ok(Answer { status: head.status, headers: head.headers, body })
+            Ok(ProbeResponse { status: head.status, headers: head.headers, body })
         };
         tokio::pin!(answer);
         tokio::select! {
@@ -124,10 +126,10 @@ impl Get<'_> {
     }
 }
 
-async fn read_body(mut body: Incoming) -> Result<Bytes, NoAnswer> {
+async fn read_body(mut body: Incoming) -> Result<Bytes, ProbeError> {
     let mut kept = Vec::new();
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| NoAnswer::Broken(format!("the answer broke off: {error}")))?;
+        let frame = frame.map_err(|error| ProbeError::Broken(format!("the answer broke off: {error}")))?;
         if let Some(data) = frame.data_ref() {
             kept.extend_from_slice(&data[..data.len().min(BODY_BYTES_KEPT - kept.len())]);
         }
@@ -135,16 +137,20 @@ async fn read_body(mut body: Incoming) -> Result<Bytes, NoAnswer> {
     Ok(kept.into())
 }
 
-fn whole(request: http::request::Builder) -> Result<Request<Empty<Bytes>>, NoAnswer> {
-    request.body(Empty::new()).map_err(|error| NoAnswer::Broken(error.to_string()))
+fn build_request(request: http::request::Builder) -> Result<Request<Empty<Bytes>>, ProbeError> {
+    request.body(Empty::new()).map_err(|error| ProbeError::Broken(error.to_string()))
 }
 
 /// An error before the response head was complete.
-fn headless(error: hyper::Error) -> NoAnswer {
-    if error.is_parse() { NoAnswer::Broken(error.to_string()) } else { NoAnswer::Closed(error.to_string()) }
+fn error_before_head(error: hyper::Error) -> ProbeError {
+    if error.is_parse() {
+        ProbeError::Broken(error.to_string())
+    } else {
+        ProbeError::Closed(error.to_string())
+    }
 }
 
-impl From<ConnectError> for NoAnswer {
+impl From<ConnectError> for ProbeError {
     fn from(error: ConnectError) -> Self {
         match error {
             ConnectError::Unresolved { host, why } => Self::Unresolved { host, why },

@@ -10,12 +10,12 @@ mod announced;
 mod check;
 mod cookies;
 mod exchange;
-mod judge;
+mod external;
 mod media;
-mod outside;
+mod rise_fall;
 mod upstream;
 
-pub use announced::{AnnouncedPage, ReadBack};
+pub use announced::{AnnouncedPage, AnnouncementPoller};
+pub use external::{ExternalProbeResult, ExternalProbeResults, ExternalProber};
 pub use media::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget, ask as ask_for_media};
-pub use outside::{OutsideAnswer, OutsideAnswers, OutsideProbes};
-pub use upstream::{Opinion, Opinions, UpstreamProbes, UpstreamTarget};
+pub use upstream::{HealthStatus, HealthStatuses, UpstreamProbes, UpstreamTarget};

@@ -74,7 +74,7 @@ impl MediaProbes {
         let targets: Arc<Mutex<Vec<MediaTarget>>> = Arc::default();
         let (answers, soon, stop) =
             (watch::Sender::default(), Arc::new(Notify::new()), CancellationToken::new());
-        let work = ask_all(dial, Arc::clone(&targets), answers.clone(), Arc::clone(&soon));
+        let work = probe_loop(dial, Arc::clone(&targets), answers.clone(), Arc::clone(&soon));
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(work).await });
         Self { targets, answers, soon, _stop: stop.drop_guard() }
@@ -100,7 +100,7 @@ impl MediaProbes {
     }
 }
 
-async fn ask_all(
+async fn probe_loop(
     dial: DialMap,
     targets: Arc<Mutex<Vec<MediaTarget>>>,
     answers: watch::Sender<MediaAnswers>,
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_instance_another_one_and_nobody_are_told_apart() {
+    async fn distinguishes_right_wrong_silent_and_closed_targets() {
         let one = UpstreamName::new("one").unwrap();
         assert_eq!(ask(&one, instance("one").await).await, MediaAnswer::Reached);
         assert_eq!(ask(&one, instance("two").await).await, MediaAnswer::Misled { by: "two".to_owned() });
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_answer_to_this_question_counts() {
+    fn only_a_response_with_the_nonce_counts() {
         assert_eq!(read(b"twinsite-media 1 abc one", "abc").as_deref(), Some("one"));
         for other in [
             &b"twinsite-media 1 abd one"[..],

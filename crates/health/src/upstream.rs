@@ -1,14 +1,14 @@
 //! Probes of the meeting instances.
 
 use crate::check::{Checker, Failure, FailureKind};
-use crate::judge::Judge;
+use crate::rise_fall::RiseFallCounter;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_connector::{Connector, Target};
+use twinsite_connector::{ConnectTarget, Connector};
 use twinsite_model::UpstreamName;
 use twinsite_model::dial::DialMap;
 use twinsite_model::spec::{HealthSpec, ProbeOverrides, UpstreamSpec};
@@ -24,7 +24,7 @@ pub struct UpstreamTarget {
     /// The upstream's name.
     pub name: UpstreamName,
     /// Connection settings.
-    pub target: Target,
+    pub target: ConnectTarget,
     /// Probe settings specific to this upstream.
     pub overrides: ProbeOverrides,
 }
@@ -32,13 +32,13 @@ pub struct UpstreamTarget {
 impl UpstreamTarget {
     /// Creates the target for an upstream of the specification.
     pub fn of(spec: &UpstreamSpec) -> Self {
-        Self { name: spec.name.clone(), target: Target::of(spec), overrides: spec.health.clone() }
+        Self { name: spec.name.clone(), target: ConnectTarget::of(spec), overrides: spec.health.clone() }
     }
 }
 
 /// The health of an upstream as this node sees it. Receivers are not notified if only the times change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Opinion {
+pub struct HealthStatus {
     /// Whether the upstream is healthy.
     pub healthy: bool,
     /// Whether the last `fall` probes could not reach it.
@@ -52,17 +52,17 @@ pub struct Opinion {
 }
 
 /// The health status of each upstream. An upstream is absent until it has been probed often enough.
-pub type Opinions = Arc<BTreeMap<UpstreamName, Opinion>>;
+pub type HealthStatuses = Arc<BTreeMap<UpstreamName, HealthStatus>>;
 
 /// Probes every upstream until dropped.
 pub struct UpstreamProbes {
     connector: Arc<Connector>,
     seed: u64,
-    opinions: watch::Sender<Opinions>,
-    running: Mutex<BTreeMap<UpstreamName, Running>>,
+    opinions: watch::Sender<HealthStatuses>,
+    running: Mutex<BTreeMap<UpstreamName, ProbeHandle>>,
 }
 
-struct Running {
+struct ProbeHandle {
     target: UpstreamTarget,
     health: HealthSpec,
     suspect: Arc<Notify>,
@@ -85,7 +85,7 @@ impl UpstreamProbes {
         let mut running = self.running();
         let wanted: BTreeMap<_, _> =
             targets.into_iter().map(|target| (target.name.clone(), target)).collect();
-        let stays = |name: &UpstreamName, probe: &Running| {
+        let stays = |name: &UpstreamName, probe: &ProbeHandle| {
             wanted.get(name) == Some(&probe.target) && probe.health == *health
         };
         running.retain(|name, probe| stays(name, probe));
@@ -116,13 +116,15 @@ impl UpstreamProbes {
                 random: fastrand::Rng::with_seed(self.seed ^ name_number(&name)),
             };
             tokio::spawn(probe.run(stop.clone()));
-            running
-                .insert(name, Running { target, health: health.clone(), suspect, _stop: stop.drop_guard() });
+            running.insert(
+                name,
+                ProbeHandle { target, health: health.clone(), suspect, _stop: stop.drop_guard() },
+            );
         }
     }
 
     /// Subscribes to the health status of each upstream.
-    pub fn opinions(&self) -> watch::Receiver<Opinions> {
+    pub fn opinions(&self) -> watch::Receiver<HealthStatuses> {
         self.opinions.subscribe()
     }
 
@@ -133,7 +135,7 @@ impl UpstreamProbes {
         }
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<UpstreamName, Running>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<UpstreamName, ProbeHandle>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -146,14 +148,14 @@ struct Probe {
     name: UpstreamName,
     checker: Checker,
     health: HealthSpec,
-    opinions: watch::Sender<Opinions>,
+    opinions: watch::Sender<HealthStatuses>,
     suspect: Arc<Notify>,
     random: fastrand::Rng,
 }
 
 impl Probe {
     async fn run(mut self, stop: CancellationToken) {
-        let mut judge = Judge::default();
+        let mut judge = RiseFallCounter::default();
         let (mut responded_at, mut gone_streak) = (Instant::now(), 0_u32);
         loop {
             let began = Instant::now();
@@ -166,10 +168,10 @@ impl Probe {
             if failure.is_none_or(|kind| kind == FailureKind::Sick) {
                 responded_at = probed_at;
             }
-            let changed = judge.take(outcome.is_ok(), self.health.rise, self.health.fall);
+            let changed = judge.record(outcome.is_ok(), self.health.rise, self.health.fall);
             if let Some(healthy) = judge.healthy().filter(|_| !stop.is_cancelled()) {
                 let (gone, detail) = (gone_streak >= self.health.fall, detail(healthy, &outcome));
-                self.publish(Opinion { healthy, gone, detail, probed_at, responded_at }, changed);
+                self.publish(HealthStatus { healthy, gone, detail, probed_at, responded_at }, changed);
             }
             let pause = self.pause(judge.in_doubt()).saturating_sub(began.elapsed());
             tokio::select! {
@@ -194,7 +196,7 @@ impl Probe {
     }
 
     /// Publishes the newest result. `changed` is true if the result changed `healthy`.
-    fn publish(&self, opinion: Opinion, changed: bool) {
+    fn publish(&self, opinion: HealthStatus, changed: bool) {
         if changed {
             if opinion.healthy {
                 tracing::info!(upstream = %self.name, "upstream passes its probes");

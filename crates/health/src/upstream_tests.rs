@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::check::{judge_handshake, judge_response};
-use crate::exchange::Answer;
-use crate::{AnnouncedPage, ReadBack};
+use crate::exchange::ProbeResponse;
+use crate::{AnnouncedPage, AnnouncementPoller};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -74,22 +74,26 @@ fn name() -> UpstreamName {
 }
 
 fn target(address: &str) -> UpstreamTarget {
-    UpstreamTarget { name: name(), target: Target::in_clear(address), overrides: ProbeOverrides::default() }
+    UpstreamTarget {
+        name: name(),
+        target: ConnectTarget::cleartext(address),
+        overrides: ProbeOverrides::default(),
+    }
 }
 
-async fn opinion_of_target(target: UpstreamTarget) -> Opinion {
+async fn opinion_of_target(target: UpstreamTarget) -> HealthStatus {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     probes.configure(&quick(), vec![target]);
     first_opinion(&probes).await
 }
 
-async fn opinion_of(server: &Server, health: HealthSpec) -> Opinion {
+async fn opinion_of(server: &Server, health: HealthSpec) -> HealthStatus {
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     probes.configure(&health, vec![target(&server.address)]);
     first_opinion(&probes).await
 }
 
-async fn first_opinion(probes: &UpstreamProbes) -> Opinion {
+async fn first_opinion(probes: &UpstreamProbes) -> HealthStatus {
     let mut opinions = probes.opinions();
     let found = opinions.wait_for(|opinions| opinions.contains_key(&name()));
     let found = tokio::time::timeout(Duration::from_secs(10), found).await.unwrap().unwrap();
@@ -97,7 +101,7 @@ async fn first_opinion(probes: &UpstreamProbes) -> Opinion {
 }
 
 #[tokio::test]
-async fn a_good_answer_is_good_and_the_cookie_is_kept() {
+async fn a_good_response_passes_and_its_cookie_is_kept() {
     let server =
         Server::start(|_| answer("200 OK", "set-cookie: sid=abc; Path=/; Secure\r\n", "{\"status\":\"ok\"}"))
             .await;
@@ -110,7 +114,7 @@ async fn a_good_answer_is_good_and_the_cookie_is_kept() {
 }
 
 #[tokio::test]
-async fn all_but_the_last_byte_is_not_an_answer() {
+async fn an_incomplete_body_times_out() {
     let server =
         Server::start(|_| b"HTTP/1.1 200 OK\r\ncontent-length: 500\r\n\r\n{\"status\":\"ok\"HANG".to_vec())
             .await;
@@ -122,7 +126,7 @@ async fn all_but_the_last_byte_is_not_an_answer() {
 }
 
 #[tokio::test]
-async fn bad_words_bad_codes_and_cut_answers_are_bad() {
+async fn bad_status_fields_codes_and_truncated_responses_fail() {
     let server = Server::start(|_| answer("200 OK", "", "{\"status\":\"degraded\"}")).await;
     assert_eq!(opinion_of(&server, quick()).await.detail, "sick, says that its status is \"degraded\"");
     let server = Server::start(|_| answer("503 Service Unavailable", "", "")).await;
@@ -134,7 +138,7 @@ async fn bad_words_bad_codes_and_cut_answers_are_bad() {
 }
 
 #[tokio::test]
-async fn socket_io_is_asked_when_wanted() {
+async fn the_socket_io_handshake_is_checked_if_enabled() {
     let server = Server::start(|number| {
         let body = if number % 2 == 0 { "ok" } else { "0{\"sid\":\"x\"}" };
         answer("200 OK", "", body)
@@ -148,7 +152,7 @@ async fn socket_io_is_asked_when_wanted() {
 }
 
 #[tokio::test]
-async fn suspicion_is_looked_into_at_once_and_removal_forgets() {
+async fn suspicion_triggers_a_probe_and_removal_clears_the_status() {
     use twinsite_model::spec::HumanDuration;
     let server =
         Server::start(|number| answer(if number < 2 { "200 OK" } else { "500 Broken" }, "", "")).await;
@@ -171,7 +175,7 @@ async fn suspicion_is_looked_into_at_once_and_removal_forgets() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_bad_and_says_why() {
+async fn a_closed_port_fails_with_a_reason() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let probes = UpstreamProbes::start(DialMap::default(), 1);
     probes.configure(&quick(), vec![target(&free.to_string())]);
@@ -243,8 +247,8 @@ async fn the_read_back_keeps_its_session_and_reports_any_text() {
     let pages = ["<html>", "{\"announcedIp\":\"10.0.0.5, oops\"}"];
     let server =
         Server::start(move |number| answer("200 OK", "set-cookie: sid=abc\r\n", pages[number.min(1)])).await;
-    let read_back = ReadBack::start(DialMap::default(), Duration::from_millis(300));
-    read_back.configure(vec![(name(), Target::in_clear(&*server.address))]);
+    let read_back = AnnouncementPoller::start(DialMap::default(), Duration::from_millis(300));
+    read_back.configure(vec![(name(), ConnectTarget::cleartext(&*server.address))]);
     let mut announced = read_back.announced();
     for page in [AnnouncedPage::Absent, AnnouncedPage::Text("10.0.0.5, oops".to_owned())] {
         let seen = announced.wait_for(|pages| pages.get(&name()) == Some(&page));
@@ -267,7 +271,7 @@ proptest::proptest! {
         status in 200_u16..600,
     ) {
         let status = http::StatusCode::from_u16(status).unwrap();
-        let answer = Answer { status, headers: http::HeaderMap::new(), body: body.clone().into() };
+        let answer = ProbeResponse { status, headers: http::HeaderMap::new(), body: body.clone().into() };
         let settings = HealthSpec { path: "/up".to_owned(), ..quick() }.probe_with(&ProbeOverrides::default());
         let (well, opens) = (judge_response(&settings, &answer).is_ok(), judge_handshake(&answer).is_ok());
         proptest::prop_assert!(status.is_success() || !well && !opens);

@@ -2,8 +2,8 @@
 //!
 //! Readiness, `check`, `status`, metrics and alarms share this module, so that they all give the same reason and remedy.
 
-use crate::config::Loaded;
-use crate::identity::{Credentials, IdentityError, uri_names};
+use crate::config::HostConfig;
+use crate::identity::{CredentialsError, TlsCredentials, uri_names};
 use crate::live_credentials;
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
@@ -11,10 +11,10 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::RENEWAL_DUE;
-use twinsite_model::{CertificateSerial, ClusterName, Holder, NodeId, WallTime};
+use twinsite_model::{CertificateSerial, ClusterName, NodeId, Principal, WallTime};
 use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
 
 /// Contents of a certificate that decide whether it is accepted.
@@ -74,7 +74,7 @@ pub enum CertificateProblem {
 
 impl CertificateStatus {
     /// Reads the certificate of a process. A missing or damaged CA certificate makes it unreadable.
-    pub fn of(credentials: &Credentials) -> Result<Self, CertificateProblem> {
+    pub fn of(credentials: &TlsCredentials) -> Result<Self, CertificateProblem> {
         Self::read(credentials.ca(), credentials.cert()).ok_or(CertificateProblem::Unreadable)
     }
 
@@ -100,13 +100,13 @@ impl CertificateStatus {
     }
 
     /// Reads a certificate without regard to its CA.
-    pub fn alone(certificate: &str) -> Option<Self> {
+    pub fn read_without_ca(certificate: &str) -> Option<Self> {
         Self::read(certificate.as_bytes(), certificate.as_bytes())
     }
 
     /// Returns the reason why peers would reject the certificate from `node` at `now`; `None` if they accept it.
     pub fn problem(&self, cluster: &ClusterName, node: NodeId, now: WallTime) -> Option<CertificateProblem> {
-        let expected = Holder::Node(node).uri(cluster);
+        let expected = Principal::Node(node).uri(cluster);
         if !self.names.contains(&expected) {
             let found = if self.names.is_empty() { "no node".to_owned() } else { self.names.join(", ") };
             return Some(CertificateProblem::OtherNode { found, expected });
@@ -134,11 +134,11 @@ impl CertificateStatus {
 }
 
 /// Adds the findings for `check`: a problem if peers would reject the certificate, a warning if it expires soon.
-pub fn examine(
-    loaded: &Loaded,
+pub fn preflight_check(
+    loaded: &HostConfig,
     problems: &mut Vec<String>,
     warnings: &mut Vec<String>,
-) -> Result<(), IdentityError> {
+) -> Result<(), CredentialsError> {
     let now = TokioRuntime::wall_now();
     let status = match CertificateStatus::of(&live_credentials::load(loaded)?) {
         Ok(status) => status,
@@ -193,7 +193,7 @@ pub fn day(at: WallTime) -> String {
 #[cfg(test)]
 mod tests {
     use crate::certificate_status::*;
-    use twinsite_certificates::Authority;
+    use twinsite_certificates::CertificateAuthority;
     use twinsite_model::{PersonName, Role};
 
     const NODE: NodeId = NodeId(3);
@@ -203,13 +203,13 @@ mod tests {
         ClusterName::new("meet").unwrap()
     }
 
-    fn status(authority: &Authority, certificate: &str) -> CertificateStatus {
+    fn status(authority: &CertificateAuthority, certificate: &str) -> CertificateStatus {
         CertificateStatus::read(authority.pem().as_bytes(), certificate.as_bytes()).unwrap()
     }
 
     #[test]
-    fn a_certificate_is_accepted_from_its_begin_to_its_end() {
-        let authority = Authority::new(&meet()).unwrap();
+    fn a_certificate_is_accepted_throughout_its_validity_period() {
+        let authority = CertificateAuthority::new(&meet()).unwrap();
         let status = status(&authority, &authority.node(NODE, &[]).unwrap().certificate);
         let problem = |now| status.problem(&meet(), NODE, now);
         assert_eq!(problem(status.begins), None);
@@ -222,8 +222,8 @@ mod tests {
 
     #[test]
     fn a_certificate_of_another_node_or_authority_is_refused() {
-        let authority = Authority::new(&meet()).unwrap();
-        let other = Authority::new(&meet()).unwrap().node(NODE, &[]).unwrap();
+        let authority = CertificateAuthority::new(&meet()).unwrap();
+        let other = CertificateAuthority::new(&meet()).unwrap().node(NODE, &[]).unwrap();
         let other = status(&authority, &other.certificate);
         let now = other.begins.plus(DAY);
         assert_eq!(other.problem(&meet(), NODE, now), Some(CertificateProblem::OtherAuthority));
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn renewal_is_due_two_months_before_the_end() {
-        let authority = Authority::new(&meet()).unwrap();
+        let authority = CertificateAuthority::new(&meet()).unwrap();
         let status = status(&authority, &authority.node(NODE, &[]).unwrap().certificate);
         let before = |days: u32| WallTime(status.ends.0 - (DAY * days).as_millis() as u64);
         assert_eq!(status.renewal_due(before(61)), None);

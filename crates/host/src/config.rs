@@ -124,13 +124,13 @@ pub struct CommandLine {
 /// Error for a text that is not a command line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("not a command: write a program and its arguments, as in `systemctl restart meeting`")]
-pub struct NoCommand;
+pub struct CommandLineError;
 
 impl TryFrom<String> for CommandLine {
-    type Error = NoCommand;
-    fn try_from(text: String) -> Result<Self, NoCommand> {
-        let mut words = shlex::split(&text).ok_or(NoCommand)?.into_iter();
-        let program = words.next().filter(|program| !program.is_empty()).ok_or(NoCommand)?;
+    type Error = CommandLineError;
+    fn try_from(text: String) -> Result<Self, CommandLineError> {
+        let mut words = shlex::split(&text).ok_or(CommandLineError)?.into_iter();
+        let program = words.next().filter(|program| !program.is_empty()).ok_or(CommandLineError)?;
         Ok(Self { program, arguments: words.collect() })
     }
 }
@@ -190,7 +190,7 @@ pub struct LabConfig {
 
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum ConfigError {
+pub enum HostConfigError {
     /// A file cannot be read.
     #[error("{}: {source}; check that the path is right and that this user may read it", path.display())]
     Read {
@@ -234,7 +234,7 @@ impl NodeConfig {
     }
 
     /// Returns the interface on which this host permanently configures a routed address, if any.
-    pub fn lasting_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
+    pub fn permanent_interface(&self, ip: &FloatingIpSpec) -> Option<InterfaceName> {
         ip.provider.is_routed().then(|| self.named_interface(ip)).flatten()
     }
 
@@ -245,7 +245,7 @@ impl NodeConfig {
 
 /// A node's configuration and the specification that it names, checked against each other.
 #[derive(Debug, Clone)]
-pub struct Loaded {
+pub struct HostConfig {
     /// The node's own configuration, with absolute paths.
     pub node: NodeConfig,
     /// The initial cluster specification.
@@ -255,26 +255,28 @@ pub struct Loaded {
 }
 
 /// Reads `node.toml` alone.
-pub fn read_node(path: &Path) -> Result<NodeConfig, ConfigError> {
+pub fn read_node(path: &Path) -> Result<NodeConfig, HostConfigError> {
     let text = read(path)?;
-    let mut node: NodeConfig = toml::from_str(&text)
-        .map_err(|error| ConfigError::Parse { path: path.to_owned(), problem: one_line(&error, &text) })?;
+    let mut node: NodeConfig = toml::from_str(&text).map_err(|error| HostConfigError::Parse {
+        path: path.to_owned(),
+        problem: one_line(&error, &text),
+    })?;
     let base = path.parent().unwrap_or(Path::new("."));
     absolutize(&mut node, base, service_manager::credentials().as_deref());
     Ok(node)
 }
 
 /// Reads a specification.
-pub fn read_cluster(path: &Path) -> Result<ClusterSpec, ConfigError> {
-    spec::from_toml(&read(path)?).map_err(|source| ConfigError::Spec { path: path.to_owned(), source })
+pub fn read_cluster(path: &Path) -> Result<ClusterSpec, HostConfigError> {
+    spec::from_toml(&read(path)?).map_err(|source| HostConfigError::Spec { path: path.to_owned(), source })
 }
 
 /// Reads `node.toml` and the specification that it names.
-pub fn load(path: &Path) -> Result<Loaded, ConfigError> {
+pub fn load(path: &Path) -> Result<HostConfig, HostConfigError> {
     let node = read_node(path)?;
     let cluster_path = node.cluster_file.clone();
     let spec = read_cluster(&cluster_path)?;
-    let contradiction = |key, problem| ConfigError::Contradiction { path: path.to_owned(), key, problem };
+    let contradiction = |key, problem| HostConfigError::Contradiction { path: path.to_owned(), key, problem };
     let me = spec.node_named(&node.node).cloned().ok_or_else(|| {
         let known: Vec<_> = spec.nodes.iter().map(|node| node.name.as_str()).collect();
         let problem = format!(
@@ -326,7 +328,7 @@ pub fn load(path: &Path) -> Result<Loaded, ConfigError> {
             return Err(contradiction("instance.upstream", problem));
         }
     }
-    Ok(Loaded { node, spec, me })
+    Ok(HostConfig { node, spec, me })
 }
 
 fn absolutize(node: &mut NodeConfig, base: &Path, credentials: Option<&Path>) {
@@ -359,8 +361,8 @@ fn secret(path: &Path, base: &Path, credentials: Option<&Path>) -> PathBuf {
     given.filter(|given| given.exists()).unwrap_or_else(|| base.join(path))
 }
 
-fn read(path: &Path) -> Result<String, ConfigError> {
-    let failed = |source| ConfigError::Read { path: path.to_owned(), source };
+fn read(path: &Path) -> Result<String, HostConfigError> {
+    let failed = |source| HostConfigError::Read { path: path.to_owned(), source };
     let size = fs::metadata(path).map_err(failed)?.len();
     if size > FILE_BYTES_MAX {
         return Err(failed(io::Error::new(io::ErrorKind::FileTooLarge, "larger than 16 MiB")));

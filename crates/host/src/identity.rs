@@ -8,16 +8,16 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
-use twinsite_api::{ApiError, ClientTls, Reason};
+use twinsite_api::{ApiError, ClientTls, ErrorReason};
 use twinsite_consensus::grpc::{PeerTls, TlsError};
-use twinsite_model::{ClusterName, Holder, NodeId};
+use twinsite_model::{ClusterName, NodeId, Principal};
 
 /// HTTP/2, the only protocol of gRPC.
 const ALPN_HTTP2: &[u8] = b"h2";
 
 /// The CA certificate, certificate and key of one process.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Credentials {
+pub struct TlsCredentials {
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
@@ -25,7 +25,7 @@ pub struct Credentials {
 
 /// Why the certificates cannot be used.
 #[derive(Debug, thiserror::Error)]
-pub enum IdentityError {
+pub enum CredentialsError {
     /// A file cannot be read.
     #[error("{}: {source}; check tls.ca, tls.cert and tls.key", path.display())]
     Read {
@@ -59,41 +59,46 @@ pub fn server_name(cluster: &ClusterName) -> String {
     format!("{cluster}.twinsite.internal")
 }
 
-impl Credentials {
+impl TlsCredentials {
     /// Reads the three files.
-    pub fn load(tls: &TlsConfig) -> Result<Self, IdentityError> {
+    pub fn load(tls: &TlsConfig) -> Result<Self, CredentialsError> {
         let read = |path: &Path| {
-            fs::read(path).map_err(|source| IdentityError::Read { path: path.to_owned(), source })
+            fs::read(path).map_err(|source| CredentialsError::Read { path: path.to_owned(), source })
         };
         Self { ca: read(&tls.ca)?, cert: read(&tls.cert)?, key: read(&tls.key)? }.checked(tls)
     }
 
     /// Builds credentials from PEM texts. Errors name them `authority`, `certificate` and `key`.
-    pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, IdentityError> {
+    pub fn from_pem(ca: Vec<u8>, cert: Vec<u8>, key: Vec<u8>) -> Result<Self, CredentialsError> {
         let names = TlsConfig { ca: "authority".into(), cert: "certificate".into(), key: "key".into() };
         Self { ca, cert, key }.checked(&names)
     }
 
-    fn checked(self, tls: &TlsConfig) -> Result<Self, IdentityError> {
+    fn checked(self, tls: &TlsConfig) -> Result<Self, CredentialsError> {
         for (path, pem) in [(&tls.ca, &self.ca), (&tls.cert, &self.cert)] {
             first_certificate(path, pem)?;
         }
         if PrivateKeyDer::from_pem_slice(&self.key).is_err() {
             let problem = "there is no private key in this PEM file".to_owned();
-            return Err(IdentityError::Unusable { path: tls.key.clone(), problem });
+            return Err(CredentialsError::Unusable { path: tls.key.clone(), problem });
         }
         Ok(self)
     }
 
     /// Checks that the certificate is this node's.
-    pub fn check_node(&self, path: &Path, cluster: &ClusterName, node: NodeId) -> Result<(), IdentityError> {
+    pub fn check_node(
+        &self,
+        path: &Path,
+        cluster: &ClusterName,
+        node: NodeId,
+    ) -> Result<(), CredentialsError> {
         let names = uri_names(&first_certificate(path, &self.cert)?);
-        let expected = Holder::Node(node).uri(cluster);
+        let expected = Principal::Node(node).uri(cluster);
         if names.contains(&expected) {
             Ok(())
         } else {
             let found = if names.is_empty() { "nobody (no URI name)".to_owned() } else { names.join(", ") };
-            Err(IdentityError::Other { path: path.to_owned(), found, expected })
+            Err(CredentialsError::Other { path: path.to_owned(), found, expected })
         }
     }
 
@@ -145,8 +150,8 @@ impl Credentials {
     }
 }
 
-fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>, IdentityError> {
-    CertificateDer::from_pem_slice(pem).map_err(|_| IdentityError::Unusable {
+fn first_certificate(path: &Path, pem: &[u8]) -> Result<CertificateDer<'static>, CredentialsError> {
+    CertificateDer::from_pem_slice(pem).map_err(|_| CredentialsError::Unusable {
         path: path.to_owned(),
         problem: "there is no certificate in this PEM file".to_owned(),
     })
@@ -166,10 +171,10 @@ pub fn uri_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 }
 
 /// Identifies the caller of the public API from its certificate: a node or a person of this cluster.
-pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
+pub fn caller(cluster: &ClusterName, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
     let names = certificates.first().map(uri_names).unwrap_or_default();
-    names.iter().find_map(|name| Holder::of_uri(cluster, name)).ok_or_else(|| {
+    names.iter().find_map(|name| Principal::of_uri(cluster, name)).ok_or_else(|| {
         let problem = format!("the certificate names no node and nobody of cluster {cluster}");
-        ApiError::new(Reason::PermissionDenied, problem)
+        ApiError::new(ErrorReason::PermissionDenied, problem)
     })
 }

@@ -1,11 +1,11 @@
 //! The files and services of a host that all twinsite processes use. See `OVERVIEW.md`.
 
 pub mod certificate_status;
+pub mod checksum_file;
 pub mod config;
 pub mod identity;
 pub mod live_credentials;
 pub mod recovery_note;
 pub mod redis_settings;
-pub mod sealed_file;
 pub mod service_manager;
 pub mod telemetry;

@@ -6,9 +6,9 @@
 //! `/etc/twinsite/credentials`. The most recently issued certificate is used.
 
 use crate::certificate_status::{CertificateProblem, CertificateStatus, day};
-use crate::config::{Loaded, NodeConfig, TlsConfig};
-use crate::identity::{Credentials, IdentityError};
-use crate::sealed_file;
+use crate::checksum_file;
+use crate::config::{HostConfig, NodeConfig, TlsConfig};
+use crate::identity::{CredentialsError, TlsCredentials};
 use arc_swap::ArcSwapOption;
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_consensus::grpc::TlsError;
 use twinsite_controller::CertificateView;
@@ -32,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(5);
 pub enum InstallError {
     /// A file cannot be read or used.
     #[error(transparent)]
-    Unusable(#[from] IdentityError),
+    Unusable(#[from] CredentialsError),
     /// Certificate and key do not belong together.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -56,72 +56,76 @@ pub enum InstallError {
 
 /// Locations of a node's certificate files.
 #[derive(Debug, Clone)]
-pub struct CertificateFiles {
+pub struct CredentialFiles {
     configured: TlsConfig,
     data: PathBuf,
 }
 
 /// The credentials stored in the data directory, in PEM.
 #[derive(Serialize, Deserialize)]
-struct Kept {
+struct StoredCredentials {
     authority: String,
     certificate: String,
     key: String,
 }
 
-impl CertificateFiles {
+impl CredentialFiles {
     /// Returns the locations for a node's configuration.
     pub fn of(node: &NodeConfig) -> Self {
         Self { configured: node.tls.clone(), data: node.data.clone() }
     }
 
     /// Returns the most recently issued credentials that are valid now. Falls back to the configured files.
-    pub fn newest(&self, now: WallTime) -> Result<Credentials, IdentityError> {
-        let configured = Credentials::load(&self.configured)?;
-        let kept = self.kept().filter(|kept| is_newer(kept, &configured, now));
+    pub fn newest(&self, now: WallTime) -> Result<TlsCredentials, CredentialsError> {
+        let configured = TlsCredentials::load(&self.configured)?;
+        let kept = self.read_stored().filter(|kept| is_newer(kept, &configured, now));
         Ok(kept.unwrap_or(configured))
     }
 
-    fn kept(&self) -> Option<Credentials> {
-        let text = match sealed_file::read(&self.data, KEPT) {
+    fn read_stored(&self) -> Option<TlsCredentials> {
+        let text = match checksum_file::read(&self.data, KEPT) {
             Ok(text) => text?,
             Err(error) => {
                 tracing::debug!(%error, "cannot read the certificate in the data directory");
                 return None;
             }
         };
-        let kept: Kept = serde_json::from_str(&text).ok()?;
-        let kept = Credentials::from_pem(kept.authority.into(), kept.certificate.into(), kept.key.into());
+        let kept: StoredCredentials = serde_json::from_str(&text).ok()?;
+        let kept = TlsCredentials::from_pem(kept.authority.into(), kept.certificate.into(), kept.key.into());
         kept.ok().filter(|kept| kept.server().is_ok())
     }
 
     /// Stores new credentials in the data directory, where the running processes of this host find them.
-    pub fn install(&self, new: &Credentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
+    pub fn install(&self, new: &TlsCredentials, now: WallTime) -> Result<CertificateStatus, InstallError> {
         new.server()?;
         let status = CertificateStatus::of(new)?;
         status.unusable(now).map_or(Ok(()), Err)?;
-        let present = Credentials::load(&self.configured)?;
+        let present = TlsCredentials::load(&self.configured)?;
         if !trust_each_other(new, &present) {
             return Err(InstallError::OtherAuthority);
         }
         let text = |pem: &[u8]| String::from_utf8_lossy(pem).into_owned();
-        let kept = Kept { authority: text(new.ca()), certificate: text(new.cert()), key: text(new.key()) };
+        let kept = StoredCredentials {
+            authority: text(new.ca()),
+            certificate: text(new.cert()),
+            key: text(new.key()),
+        };
         let failed = |source| InstallError::Data { path: self.data.clone(), source };
         let line = serde_json::to_string(&kept).map_err(|error| failed(error.into()))?;
-        sealed_file::write(&self.data, KEPT, &line).map_err(failed)?;
+        checksum_file::write(&self.data, KEPT, &line).map_err(failed)?;
         Ok(status)
     }
 }
 
 /// Loads a node's credentials at startup, and checks that they belong to the node.
-pub fn load(loaded: &Loaded) -> Result<Credentials, IdentityError> {
-    let credentials = CertificateFiles::of(&loaded.node).newest(TokioRuntime::wall_now())?;
+pub fn load(loaded: &HostConfig) -> Result<TlsCredentials, CredentialsError> {
+    let credentials = CredentialFiles::of(&loaded.node).newest(TokioRuntime::wall_now())?;
     credentials.check_node(&loaded.node.tls.cert, &loaded.spec.cluster, loaded.me.id)?;
     Ok(credentials)
 }
 
 /// Whether the credentials in the data directory supersede the configured ones.
-fn is_newer(kept: &Credentials, configured: &Credentials, now: WallTime) -> bool {
+fn is_newer(kept: &TlsCredentials, configured: &TlsCredentials, now: WallTime) -> bool {
     let status = |credentials| CertificateStatus::of(credentials).ok();
     let (Some(new), Some(old)) = (status(kept), status(configured)) else { return false };
     // A valid certificate ranks above an invalid one.
@@ -130,7 +134,7 @@ fn is_newer(kept: &Credentials, configured: &Credentials, now: WallTime) -> bool
 }
 
 /// Whether each side's CA signed the other side's certificate. A renewed CA has a new certificate but the same key.
-fn trust_each_other(one: &Credentials, other: &Credentials) -> bool {
+fn trust_each_other(one: &TlsCredentials, other: &TlsCredentials) -> bool {
     let signed = |authority: &[u8], certificate: &[u8]| {
         CertificateStatus::read(authority, certificate).is_some_and(|status| status.signed)
     };
@@ -140,19 +144,19 @@ fn trust_each_other(one: &Credentials, other: &Credentials) -> bool {
 /// Credentials that change while a process runs.
 #[derive(Clone)]
 pub struct LiveCredentials {
-    files: CertificateFiles,
+    files: CredentialFiles,
     cluster: ClusterName,
     node: NodeId,
-    now: watch::Sender<Arc<Credentials>>,
+    now: watch::Sender<Arc<TlsCredentials>>,
     /// Cached status of the certificate in use, because every report needs it and parsing is slow.
     status: Arc<ArcSwapOption<CertificateStatus>>,
 }
 
 impl LiveCredentials {
     /// Starts with the credentials that were loaded at startup.
-    pub fn new(loaded: &Loaded, first: Credentials) -> Self {
+    pub fn new(loaded: &HostConfig, first: TlsCredentials) -> Self {
         let live = Self {
-            files: CertificateFiles::of(&loaded.node),
+            files: CredentialFiles::of(&loaded.node),
             cluster: loaded.spec.cluster.clone(),
             node: loaded.me.id,
             status: Arc::default(),
@@ -163,12 +167,12 @@ impl LiveCredentials {
     }
 
     /// Returns the credentials in use.
-    pub fn now(&self) -> Arc<Credentials> {
+    pub fn now(&self) -> Arc<TlsCredentials> {
         Arc::clone(&self.now.borrow())
     }
 
     /// Subscribes to the credentials in use.
-    pub fn subscribe(&self) -> watch::Receiver<Arc<Credentials>> {
+    pub fn subscribe(&self) -> watch::Receiver<Arc<TlsCredentials>> {
         self.now.subscribe()
     }
 
@@ -192,25 +196,25 @@ impl LiveCredentials {
     }
 
     /// Installs new credentials that arrived over the API.
-    pub fn install(&self, new: &Credentials) -> Result<CertificateStatus, InstallError> {
+    pub fn install(&self, new: &TlsCredentials) -> Result<CertificateStatus, InstallError> {
         let now = TokioRuntime::wall_now();
         let status = CertificateStatus::of(new)?;
         status.problem(&self.cluster, self.node, now).map_or(Ok(()), Err)?;
         self.files.install(new, now)?;
-        self.take(self.found(), &mut None);
+        self.activate(self.load_newest(), &mut None);
         Ok(status)
     }
 
     /// Polls the files, and logs once a day while the certificate is unusable.
     pub async fn follow_files(self, stop: CancellationToken) {
-        let (mut complaint, mut problem) = (None, None);
+        let (mut error_body, mut problem) = (None, None);
         loop {
             let this = self.clone();
             // A hanging disk must not block other tasks, above all lease renewal.
-            if let Ok(found) = tokio::task::spawn_blocking(move || this.found()).await {
-                self.take(found, &mut complaint);
+            if let Ok(found) = tokio::task::spawn_blocking(move || this.load_newest()).await {
+                self.activate(found, &mut error_body);
             }
-            self.complain(&mut problem);
+            self.log_problem(&mut problem);
             tokio::select! {
                 () = stop.cancelled() => return,
                 () = tokio::time::sleep(LOOK_EVERY) => {}
@@ -219,10 +223,10 @@ impl LiveCredentials {
     }
 
     /// Switches to the newest credentials if they differ from those in use.
-    fn take(&self, found: Result<Credentials, InstallError>, complaint: &mut Option<String>) {
+    fn activate(&self, found: Result<TlsCredentials, InstallError>, error_body: &mut Option<String>) {
         match found {
             Ok(found) => {
-                *complaint = None;
+                *error_body = None;
                 if *self.now() != found {
                     self.note_status(&found);
                     self.now.send_replace(Arc::new(found));
@@ -234,15 +238,15 @@ impl LiveCredentials {
             // Certificate and key can briefly mismatch while the files are being written.
             Err(error) => {
                 let text = error.to_string();
-                if complaint.as_ref() != Some(&text) {
+                if error_body.as_ref() != Some(&text) {
                     tracing::warn!(%error, "certificate files not usable; the former certificate stays in use");
                 }
-                *complaint = Some(text);
+                *error_body = Some(text);
             }
         }
     }
 
-    fn found(&self) -> Result<Credentials, InstallError> {
+    fn load_newest(&self) -> Result<TlsCredentials, InstallError> {
         let found = self.files.newest(TokioRuntime::wall_now())?;
         found.check_node(&self.files.configured.cert, &self.cluster, self.node)?;
         found.server()?;
@@ -250,7 +254,7 @@ impl LiveCredentials {
     }
 
     /// Logs a problem with the certificate in use when it appears, and then daily.
-    fn complain(&self, known: &mut Option<(CertificateProblem, tokio::time::Instant)>) {
+    fn log_problem(&self, known: &mut Option<(CertificateProblem, tokio::time::Instant)>) {
         const DAY: Duration = Duration::from_secs(24 * 3_600);
         let Some(problem) = self.problem() else { return *known = None };
         let is_new =
@@ -261,7 +265,7 @@ impl LiveCredentials {
         }
     }
 
-    fn note_status(&self, credentials: &Credentials) {
+    fn note_status(&self, credentials: &TlsCredentials) {
         let status = CertificateStatus::of(credentials).ok().map(Arc::new);
         if let Some(status) = &status {
             let seconds = |at: WallTime| (at.0 / 1_000) as f64;
@@ -279,13 +283,13 @@ fn same_kind(one: &CertificateProblem, other: &CertificateProblem) -> bool {
 
 /// Loads the credentials of a CLI command. On a host, root's commands use the node's credentials, which may
 /// have been renewed since the files were installed.
-pub fn of_command(tls: &TlsConfig) -> Result<Credentials, IdentityError> {
+pub fn of_command(tls: &TlsConfig) -> Result<TlsCredentials, CredentialsError> {
     let folders = tls.cert.ancestors().skip(1).take(2);
     let node = folders.map(|folder| folder.join("node.toml")).find(|file| file.exists());
     let node = node.and_then(|file| crate::config::read_node(&file).ok());
     match node.filter(|node| node.tls.cert == tls.cert) {
-        Some(node) => CertificateFiles::of(&node).newest(TokioRuntime::wall_now()),
-        None => Credentials::load(tls),
+        Some(node) => CredentialFiles::of(&node).newest(TokioRuntime::wall_now()),
+        None => TlsCredentials::load(tls),
     }
 }
 
@@ -293,28 +297,27 @@ pub fn of_command(tls: &TlsConfig) -> Result<Credentials, IdentityError> {
 mod tests {
     use crate::live_credentials::*;
     use std::fs;
-    use twinsite_certificates::{Authority, Identity};
+    use twinsite_certificates::{CertificateAuthority, IssuedCertificate};
 
     const NODE: NodeId = NodeId(3);
 
     /// A node's directory, with credentials from one CA.
     struct Host {
         folder: tempfile::TempDir,
-        files: CertificateFiles,
+        files: CredentialFiles,
     }
 
     impl Host {
-        fn new(authority: &Authority) -> Self {
+        fn new(authority: &CertificateAuthority) -> Self {
             let folder = tempfile::tempdir().unwrap();
             let at = |file: &str| folder.path().join(file);
             let configured = TlsConfig { ca: at("ca.pem"), cert: at("node.pem"), key: at("node.key") };
-            let this =
-                Self { files: CertificateFiles { configured, data: folder.path().to_owned() }, folder };
-            this.bring(authority, &authority.node(NODE, &[]).unwrap());
+            let this = Self { files: CredentialFiles { configured, data: folder.path().to_owned() }, folder };
+            this.write_files(authority, &authority.node(NODE, &[]).unwrap());
             this
         }
 
-        fn bring(&self, authority: &Authority, identity: &Identity) {
+        fn write_files(&self, authority: &CertificateAuthority, identity: &IssuedCertificate) {
             for (file, text) in [
                 ("ca.pem", authority.pem()),
                 ("node.pem", &identity.certificate),
@@ -329,18 +332,18 @@ mod tests {
         ClusterName::new("meet").unwrap()
     }
 
-    fn credentials(authority: &Authority, node: NodeId) -> Credentials {
-        let Identity { certificate, key } = authority.node(node, &[]).unwrap();
-        Credentials::from_pem(authority.pem().into(), certificate.into(), key.into()).unwrap()
+    fn credentials(authority: &CertificateAuthority, node: NodeId) -> TlsCredentials {
+        let IssuedCertificate { certificate, key } = authority.node(node, &[]).unwrap();
+        TlsCredentials::from_pem(authority.pem().into(), certificate.into(), key.into()).unwrap()
     }
 
     #[test]
     fn the_certificate_that_was_issued_last_is_used() {
-        let authority = Authority::new(&meet()).unwrap();
+        let authority = CertificateAuthority::new(&meet()).unwrap();
         let host = Host::new(&authority);
         let now = TokioRuntime::wall_now();
         let first = host.files.newest(now).unwrap();
-        assert!(first == Credentials::load(&host.files.configured).unwrap());
+        assert!(first == TlsCredentials::load(&host.files.configured).unwrap());
 
         // Issued by a renewed CA, which has a different certificate.
         let new = credentials(&authority.renewed().unwrap(), NODE);
@@ -351,16 +354,16 @@ mod tests {
     }
 
     #[test]
-    fn files_that_nobody_would_accept_are_not_taken() {
-        let authority = Authority::new(&meet()).unwrap();
+    fn unusable_files_are_rejected() {
+        let authority = CertificateAuthority::new(&meet()).unwrap();
         let host = Host::new(&authority);
         let now = TokioRuntime::wall_now();
         let first = host.files.newest(now).unwrap();
 
-        let other = credentials(&Authority::new(&meet()).unwrap(), NODE);
+        let other = credentials(&CertificateAuthority::new(&meet()).unwrap(), NODE);
         assert!(matches!(host.files.install(&other, now), Err(InstallError::OtherAuthority)));
         let (one, two) = (credentials(&authority, NODE), credentials(&authority, NODE));
-        let mixed = Credentials::from_pem(one.ca().into(), one.cert().into(), two.key().into()).unwrap();
+        let mixed = TlsCredentials::from_pem(one.ca().into(), one.cert().into(), two.key().into()).unwrap();
         assert!(matches!(host.files.install(&mixed, now), Err(InstallError::Tls(_))));
         let later = now.plus(Duration::from_secs(900 * 24 * 3_600));
         assert!(matches!(host.files.install(&one, later), Err(InstallError::Refused(_))));

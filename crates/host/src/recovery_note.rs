@@ -3,7 +3,7 @@
 //! The note is written before the disk is rewritten, so that every recovery has one. If the recovery never
 //! happened, the note names a generation that the disk does not have, and is ignored.
 
-use crate::sealed_file::{self, SealedError};
+use crate::checksum_file::{self, ChecksumFileError};
 use std::io;
 use std::path::Path;
 use twinsite_agents::RecoveryNote;
@@ -12,14 +12,14 @@ const FILE: &str = "recovery.json";
 
 /// Writes the note durably.
 pub fn write(note: &RecoveryNote, data: &Path) -> io::Result<()> {
-    sealed_file::write(data, FILE, &serde_json::to_string(note)?)
+    checksum_file::write(data, FILE, &serde_json::to_string(note)?)
 }
 
 /// Reads the note, if there is one.
-pub fn read(data: &Path) -> Result<Option<RecoveryNote>, SealedError> {
-    let Some(json) = sealed_file::read(data, FILE)? else { return Ok(None) };
+pub fn read(data: &Path) -> Result<Option<RecoveryNote>, ChecksumFileError> {
+    let Some(json) = checksum_file::read(data, FILE)? else { return Ok(None) };
     let note = serde_json::from_str(&json);
-    note.map(Some).map_err(|error| SealedError::Damaged(format!("{FILE}: {error}")))
+    note.map(Some).map_err(|error| ChecksumFileError::Damaged(format!("{FILE}: {error}")))
 }
 
 #[cfg(test)]
@@ -34,7 +34,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_back_and_damage_is_told_from_absence() {
+    fn a_damaged_note_differs_from_a_missing_one() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(read(folder.path()).unwrap(), None);
         write(&note(2), folder.path()).unwrap();
@@ -42,6 +42,6 @@ mod tests {
         let path = folder.path().join(FILE);
         let other = std::fs::read_to_string(&path).unwrap().replace("true", "null");
         std::fs::write(&path, other).unwrap();
-        assert!(matches!(read(folder.path()), Err(SealedError::Damaged(_))));
+        assert!(matches!(read(folder.path()), Err(ChecksumFileError::Damaged(_))));
     }
 }

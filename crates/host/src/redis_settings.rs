@@ -1,7 +1,7 @@
 //! Settings of the Redis endpoint. The node copies them from the agreed specification into its data directory, where the running
 //! endpoint finds them. An endpoint may be older than its node, so unknown fields are ignored.
 
-use crate::sealed_file;
+use crate::checksum_file;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::net::SocketAddr;
@@ -71,7 +71,7 @@ impl EndpointSettings {
 
     /// The stored settings; none if the file is missing, damaged or names no Redis.
     pub fn read(data: &Path) -> Option<Self> {
-        serde_json::from_str(&sealed_file::read(data, FILE).ok()??).ok()?
+        serde_json::from_str(&checksum_file::read(data, FILE).ok()??).ok()?
     }
 
     /// Stores settings, unless the file has them already.
@@ -79,6 +79,6 @@ impl EndpointSettings {
         if Self::read(data).as_ref() == settings {
             return Ok(());
         }
-        sealed_file::write(data, FILE, &serde_json::to_string(&settings)?)
+        checksum_file::write(data, FILE, &serde_json::to_string(&settings)?)
     }
 }

@@ -10,32 +10,32 @@ const SIGNS_IN_PATIENCE: u32 = 4;
 
 /// Reports readiness. `doing` is the status text for `systemctl status`.
 pub fn ready(doing: &str) {
-    tell(&[NotifyState::Ready, NotifyState::Status(doing)]);
+    notify(&[NotifyState::Ready, NotifyState::Status(doing)]);
 }
 
 /// Sets the status text for `systemctl status`.
 pub fn status(text: &str) {
-    tell(&[NotifyState::Status(text)]);
+    notify(&[NotifyState::Status(text)]);
 }
 
 /// Reports that a shutdown has begun, which may take some time.
-pub fn ending() {
-    tell(&[NotifyState::Stopping, NotifyState::Status("ending")]);
+pub fn stopping() {
+    notify(&[NotifyState::Stopping, NotifyState::Status("ending")]);
 }
 
 /// Sends watchdog pings. Run it as a task: if the runtime blocks and cannot serve requests, the pings stop
 /// too. Returns immediately if the watchdog is disabled.
-pub async fn show_life() {
+pub async fn send_watchdog_pings() {
     let Some(patience) = sd_notify::watchdog_enabled().filter(|patience| !patience.is_zero()) else { return };
     let every = (patience / SIGNS_IN_PATIENCE).max(Duration::from_millis(1));
     loop {
-        tell(&[NotifyState::Watchdog]);
+        notify(&[NotifyState::Watchdog]);
         tokio::time::sleep(every).await;
     }
 }
 
 /// Sends a notification. A failure is only logged, because the service manager notices missing notifications itself.
-fn tell(states: &[NotifyState<'_>]) {
+fn notify(states: &[NotifyState<'_>]) {
     if let Err(error) = sd_notify::notify(states) {
         tracing::warn!(%error, "service manager notification failed");
     }
@@ -61,7 +61,7 @@ mod tests {
     use crate::service_manager::*;
 
     #[test]
-    fn credentials_are_named_as_systemd_names_those_of_a_folder() {
+    fn credential_names_follow_systemd() {
         assert_eq!(
             credential_name(Path::new("credentials/node.key")).as_deref(),
             Some("credentials_node.key")

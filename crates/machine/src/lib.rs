@@ -1,10 +1,10 @@
 //! Scheduling on this machine: thread priorities and stall detection. See `OVERVIEW.md`.
 
-mod awake;
+mod cpu_idle;
 mod priority;
-mod stolen;
+mod steal_time;
 
-pub use awake::Awake;
+pub use cpu_idle::CpuIdleInhibitor;
 pub use priority::{Scheduling, raise_thread_priority};
 
 use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
-use stolen::Stolen;
+use steal_time::StealHistory;
 
 /// Stall time within half a second that disturbs a measurement in milliseconds.
 pub const DISTURBS: Duration = Duration::from_millis(100);
@@ -53,14 +53,14 @@ impl Stall {
 
 /// Records the machine's stalls until it is dropped.
 #[derive(Debug)]
-pub struct Pulse {
+pub struct StallMonitor {
     stalls: Arc<Mutex<Vec<Stall>>>,
-    stolen: Arc<Stolen>,
+    stolen: Arc<StealHistory>,
     ends: Arc<AtomicBool>,
     threads: Vec<JoinHandle<()>>,
 }
 
-impl Pulse {
+impl StallMonitor {
     /// Starts monitoring.
     pub fn start() -> std::io::Result<Self> {
         let allowed = sched_getaffinity(None)?;
@@ -74,7 +74,7 @@ impl Pulse {
         for processor in processors.take(PROCESSORS_MAX) {
             let (stalls, ends) = (Arc::clone(&pulse.stalls), Arc::clone(&pulse.ends));
             let beat = thread::Builder::new().name("pulse".to_owned());
-            pulse.threads.push(beat.spawn(move || beat_on(processor, &stalls, &ends))?);
+            pulse.threads.push(beat.spawn(move || monitor_processor(processor, &stalls, &ends))?);
         }
         let (stolen, ends) = (Arc::clone(&pulse.stolen), Arc::clone(&pulse.ends));
         let reader = thread::Builder::new().name("stolen".to_owned());
@@ -100,7 +100,7 @@ impl Pulse {
     }
 }
 
-impl Drop for Pulse {
+impl Drop for StallMonitor {
     fn drop(&mut self) {
         self.ends.store(true, Ordering::Relaxed);
         for thread in self.threads.drain(..) {
@@ -110,7 +110,7 @@ impl Drop for Pulse {
     }
 }
 
-fn beat_on(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &AtomicBool) {
+fn monitor_processor(processor: usize, stalls: &Mutex<Vec<Stall>>, ends: &AtomicBool) {
     let mut only = CpuSet::new();
     only.set(processor);
     // If pinning is not allowed, the thread monitors the processor that it happens to run on.
@@ -137,7 +137,7 @@ mod tests {
         let zero = Instant::now();
         let at = |ms| zero + Duration::from_millis(ms);
         let stall = |&(processor, from, to)| Stall { processor, from: at(from), to: at(to) };
-        let pulse = Pulse {
+        let pulse = StallMonitor {
             stalls: Arc::default(),
             stolen: Arc::default(),
             ends: Arc::default(),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_stall_of_a_time_is_found_and_no_other() {
+    fn finds_the_longest_stall_in_a_period() {
         let stalls = [(0, 100, 250), (1, 600, 630), (0, 1_500, 2_500)];
         assert_eq!(most_lost(&stalls, 0, 1_200), 150);
         assert_eq!(most_lost(&stalls, 300, 1_200), 30);
@@ -165,8 +165,8 @@ mod tests {
     }
 
     #[test]
-    fn a_pulse_ends_when_it_is_dropped() {
-        let pulse = Pulse::start().unwrap();
+    fn dropping_the_monitor_stops_its_threads() {
+        let pulse = StallMonitor::start().unwrap();
         assert!(!pulse.threads.is_empty());
         let stalls = Arc::clone(&pulse.stalls);
         drop(pulse);

@@ -3,9 +3,9 @@
 
 mod automation;
 mod drills;
-mod errands;
 mod members;
 mod operations;
+mod provider_calls;
 mod redis;
 mod refusal;
 mod sessions;
@@ -19,13 +19,13 @@ use crate::command::{Command, Proposal};
 use crate::event::Event;
 use crate::ids::{OperationId, RequestId, Revision, UpstreamName};
 use crate::spec::ClusterSpec;
-use crate::state::{AHEAD_MAX, Drain, NodeLife, Pause, Pin, REQUESTS_MAX, State};
+use crate::state::{AHEAD_MAX, Drain, NodeIncarnation, Pause, Pin, REQUESTS_MAX, State};
 pub use refusal::Refusal;
 use std::collections::BTreeSet;
 
 /// Result of applying a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Applied {
+pub struct ApplyResult {
     /// The state's revision afterwards.
     pub revision: Revision,
     /// The resulting events. Empty if the command was rejected, was a duplicate, or changed no watched data.
@@ -50,11 +50,11 @@ pub enum Effect {
 }
 
 /// Result of a command handler: the effect and the events.
-type Handled = Result<(Effect, Vec<Event>), Refusal>;
+type HandlerResult = Result<(Effect, Vec<Event>), Refusal>;
 
 impl State {
     /// Applies one committed command. `index` is its log index, which must increase.
-    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> Applied {
+    pub fn apply(&mut self, index: u64, proposal: &Proposal) -> ApplyResult {
         assert!(index > self.revision.0, "log entries are applied in order: {index} after {}", self.revision);
         if proposal.moves_clock() {
             self.wall = self.wall.max(proposal.at);
@@ -79,12 +79,12 @@ impl State {
         }
     }
 
-    fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> Applied {
-        Applied { revision: self.revision, events, result }
+    fn applied(&self, events: Vec<Event>, result: Result<Effect, Refusal>) -> ApplyResult {
+        ApplyResult { revision: self.revision, events, result }
     }
 
     /// Runs the checks common to all commands: duplicate request, required format and expected revision.
-    fn admit(&self, proposal: &Proposal) -> Option<Handled> {
+    fn admit(&self, proposal: &Proposal) -> Option<HandlerResult> {
         if let Some(revision) = proposal.request.as_ref().and_then(|id| self.request(id)) {
             return Some(Ok((Effect::Repeated(revision), Vec::new())));
         }
@@ -106,7 +106,7 @@ impl State {
         self.requests.push_back((request, self.revision));
     }
 
-    fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> Handled {
+    fn carry_out(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         let by = &proposal.by;
         match &proposal.command {
@@ -115,13 +115,13 @@ impl State {
             Command::RetireNode { node } => self.retire_node(revision, *node, proposal.by_node()),
             Command::RaiseFormat { format } => self.raise_format(*format),
             Command::RecordLife { node, incarnation, format_max, version } => {
-                let life = NodeLife {
+                let life = NodeIncarnation {
                     incarnation: *incarnation,
                     format_max: *format_max,
                     version: version.clone(),
                     since: now,
                 };
-                self.record_life(*node, life)
+                self.record_incarnation(*node, life)
             }
             Command::SetVerdicts { verdicts } => self.set_verdicts(now, verdicts),
             Command::SetDrain { upstream, draining, deadline } => {
@@ -145,7 +145,7 @@ impl State {
                     return Err(Refusal::GenerationNotNewer);
                 }
                 self.generation = *generation;
-                self.give_redis_up("a forced recovery");
+                self.abandon_redis_primary("a forced recovery");
                 let event = Event::GenerationRaised { generation: *generation, statement: statement.clone() };
                 Ok((Effect::Done, vec![event]))
             }
@@ -164,7 +164,7 @@ impl State {
             Command::TouchRooms { rooms, token } => self.touch_rooms(rooms, *token),
             Command::ExpireRooms { before } => Ok(self.expire_rooms(*before)),
             Command::SendErrand { .. } | Command::RecallErrand { .. } | Command::EndErrand { .. } => {
-                self.drive_errand(&proposal.command)
+                self.drive_provider_call(&proposal.command)
             }
             Command::BeginDrill { .. } => self.begin_drill(revision, &proposal.command),
             Command::StopDrill { drill, reason } => self.stop_drill(*drill, by, reason),

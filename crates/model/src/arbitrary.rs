@@ -5,23 +5,23 @@ mod redis;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
-use crate::errand::{Errand, ErrandEnd};
-use crate::failures::{FailedOwners, LostLife};
+use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
+    DrillId, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId,
     Revision, RoomKey, Token, UpstreamName,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
 use crate::owner::Owner;
+use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::RedisState;
 use crate::samples;
 use crate::spec::{ClusterSpec, HumanDuration, NodeSpec};
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
-    Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
+    State, Verdict, VerdictRecord,
 };
 use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;
@@ -296,7 +296,7 @@ fn other_command() -> BoxedStrategy<Command> {
         }),
         (vec(room(), 0..4), token()).prop_map(|(rooms, token)| Command::TouchRooms { rooms, token }),
         wall().prop_map(|before| Command::ExpireRooms { before }),
-        errand_command(),
+        provider_call_command(),
         drill_command(),
         redis::command().prop_map(Command::Redis),
         (certificates::serial(), text())
@@ -360,18 +360,18 @@ fn drill_record() -> impl Strategy<Value = DrillRecord> {
     )
 }
 
-fn errand_id() -> impl Strategy<Value = ErrandId> {
-    any::<u64>().prop_map(ErrandId)
+fn provider_call_id() -> impl Strategy<Value = ProviderCallId> {
+    any::<u64>().prop_map(ProviderCallId)
 }
 
-fn errand_command() -> BoxedStrategy<Command> {
+fn provider_call_command() -> BoxedStrategy<Command> {
     prop_oneof![
-        (ip(), errand()).prop_map(|(ip, errand)| {
-            let Errand { by, incarnation, token, to, within, .. } = errand;
+        (ip(), provider_call()).prop_map(|(ip, errand)| {
+            let ProviderCall { by, incarnation, token, to, within, .. } = errand;
             Command::SendErrand { ip, by, incarnation, token, to, within }
         }),
-        (ip(), errand_id()).prop_map(|(ip, errand)| Command::RecallErrand { ip, errand }),
-        (ip(), errand_id(), select(ERRAND_ENDS)).prop_map(|(ip, errand, end)| Command::EndErrand {
+        (ip(), provider_call_id()).prop_map(|(ip, errand)| Command::RecallErrand { ip, errand }),
+        (ip(), provider_call_id(), select(ERRAND_ENDS)).prop_map(|(ip, errand, end)| Command::EndErrand {
             ip,
             errand,
             end
@@ -380,18 +380,18 @@ fn errand_command() -> BoxedStrategy<Command> {
     .boxed()
 }
 
-const ERRAND_ENDS: &[ErrandEnd] = &[
-    ErrandEnd::Accepted,
-    ErrandEnd::Refused,
-    ErrandEnd::Unanswered,
-    ErrandEnd::NotMade,
-    ErrandEnd::WaitedOut,
+const ERRAND_ENDS: &[ProviderCallOutcome] = &[
+    ProviderCallOutcome::Accepted,
+    ProviderCallOutcome::Refused,
+    ProviderCallOutcome::Unanswered,
+    ProviderCallOutcome::NotMade,
+    ProviderCallOutcome::WaitedOut,
 ];
 
-fn errand() -> impl Strategy<Value = Errand> {
-    let ids = (errand_id(), node(), incarnation(), token(), node());
+fn provider_call() -> impl Strategy<Value = ProviderCall> {
+    let ids = (provider_call_id(), node(), incarnation(), token(), node());
     (ids, any::<u64>(), wall(), any::<bool>()).prop_map(
-        |((id, by, incarnation, token, to), within, since, recalled)| Errand {
+        |((id, by, incarnation, token, to), within, since, recalled)| ProviderCall {
             id,
             by,
             incarnation,
@@ -418,17 +418,14 @@ pub(crate) fn proposal() -> impl Strategy<Value = Proposal> {
     )
 }
 
-fn node_life() -> impl Strategy<Value = NodeLife> {
-    (incarnation(), format(), text(), wall()).prop_map(|(incarnation, format_max, version, since)| NodeLife {
-        incarnation,
-        format_max,
-        version,
-        since,
+fn node_incarnation() -> impl Strategy<Value = NodeIncarnation> {
+    (incarnation(), format(), text(), wall()).prop_map(|(incarnation, format_max, version, since)| {
+        NodeIncarnation { incarnation, format_max, version, since }
     })
 }
 
 fn floating_ip() -> impl Strategy<Value = FloatingIpState> {
-    let errands = (errand_id(), of(errand()));
+    let errands = (provider_call_id(), of(provider_call()));
     (any::<u64>(), of(owner()), of(operation()), errands, failed_owners()).prop_map(
         |(epoch, owner, operation, (errands, errand), failed_owners)| FloatingIpState {
             epoch: Epoch(epoch),
@@ -446,8 +443,8 @@ fn failed_owners() -> impl Strategy<Value = FailedOwners> {
     (lives, any::<u32>(), wall()).prop_map(|(lives, rounds, last)| FailedOwners { lives, rounds, last })
 }
 
-fn lost_life() -> impl Strategy<Value = LostLife> {
-    (incarnation(), wall()).prop_map(|(incarnation, at)| LostLife { incarnation, at })
+fn lost_incarnation() -> impl Strategy<Value = LostIncarnation> {
+    (incarnation(), wall()).prop_map(|(incarnation, at)| LostIncarnation { incarnation, at })
 }
 
 fn pin() -> impl Strategy<Value = Pin> {
@@ -495,7 +492,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
         reason,
     });
     let tables = (
-        btree_map(node(), node_life(), 0..3),
+        btree_map(node(), node_incarnation(), 0..3),
         btree_set(node(), 0..3),
         btree_map(upstream(), verdict, 0..3),
         btree_map(upstream(), drain, 0..3),
@@ -514,7 +511,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
             vec_deque(ticket_key(), 0..3),
             vec_deque(earlier_spec(), 0..3),
             redis::state(),
-            (of(spec()), btree_map(node(), lost_life(), 0..3)),
+            (of(spec()), btree_map(node(), lost_incarnation(), 0..3)),
             certificates::withdrawn(),
         ),
     );
@@ -559,7 +556,7 @@ pub(crate) fn state() -> impl Strategy<Value = State> {
 fn in_its_format(mut state: State) -> State {
     if state.format < Format::ERRANDS {
         for ip in state.floating_ips.values_mut() {
-            (ip.errands, ip.errand) = (ErrandId(0), None);
+            (ip.errands, ip.errand) = (ProviderCallId(0), None);
         }
     }
     if state.format < Format::DRILLS {

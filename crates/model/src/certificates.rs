@@ -20,7 +20,7 @@ pub struct CertificateSerial(String);
 #[error(
     "not a serial number: write up to 40 hexadecimal digits, as `twinsite certificates list` prints them"
 )]
-pub struct NotASerial;
+pub struct SerialParseError;
 
 impl CertificateSerial {
     /// The digits.
@@ -31,15 +31,15 @@ impl CertificateSerial {
 
 /// Accepts the usual spellings: upper or lower case, colons and leading zeros.
 impl FromStr for CertificateSerial {
-    type Err = NotASerial;
-    fn from_str(text: &str) -> Result<Self, NotASerial> {
+    type Err = SerialParseError;
+    fn from_str(text: &str) -> Result<Self, SerialParseError> {
         let digits = text.trim().replace(':', "").to_ascii_lowercase();
         let digits = digits.trim_start_matches('0');
         let fits = !digits.is_empty() && digits.len() <= DIGITS_MAX;
         if fits && digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
             Ok(Self(digits.to_owned()))
         } else {
-            Err(NotASerial)
+            Err(SerialParseError)
         }
     }
 }
@@ -74,7 +74,7 @@ mod tests {
         let longest = "f".repeat(DIGITS_MAX);
         assert_eq!(longest.parse::<CertificateSerial>().unwrap().as_str(), longest);
         for wrong in ["", "0", "00:00", "0x1f", "g1", "1 2", &"f".repeat(DIGITS_MAX + 1)] {
-            assert_eq!(wrong.parse::<CertificateSerial>(), Err(NotASerial), "{wrong}");
+            assert_eq!(wrong.parse::<CertificateSerial>(), Err(SerialParseError), "{wrong}");
         }
     }
 }

@@ -2,13 +2,13 @@
 
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
-use crate::errand::ErrandEnd;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId, Revision,
-    RoomKey, Token, UpstreamName,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId,
+    Revision, RoomKey, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
+use crate::provider_call::ProviderCallOutcome;
 use crate::redis::RedisCommand;
 use crate::spec::{ClusterSpec, NodeSpec};
 use crate::state::Verdict;
@@ -272,16 +272,16 @@ pub enum Command {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ErrandId,
+        errand: ProviderCallId,
     },
     /// Records the end of a provider call.
     EndErrand {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ErrandId,
+        errand: ProviderCallId,
         /// The call's outcome.
-        end: ErrandEnd,
+        end: ProviderCallOutcome,
     },
     /// Begins a drill on this cluster. Rejected while a drill would interfere with other work.
     BeginDrill {

@@ -10,10 +10,10 @@
 mod certificate;
 mod command;
 mod drill;
-mod errand;
 mod error;
 mod fields;
 mod operation;
+mod provider_call;
 mod redis;
 mod spec;
 mod state;

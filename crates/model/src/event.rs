@@ -2,14 +2,14 @@
 
 use crate::certificates::CertificateSerial;
 use crate::drill::DrillOutcome;
-use crate::errand::{Errand, ErrandEnd};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RoomKey, Token,
+    DrillId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RoomKey, Token,
     UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
 use crate::owner::Owner;
+use crate::provider_call::{ProviderCall, ProviderCallOutcome};
 use crate::redis::{RedisLoss, RedisMode};
 use crate::state::Verdict;
 use crate::time::WallTime;
@@ -184,23 +184,23 @@ pub enum Event {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: Errand,
+        errand: ProviderCall,
     },
     /// A provider call was recalled, and may no longer start.
     ErrandRecalled {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ErrandId,
+        errand: ProviderCallId,
     },
     /// A provider call ended.
     ErrandEnded {
         /// The address.
         ip: FloatingIpName,
         /// The provider call.
-        errand: ErrandId,
+        errand: ProviderCallId,
         /// The call's outcome.
-        end: ErrandEnd,
+        end: ProviderCallOutcome,
     },
     /// A drill begins on this cluster.
     DrillBegan {

@@ -60,14 +60,14 @@ fn doubled((first, max): (Duration, Duration), rounds: u32) -> Duration {
 
 /// A node incarnation whose loss the breaker has counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LostLife {
+pub struct LostIncarnation {
     /// The incarnation.
     pub incarnation: Incarnation,
     /// Time at which an address last left the node.
     pub at: WallTime,
 }
 
-impl LostLife {
+impl LostIncarnation {
     /// Whether another address that leaves the same owner belongs to the counted failover. A dead incarnation
     /// counts only once; a live owner can count again later.
     pub fn covers(&self, owner: &Owner, lives_on: bool, now: WallTime) -> bool {
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_life_is_a_new_candidate() {
+    fn a_later_incarnation_is_a_new_candidate() {
         let mut failed = FailedOwners::default();
         failed.add(&owner(1, 11), WallTime(5));
         assert!(failed.contains(NodeId(1), Incarnation(11)));
@@ -114,8 +114,8 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_life_is_lost_once_and_a_living_owner_may_be_left_again() {
-        let lost = LostLife { incarnation: Incarnation(11), at: WallTime(1_000) };
+    fn only_a_live_owner_can_be_counted_again() {
+        let lost = LostIncarnation { incarnation: Incarnation(11), at: WallTime(1_000) };
         let later = WallTime(1_000).plus(SAME_LOSS);
         assert!(lost.covers(&owner(1, 11), false, later));
         assert!(lost.covers(&owner(1, 11), true, WallTime(2_000)));

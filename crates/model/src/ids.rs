@@ -238,7 +238,7 @@ number_type! {
 }
 number_type! {
     /// Sequence number of a provider call, per floating IP. Zero: no call yet.
-    ErrandId
+    ProviderCallId
 }
 number_type! {
     /// A drill on the live cluster: the revision at which it began.

@@ -8,19 +8,19 @@ pub mod apply;
 pub mod certificates;
 pub mod command;
 pub mod dial;
+mod disabled_rules;
 pub mod drill;
 pub mod encoding;
-pub mod errand;
 pub mod event;
+pub mod failover_stats;
 pub mod failures;
-mod faults;
 mod format;
-pub mod holder;
 pub mod ids;
-pub mod ledger;
 mod move_request;
 pub mod operation;
 mod owner;
+pub mod principal;
+pub mod provider_call;
 pub mod redis;
 pub mod rendezvous;
 mod schema;
@@ -31,29 +31,29 @@ pub mod time;
 pub mod timing;
 
 pub use apply::Refusal;
-pub use apply::{Applied, DrillBlock, Effect};
+pub use apply::{ApplyResult, DrillBlock, Effect};
 pub use certificates::{CertificateSerial, Withdrawal};
 pub use command::{Command, NewVerdict, Proposal};
+pub use disabled_rules::{DisabledRule, DisabledRules};
 pub use drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
-pub use errand::{Errand, ErrandEnd};
 pub use event::Event;
-pub use failures::{FailedOwners, LostLife};
-pub use faults::{Fault, Faults};
+pub use failover_stats::FailoverStats;
+pub use failures::{FailedOwners, LostIncarnation};
 pub use format::Format;
-pub use holder::{Holder, Role};
 pub use ids::{
-    CertificateName, ClusterName, DrillId, Epoch, ErrandId, FloatingIpName, Generation, HardwareAddress,
-    Incarnation, InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, RequestId, Revision,
+    CertificateName, ClusterName, DrillId, Epoch, FloatingIpName, Generation, HardwareAddress, Incarnation,
+    InterfaceName, NameError, NodeId, NodeName, OperationId, PersonName, ProviderCallId, RequestId, Revision,
     RoomKey, RouteName, SiteName, Token, UpstreamName,
 };
-pub use ledger::Ledger;
 pub use move_request::{MoveKind, MoveRequest, MoveTarget};
 pub use operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
 pub use owner::Owner;
+pub use principal::{Principal, Role};
+pub use provider_call::{ProviderCall, ProviderCallOutcome};
 pub use redis::{
-    RedisCommand, RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 pub use spec::ClusterSpec;
 pub use state::{EarlierSpec, Pin, State, Verdict};

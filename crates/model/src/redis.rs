@@ -16,7 +16,7 @@ pub const REDIS_MOVES_MAX: usize = 20;
 
 /// Identifies one start of a Redis process, which begins with the data on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RedisLife(pub u64);
+pub struct RedisIncarnation(pub u64);
 
 /// Whether a write waits for a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -68,7 +68,7 @@ pub struct RedisPrimary {
     /// The node on whose host the server runs.
     pub node: NodeId,
     /// The server's incarnation. After a restart the server has different data, and is no longer this primary.
-    pub life: RedisLife,
+    pub life: RedisIncarnation,
     /// The token under which endpoints use the primary.
     pub token: Token,
     /// Time of the appointment.
@@ -158,7 +158,7 @@ pub enum RedisCommand {
         /// The node on whose host the server runs.
         node: NodeId,
         /// The server's incarnation.
-        life: RedisLife,
+        life: RedisIncarnation,
         /// Whether writes wait for a replica.
         mode: RedisMode,
         /// Validity of a permit for this primary.

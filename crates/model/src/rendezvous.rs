@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_kept_and_a_heavier_one_takes_from_all_others_alike() {
+    fn keys_follow_weights_and_move_only_to_the_heavier_upstream() {
         let all = [("a:1", 1), ("b:1", 2), ("c:1", 1)];
         let place = |weights: &[(&'static str, u32)], key: &str| {
             choose_weighted(weights.to_vec(), |it| *it, key.as_bytes()).unwrap().0
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_weights_are_no_weights() {
+    fn equal_weights_match_unweighted_hashing() {
         let all = ["a:1", "b:1", "c:1", "d:1"];
         for key in (0..5_000_u32).map(|key| key.to_string()) {
             let weighted = choose_weighted(all, |address| (*address, 7), key.as_bytes());

@@ -8,14 +8,14 @@ pub(crate) use states::*;
 
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::drill::DrillOutcome;
-use crate::errand::ErrandEnd;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, ErrandId, Generation, Incarnation, InterfaceName, NodeId, OperationId, RequestId, Revision,
-    RoomKey, Token, UpstreamName,
+    DrillId, Generation, Incarnation, InterfaceName, NodeId, OperationId, ProviderCallId, RequestId,
+    Revision, RoomKey, Token, UpstreamName,
 };
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
-use crate::redis::{RedisCommand, RedisLife, RedisLoss, RedisMode};
+use crate::provider_call::ProviderCallOutcome;
+use crate::redis::{RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
 use crate::spec::{
     ClusterSpec, HumanDuration, OnQuorumUnknown, ProviderKind, RedisServerSpec, ServerName, from_toml,
 };
@@ -443,13 +443,13 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
                 within: Duration::from_secs(10),
             },
         ),
-        ("recall-errand", Command::RecallErrand { ip: "public".parse().unwrap(), errand: ErrandId(3) }),
+        ("recall-errand", Command::RecallErrand { ip: "public".parse().unwrap(), errand: ProviderCallId(3) }),
         (
             "end-errand",
             Command::EndErrand {
                 ip: "public".parse().unwrap(),
-                errand: ErrandId(3),
-                end: ErrandEnd::WaitedOut,
+                errand: ProviderCallId(3),
+                end: ProviderCallOutcome::WaitedOut,
             },
         ),
         (
@@ -495,7 +495,7 @@ pub(crate) fn proposals() -> Vec<(&'static str, Proposal)> {
             Command::Redis(RedisCommand::Appoint {
                 after: Some(token),
                 node: NodeId(3),
-                life: RedisLife(77),
+                life: RedisIncarnation(77),
                 mode: RedisMode::Solo,
                 permit: Duration::from_millis(1_600),
                 loss: Some(RedisLoss { last: Some(Duration::from_millis(140)), bytes: 1_200 }),

@@ -2,15 +2,15 @@
 
 use crate::certificates::{CertificateSerial, Withdrawal};
 use crate::drill::{DrillRecord, RunningDrill};
-use crate::errand::Errand;
-use crate::failures::{FailedOwners, LostLife, SUCCESS_AFTER};
+use crate::failures::{FailedOwners, LostIncarnation, SUCCESS_AFTER};
 use crate::format::Format;
 use crate::ids::{
-    ClusterName, Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, OperationId, RequestId,
-    Revision, RoomKey, SiteName, Token, UpstreamName,
+    ClusterName, Epoch, FloatingIpName, Generation, Incarnation, NodeId, OperationId, ProviderCallId,
+    RequestId, Revision, RoomKey, SiteName, Token, UpstreamName,
 };
 use crate::operation::{Operation, Outcome, Reason};
 use crate::owner::Owner;
+use crate::provider_call::ProviderCall;
 use crate::redis::RedisState;
 use crate::spec::{AnnounceMode, ClusterSpec, FloatingIpSpec, UpstreamSpec};
 use crate::ticket_keys::TicketKey;
@@ -68,7 +68,7 @@ pub struct State {
     /// permanent, because no shared clock can establish their end. Read it through [`State::lease_bound`].
     pub longest: LeaseBound,
     /// Each node's current incarnation.
-    pub nodes: BTreeMap<NodeId, NodeLife>,
+    pub nodes: BTreeMap<NodeId, NodeIncarnation>,
     /// Ids of removed nodes, which must never be reused.
     pub retired_nodes: BTreeSet<NodeId>,
     /// The agreed health of each upstream.
@@ -84,7 +84,7 @@ pub struct State {
     /// When the automatic failovers of the breaker's window began.
     pub automatic_failovers: VecDeque<WallTime>,
     /// The newest incarnation of each node whose loss the breaker has counted.
-    pub lost_lives: BTreeMap<NodeId, LostLife>,
+    pub lost_lives: BTreeMap<NodeId, LostIncarnation>,
     /// Finished operations.
     pub history: VecDeque<Operation>,
     /// The address that each upstream was last observed to announce.
@@ -122,7 +122,7 @@ pub struct EarlierSpec {
 
 /// One node's current incarnation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodeLife {
+pub struct NodeIncarnation {
     /// The incarnation.
     pub incarnation: Incarnation,
     /// The newest format that the node reads.
@@ -204,9 +204,9 @@ pub struct FloatingIpState {
     /// The move under way.
     pub operation: Option<Operation>,
     /// Number of provider calls so far.
-    pub errands: ErrandId,
+    pub errands: ProviderCallId,
     /// The provider call in progress.
-    pub errand: Option<Errand>,
+    pub errand: Option<ProviderCall>,
     /// The owners that failed since the address was last served.
     pub failed_owners: FailedOwners,
 }

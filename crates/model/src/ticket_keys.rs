@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_ticket_is_good_no_longer_than_its_key_is_kept() {
+    fn tickets_expire_before_their_key_is_dropped() {
         // A key is current for one period, and is retained for one more period per additional slot.
         let kept_after_use = ROTATE_EVERY * (KEYS_MAX as u32 - 1);
         assert!(TICKET_LIFETIME <= kept_after_use);

@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_end_at_the_ends_of_time() {
+    fn time_arithmetic_saturates() {
         assert_eq!(WallTime(5).plus(Duration::MAX), WallTime(u64::MAX));
         assert_eq!(BootTime(Duration::MAX) + Duration::MAX, BootTime(Duration::MAX));
         assert_eq!(BootTime::default() - Duration::MAX, BootTime::default());

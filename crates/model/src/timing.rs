@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn no_duration_is_too_long_to_be_judged() {
+    fn maximum_durations_do_not_overflow() {
         let max = Duration::MAX;
         let timing = Timing {
             heartbeat: max,

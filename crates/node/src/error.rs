@@ -4,11 +4,11 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use twinsite_consensus::grpc::TlsError;
-use twinsite_consensus::{DiskError, StartError, StopReason};
-use twinsite_floating_ip::ProviderError;
+use twinsite_consensus::{DiskError, RaftStartError, RaftStopReason};
+use twinsite_floating_ip::AddressProviderError;
 use twinsite_floating_ip::guardian::GuardianError;
-use twinsite_host::config::ConfigError;
-use twinsite_host::identity::IdentityError;
+use twinsite_host::config::HostConfigError;
+use twinsite_host::identity::CredentialsError;
 use twinsite_proxy::ProxyError;
 
 /// A fatal error: one line with the cause and the remedy.
@@ -19,13 +19,13 @@ pub enum NodeError {
     Usage(String),
     /// A configuration file is unusable.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    Config(#[from] HostConfigError),
     /// The provider of a floating IP cannot be called.
     #[error("node.toml: {0}")]
     Provider(#[from] crate::tasks::ProviderSetupError),
     /// A certificate is unusable.
     #[error(transparent)]
-    Identity(#[from] IdentityError),
+    Identity(#[from] CredentialsError),
     /// The certificate does not match its key or the CA.
     #[error("{0}; check tls.ca, tls.cert and tls.key")]
     Tls(#[from] TlsError),
@@ -50,7 +50,7 @@ pub enum NodeError {
     Disk(#[from] DiskError),
     /// A floating IP cannot be held on this host.
     #[error("floating IP {0}")]
-    FloatingIp(#[from] ProviderError),
+    FloatingIp(#[from] AddressProviderError),
     /// The note left by a forced recovery is unreadable.
     #[error(
         "data directory {}: {what}, so the details of the recovery are lost, but the recovery itself is valid; remove the file, start the node, and remove the lost nodes with `twinsite members remove`",
@@ -89,13 +89,13 @@ pub enum NodeError {
     NoGuardian,
     /// A vital task of the node exited.
     #[error(transparent)]
-    Task(#[from] twinsite_agents::TaskEnded),
+    Task(#[from] twinsite_agents::TaskFailure),
     /// The consensus stopped.
     #[error(transparent)]
-    Stopped(#[from] StopReason),
+    Stopped(#[from] RaftStopReason),
     /// The consensus cannot start.
     #[error(transparent)]
-    Start(#[from] StartError),
+    Start(#[from] RaftStartError),
     /// The proxy cannot start.
     #[error(transparent)]
     Proxy(ProxyError),
@@ -108,9 +108,9 @@ impl NodeError {
     /// Whether the stored data is at fault, so that a restart would fail again.
     pub fn is_lasting(&self) -> bool {
         match self {
-            Self::Disk(error) => error.is_lasting(),
-            Self::Start(error) => error.is_lasting(),
-            Self::Stopped(reason) => reason.is_lasting(),
+            Self::Disk(error) => error.is_permanent(),
+            Self::Start(error) => error.is_permanent(),
+            Self::Stopped(reason) => reason.is_permanent(),
             Self::DamagedNote { .. } => true,
             _ => false,
         }

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 /// Returns a token that SIGTERM or SIGINT cancels. Both signals are caught from this call on, even before the
 /// token is awaited.
-pub fn ended_by_signal() -> Result<CancellationToken, NodeError> {
+pub fn cancel_on_signal() -> Result<CancellationToken, NodeError> {
     use tokio::signal::unix::{SignalKind, signal};
     let catch = |kind| signal(kind).map_err(|source| NodeError::System { what: "catch signals", source });
     let (mut terminate, mut interrupt) = (catch(SignalKind::terminate())?, catch(SignalKind::interrupt())?);

@@ -1,8 +1,8 @@
 //! `twinsite guardian`: watches one node, and reports the addresses that its exit released.
 
 use crate::error::NodeError;
-use crate::exit::{ended_by_signal, exit_with_stdin};
-use crate::peer::Peers;
+use crate::exit::{cancel_on_signal, exit_with_stdin};
+use crate::peer::PeerClient;
 use crate::tasks::follow_renewals;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -10,10 +10,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{Peers as _, tell};
+use twinsite_agents::{PeerRpc as _, broadcast_release};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::{Release, ReleasedBy};
-use twinsite_floating_ip::guardian::{self, Ended, GuardianConfig, Releases};
+use twinsite_controller::{Release, ReleaseSource};
+use twinsite_floating_ip::guardian::{self, EndedToken, GuardianConfig, ReleaseObserver};
 use twinsite_host::live_credentials::{self, LiveCredentials};
 use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{config, service_manager, telemetry};
@@ -40,46 +40,47 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
         .build()
         .map_err(|source| NodeError::System { what: "start the runtime", source })?;
     runtime.block_on(async {
-        let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
-        let stop = ended_by_signal()?;
+        let peers =
+            PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+        let stop = cancel_on_signal()?;
         let credentials = LiveCredentials::new(&loaded, credentials);
         tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
         tokio::spawn(credentials.follow_files(stop.clone()).boxed());
-        tokio::spawn(service_manager::show_life().boxed());
+        tokio::spawn(service_manager::send_watchdog_pings().boxed());
         tokio::spawn(keep_warm(peers.clone(), stop.clone()).boxed());
-        let releases = Arc::new(ToCluster { me: loaded.me.id, peers });
+        let releases = Arc::new(ReleaseBroadcaster { me: loaded.me.id, peers });
         guardian::run(&GuardianConfig { data }, releases, stop).await?;
         Ok(())
     })
 }
 
 /// Broadcasts releases to the cluster.
-struct ToCluster {
+struct ReleaseBroadcaster {
     me: NodeId,
-    peers: Peers,
+    peers: PeerClient,
 }
 
-impl Releases for ToCluster {
+impl ReleaseObserver for ReleaseBroadcaster {
     fn guarding(&self) {
         service_manager::ready("guarding");
     }
 
-    fn ended(&self, ended: Ended) {
+    fn ended(&self, ended: EndedToken) {
         let release = Release {
             ip: ended.ip,
             node: self.me,
             incarnation: ended.incarnation,
             token: ended.token,
-            by: ReleasedBy::Guardian,
+            by: ReleaseSource::Guardian,
         };
         tracing::warn!(ip = %release.ip, token = %release.token, "node process has ended; broadcasting release");
-        tokio::spawn(tell::<TokioRuntime, _>(self.peers.clone(), release).boxed());
+        tokio::spawn(broadcast_release::<TokioRuntime, _>(self.peers.clone(), release).boxed());
     }
 }
 
-async fn keep_warm(peers: Peers, stop: CancellationToken) {
+async fn keep_warm(peers: PeerClient, stop: CancellationToken) {
     loop {
-        let nodes = peers.everybody().into_iter();
+        let nodes = peers.all_nodes().into_iter();
         let pinged: FuturesUnordered<_> = nodes.map(|node| peers.ping(node, ANSWER_WITHIN)).collect();
         drop(pinged.collect::<Vec<_>>().await);
         tokio::select! {

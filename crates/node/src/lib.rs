@@ -6,7 +6,7 @@ pub mod guardian;
 mod incident;
 pub mod peer;
 pub mod redis_endpoint;
-mod redis_guide;
+mod redis_protocol;
 pub mod tasks;
 
 pub use error::NodeError;

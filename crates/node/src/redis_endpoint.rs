@@ -4,9 +4,9 @@ mod node_link;
 mod router;
 
 use crate::error::NodeError;
-use crate::exit::{ended_by_signal, exit_with_stdin};
-use crate::peer::Peers;
-use crate::redis_guide;
+use crate::exit::{cancel_on_signal, exit_with_stdin};
+use crate::peer::PeerClient;
+use crate::redis_protocol;
 use crate::tasks::follow_renewals;
 use futures_util::FutureExt;
 use router::Router;
@@ -17,14 +17,14 @@ use std::path::Path;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{Machine, renew_from_peers};
+use twinsite_agents::{NodeRuntime, renew_from_peers};
 use twinsite_consensus::TokioRuntime;
-use twinsite_host::config::{self, Loaded, RedisEndpointConfig};
+use twinsite_host::config::{self, HostConfig, RedisEndpointConfig};
 use twinsite_host::live_credentials::{self, LiveCredentials};
 use twinsite_host::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{service_manager, telemetry};
-use twinsite_redis_endpoint::{Endpoint, Listener, Options};
+use twinsite_redis_endpoint::{RedisEndpoint, RedisEndpointListener, RedisEndpointOptions};
 
 /// Number of connections read before their commands are forwarded, so that the server works while the next ones are read.
 const CLIENTS_PER_TURN: usize = 8;
@@ -38,7 +38,7 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     };
     telemetry::start(log);
     exit_with_stdin(loaded.node.lab.exit_with_stdin);
-    let _alone = be_alone(&loaded.node.data)?;
+    let _alone = acquire_instance_lock(&loaded.node.data)?;
     let system = |what| move |source| NodeError::System { what, source };
     let runtime = Builder::new_current_thread()
         .enable_all()
@@ -50,23 +50,25 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
             address: listen,
             source,
         })?;
-        let in_files = socket.as_deref().map(listen_in_files).transpose()?;
-        let stop = ended_by_signal()?;
+        let in_files = socket.as_deref().map(bind_unix_socket).transpose()?;
+        let stop = cancel_on_signal()?;
         let endpoint = start(loaded, &stop)?;
         if let Some(in_files) = in_files {
             let endpoint = endpoint.clone();
-            tokio::task::spawn_local(async move { endpoint.serve(Listener::Unix(in_files)).await });
+            tokio::task::spawn_local(
+                async move { endpoint.serve(RedisEndpointListener::Unix(in_files)).await },
+            );
         }
         service_manager::ready("serving");
         tracing::info!(%listen, ?socket, "Redis endpoint listening");
-        stop.run_until_cancelled(endpoint.serve(Listener::Tcp(listener))).await;
+        stop.run_until_cancelled(endpoint.serve(RedisEndpointListener::Tcp(listener))).await;
         Ok(())
     })
 }
 
 /// Starts the endpoint and its routing tasks. The committed settings take priority over the host's `cluster.toml`.
-fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError> {
-    let (file, socket) = (loaded.node.cluster_file.clone(), redis_guide::socket(&loaded.node.data));
+fn start(loaded: HostConfig, stop: &CancellationToken) -> Result<RedisEndpoint, NodeError> {
+    let (file, socket) = (loaded.node.cluster_file.clone(), redis_protocol::socket(&loaded.node.data));
     let invalid = |problem: String| NodeError::Usage(format!("{}: {problem}", file.display()));
     let settings = EndpointSettings::read(&loaded.node.data).or_else(|| EndpointSettings::of(&loaded.spec));
     let settings =
@@ -75,11 +77,11 @@ fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError
     if let (Err(error), PrimarySource::Cluster) = (&peers, &settings.source) {
         tracing::warn!(%error, "no certificate: commands will wait while the node of this host restarts");
     }
-    let mut options = Options::new(TokioRuntime::boot_now);
+    let mut options = RedisEndpointOptions::new(TokioRuntime::boot_now);
     (options.patience, options.serve_stale) = (settings.patience, settings.serve_stale);
     let router =
         Router::new(loaded, settings, peers.ok()).map_err(|error| invalid(format!("redis.url: {error}")))?;
-    let endpoint = Endpoint::start(router.route(), options);
+    let endpoint = RedisEndpoint::start(router.route(), options);
     let handle = endpoint.clone();
     tokio::task::spawn_local(async move {
         tokio::join!(
@@ -93,7 +95,7 @@ fn start(loaded: Loaded, stop: &CancellationToken) -> Result<Endpoint, NodeError
 }
 
 /// Binds a Unix socket. Replaces only a stale socket left by an earlier endpoint.
-fn listen_in_files(path: &Path) -> Result<UnixListener, NodeError> {
+fn bind_unix_socket(path: &Path) -> Result<UnixListener, NodeError> {
     let failed = |source| NodeError::Socket { key: "redis.socket", path: path.to_owned(), source };
     let is_left = std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
     if is_left && std::os::unix::net::UnixStream::connect(path).is_err() {
@@ -106,7 +108,7 @@ fn listen_in_files(path: &Path) -> Result<UnixListener, NodeError> {
 }
 
 /// Locks out a second endpoint for this node. A change of primary must stop every endpoint, but the node tracks only one.
-fn be_alone(data: &Path) -> Result<File, NodeError> {
+fn acquire_instance_lock(data: &Path) -> Result<File, NodeError> {
     let failed = |source| NodeError::Data { path: data.to_owned(), source };
     std::fs::create_dir_all(data).map_err(failed)?;
     let lock = File::create(data.join("redis-endpoint.lock")).map_err(failed)?;
@@ -120,9 +122,10 @@ fn be_alone(data: &Path) -> Result<File, NodeError> {
 }
 
 /// Creates a peer client with the certificate of this host's node. Without it, only that node can grant permits.
-fn connect_peers(loaded: &Loaded, stop: &CancellationToken) -> Result<Peers, NodeError> {
+fn connect_peers(loaded: &HostConfig, stop: &CancellationToken) -> Result<PeerClient, NodeError> {
     let credentials = live_credentials::load(loaded)?;
-    let peers = Peers::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
+    let peers =
+        PeerClient::new(loaded.me.id, &loaded.spec, credentials.peer_tls()?, loaded.node.dial.clone());
     let credentials = LiveCredentials::new(loaded, credentials);
     tokio::spawn(follow_renewals(credentials.clone(), peers.clone(), None, stop.clone()).boxed());
     tokio::spawn(credentials.follow_files(stop.clone()).boxed());

@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_secret_is_in_a_file_that_is_found() {
+    fn lists_every_secret_file() {
         let text = r#"
             [[webhook]]
             url_file = "hook"

@@ -6,13 +6,13 @@
 //! | `config` | the targets; secrets are in separate files |
 //! | `message` | the content of a notification |
 //! | `target` | one delivery channel |
-//! | `courier` | delivers every message to every target, with retries |
+//! | `dispatcher` | delivers every message to every target, with retries |
 //!
 //! The caller decides which events to report, and how often.
 
 mod client;
 mod config;
-mod courier;
+mod dispatcher;
 mod error;
 mod mail;
 mod message;
@@ -20,7 +20,7 @@ mod target;
 mod web;
 
 pub use config::{HeartbeatConfig, MailConfig, NotifyConfig, NtfyConfig, WebhookConfig};
-pub use courier::{Courier, beat};
+pub use dispatcher::{NotificationDispatcher, send_heartbeat};
 pub use error::DeliveryError;
-pub use message::{Message, Urgency};
-pub use target::Target;
+pub use message::{Message, NotificationUrgency};
+pub use target::NotificationTarget;

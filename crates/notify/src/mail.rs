@@ -2,7 +2,7 @@
 
 use crate::config::MailConfig;
 use crate::error::DeliveryError;
-use crate::message::{Message, Urgency};
+use crate::message::{Message, NotificationUrgency};
 use lettre::message::Mailbox;
 use lettre::message::header::ContentType;
 use lettre::transport::smtp::authentication::Credentials;
@@ -36,7 +36,7 @@ pub(crate) fn prepare(
     let mailbox = |key: &str, text: &String| {
         text.parse::<Mailbox>().map_err(|error| wrong(key, format!("`{text}`: {error}")))
     };
-    let urgency = if message.urgency == Urgency::Alarm { "ALARM: " } else { "" };
+    let urgency = if message.urgency == NotificationUrgency::Alarm { "ALARM: " } else { "" };
     let mut mail = lettre::Message::builder()
         .from(mailbox("from", &config.from)?)
         .subject(format!("[twinsite {}] {urgency}{}", message.cluster, message.title))

@@ -6,7 +6,7 @@ use twinsite_model::{ClusterName, NodeName};
 /// Severity of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Urgency {
+pub enum NotificationUrgency {
     /// An operator should act.
     Alarm,
     /// The cluster handled an event automatically.
@@ -25,7 +25,7 @@ pub struct Message {
     /// The sending node, which is the leader.
     pub node: NodeName,
     /// The severity.
-    pub urgency: Urgency,
+    pub urgency: NotificationUrgency,
     /// Machine-readable subject: the name of an alarm or event.
     pub about: String,
     /// One-line summary.

@@ -14,7 +14,7 @@ const SECRET_BYTES_MAX: u64 = 4_096;
 
 /// A destination for notifications.
 #[derive(Debug, Clone)]
-pub enum Target {
+pub enum NotificationTarget {
     /// A webhook.
     Webhook(WebhookConfig),
     /// An ntfy topic.
@@ -23,7 +23,7 @@ pub enum Target {
     Mail(MailConfig),
 }
 
-impl Target {
+impl NotificationTarget {
     /// Returns all configured targets.
     pub fn all(config: &NotifyConfig) -> Vec<Self> {
         let webhooks = config.webhook.iter().cloned().map(Self::Webhook);
@@ -50,7 +50,7 @@ impl Target {
     }
 
     /// Checks whether the target's configuration and files allow delivery of this message. Does not send it.
-    pub fn examine(&self, message: &Message) -> Result<(), DeliveryError> {
+    pub fn validate(&self, message: &Message) -> Result<(), DeliveryError> {
         match self {
             Self::Webhook(webhook) => parse_url(&secret(&webhook.url_file)?).map(drop),
             Self::Ntfy(topic) => {

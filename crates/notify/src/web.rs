@@ -2,7 +2,7 @@
 
 use crate::client::send;
 use crate::error::DeliveryError;
-use crate::message::{Message, Urgency};
+use crate::message::{Message, NotificationUrgency};
 use http::Request;
 
 /// Posts a message to a webhook.
@@ -15,9 +15,9 @@ pub(crate) async fn post(url: &str, message: &Message) -> Result<(), DeliveryErr
 /// Publishes a message on an ntfy topic. The text goes in the body, because headers are limited to ASCII.
 pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -> Result<(), DeliveryError> {
     let (priority, tag) = match message.urgency {
-        Urgency::Alarm => ("urgent", "rotating_light"),
-        Urgency::Note => ("high", "arrows_counterclockwise"),
-        Urgency::Over => ("default", "white_check_mark"),
+        NotificationUrgency::Alarm => ("urgent", "rotating_light"),
+        NotificationUrgency::Note => ("high", "arrows_counterclockwise"),
+        NotificationUrgency::Over => ("default", "white_check_mark"),
     };
     let mut request = Request::builder()
         .method("POST")
@@ -31,6 +31,6 @@ pub(crate) async fn publish(url: &str, token: Option<&str>, message: &Message) -
 }
 
 /// Sends a heartbeat as a GET request.
-pub(crate) async fn ask_for(url: &str) -> Result<(), DeliveryError> {
+pub(crate) async fn get(url: &str) -> Result<(), DeliveryError> {
     send(url, Request::builder(), Vec::new()).await
 }

@@ -8,7 +8,9 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use twinsite_notify::{Courier, Message, NotifyConfig, Target, Urgency};
+use twinsite_notify::{
+    Message, NotificationDispatcher, NotificationTarget, NotificationUrgency, NotifyConfig,
+};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -17,7 +19,7 @@ fn message() -> Message {
         version: Message::VERSION,
         cluster: "meet".parse().unwrap(),
         node: "wit-1".parse().unwrap(),
-        urgency: Urgency::Alarm,
+        urgency: NotificationUrgency::Alarm,
         about: "no-standby".to_owned(),
         title: "Nobody could take public over now \u{2013} gra est perdu".to_owned(),
         text: "`twinsite explain` lists why.".to_owned(),
@@ -88,12 +90,12 @@ fn smtp() -> (SocketAddr, Receiver<String>) {
 }
 
 /// Creates a target with this secret.
-fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> Target {
+fn target(folder: &tempfile::TempDir, kind: &str, secret: &str) -> NotificationTarget {
     let file = folder.path().join(kind);
     std::fs::write(&file, format!("{secret}\n")).unwrap();
     let config: NotifyConfig =
         toml::from_str(&format!("[[{kind}]]\nurl_file = \"{}\"\n", file.display())).unwrap();
-    Target::all(&config).remove(0)
+    NotificationTarget::all(&config).remove(0)
 }
 
 #[tokio::test]
@@ -114,14 +116,14 @@ async fn a_webhook_gets_json_and_a_topic_gets_text() {
 }
 
 #[tokio::test]
-async fn people_get_mail() {
+async fn mail_reaches_every_recipient() {
     let (address, told) = smtp();
     let text = format!(
         "[[mail]]\nserver = \"smtp://{address}\"\nfrom = \"twinsite@example.org\"\n\
          to = [\"ada@example.org\", \"bob@example.org\"]\n"
     );
     let config: NotifyConfig = toml::from_str(&text).unwrap();
-    Target::all(&config)[0].deliver(&message()).await.unwrap();
+    NotificationTarget::all(&config)[0].deliver(&message()).await.unwrap();
     let said = told.recv_timeout(SOON).unwrap();
     let readers = ["RCPT TO:<ada@example.org>", "RCPT TO:<bob@example.org>"];
     for line in readers.into_iter().chain(["From: twinsite@example.org", "Subject: "]) {
@@ -130,7 +132,7 @@ async fn people_get_mail() {
 }
 
 #[tokio::test]
-async fn what_will_never_work_is_told_from_what_may() {
+async fn distinguishes_permanent_from_temporary_errors() {
     let folder = tempfile::tempdir().unwrap();
     let statuses: [(&'static [u16], bool); 3] = [(&[500], true), (&[429], true), (&[404], false)];
     for (status, again) in statuses {
@@ -148,12 +150,12 @@ async fn what_will_never_work_is_told_from_what_may() {
 }
 
 #[tokio::test]
-async fn what_was_not_taken_is_brought_again() {
+async fn a_temporary_failure_is_retried() {
     let folder = tempfile::tempdir().unwrap();
     let (address, told) = http(&[503, 200]);
     let (mut tasks, stop) = (JoinSet::new(), CancellationToken::new());
     let target = target(&folder, "webhook", &format!("http://{address}/"));
-    Courier::start(vec![target], &mut tasks, &stop).send(&message());
+    NotificationDispatcher::start(vec![target], &mut tasks, &stop).send(&message());
     let both = tokio::task::spawn_blocking(move || [told.recv_timeout(SOON), told.recv_timeout(SOON)]).await;
     let [first, second] = both.unwrap().map(Result::unwrap);
     assert_eq!(first, second);

@@ -9,7 +9,7 @@ use twinsite_model::spec::Cidr;
 /// A block of addresses. Text without a prefix length denotes a single address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Block {
+pub struct AddressBlock {
     base: IpAddr,
     length: u8,
 }
@@ -17,9 +17,9 @@ pub struct Block {
 /// The text is not a valid address or block.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not an address or a block: write 198.51.100.7, or 198.51.100.0/29 without host bits")]
-pub struct BlockError(String);
+pub struct AddressBlockError(String);
 
-impl Block {
+impl AddressBlock {
     /// Returns the first address of the block.
     pub const fn base(&self) -> IpAddr {
         self.base
@@ -35,16 +35,16 @@ impl Block {
     }
 }
 
-impl fmt::Display for Block {
+impl fmt::Display for AddressBlock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.base, self.length)
     }
 }
 
-impl FromStr for Block {
-    type Err = BlockError;
-    fn from_str(text: &str) -> Result<Self, BlockError> {
-        let bad = || BlockError(text.chars().take(60).collect());
+impl FromStr for AddressBlock {
+    type Err = AddressBlockError;
+    fn from_str(text: &str) -> Result<Self, AddressBlockError> {
+        let bad = || AddressBlockError(text.chars().take(60).collect());
         let Some((base, length)) = text.split_once('/') else {
             let base: IpAddr = text.parse().map_err(|_| bad())?;
             return Ok(Self { base, length: if base.is_ipv4() { 32 } else { 128 } });
@@ -55,15 +55,15 @@ impl FromStr for Block {
     }
 }
 
-impl TryFrom<String> for Block {
-    type Error = BlockError;
-    fn try_from(text: String) -> Result<Self, BlockError> {
+impl TryFrom<String> for AddressBlock {
+    type Error = AddressBlockError;
+    fn try_from(text: String) -> Result<Self, AddressBlockError> {
         text.parse()
     }
 }
 
-impl From<Block> for String {
-    fn from(block: Block) -> Self {
+impl From<AddressBlock> for String {
+    fn from(block: AddressBlock) -> Self {
         block.to_string()
     }
 }
@@ -73,19 +73,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_is_the_block_of_it_alone() {
-        let block = |text: &str| text.parse::<Block>().unwrap();
+    fn a_single_address_parses_as_a_host_prefix() {
+        let block = |text: &str| text.parse::<AddressBlock>().unwrap();
         assert_eq!(block("198.51.100.7"), block("198.51.100.7/32"));
         assert_eq!(block("2001:db8::7").to_string(), "2001:db8::7/128");
         assert_ne!(block("198.51.100.8"), block("198.51.100.8/30"));
         for wrong in ["", "198.51.100.9/30", "198.51.100.7/33", "198.51.100", "here"] {
-            assert!(wrong.parse::<Block>().is_err(), "{wrong}");
+            assert!(wrong.parse::<AddressBlock>().is_err(), "{wrong}");
         }
     }
 
     #[test]
     fn netmasks_are_written_as_robot_does() {
-        let mask = |text: &str| text.parse::<Block>().unwrap().netmask().to_string();
+        let mask = |text: &str| text.parse::<AddressBlock>().unwrap().netmask().to_string();
         assert_eq!(mask("198.51.100.7"), "255.255.255.255");
         assert_eq!(mask("198.51.100.8/29"), "255.255.255.248");
         assert_eq!(mask("2001:db8:1::/64"), "ffff:ffff:ffff:ffff::");

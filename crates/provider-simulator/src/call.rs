@@ -1,10 +1,10 @@
 //! Request and response types that all simulated APIs share.
 
-use crate::clock::{Clock, Moment};
+use crate::clock::{Clock, ScaledInstant};
 use crate::config::Config;
-use crate::limit::Limits;
+use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
-use crate::world::{TaskId, World};
+use crate::world::{ProviderState, TaskId};
 use bytes::Bytes;
 use http::{HeaderMap, Method, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -12,7 +12,7 @@ use std::net::IpAddr;
 
 /// A fully received request.
 #[derive(Debug)]
-pub(crate) struct Call {
+pub(crate) struct ApiRequest {
     pub(crate) method: Method,
     /// The full URL as the client sent it. Signatures cover this URL.
     pub(crate) url: String,
@@ -24,7 +24,7 @@ pub(crate) struct Call {
     pub(crate) from: IpAddr,
 }
 
-impl Call {
+impl ApiRequest {
     pub(crate) fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
@@ -42,13 +42,13 @@ impl Call {
 }
 
 /// Splits a path and decodes each segment separately, so that `%2F` does not act as a separator.
-pub(crate) fn pieces(path: &str) -> Vec<String> {
+pub(crate) fn path_segments(path: &str) -> Vec<String> {
     path.split('/').map(|piece| percent_decode_str(piece).decode_utf8_lossy().into_owned()).collect()
 }
 
 /// The response to a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Answer {
+pub(crate) struct ApiResponse {
     pub(crate) status: StatusCode,
     pub(crate) media_type: &'static str,
     pub(crate) body: String,
@@ -58,7 +58,7 @@ pub(crate) struct Answer {
     pub(crate) retry_after: Option<u64>,
 }
 
-impl Answer {
+impl ApiResponse {
     pub(crate) fn json(status: StatusCode, body: &serde_json::Value) -> Self {
         let body = body.to_string();
         Self { status, media_type: "application/json; charset=utf-8", body, error: None, retry_after: None }
@@ -74,17 +74,17 @@ impl Answer {
 #[derive(Debug)]
 pub(crate) enum Reply {
     /// Immediately.
-    Now(Answer),
+    Now(ApiResponse),
     /// When this task has ended.
     After(TaskId),
 }
 
 /// The configuration and state that a request handler works with.
-pub(crate) struct Scene<'a> {
+pub(crate) struct CallContext<'a> {
     pub(crate) config: &'a Config,
     pub(crate) clock: &'a Clock,
-    pub(crate) now: Moment,
-    pub(crate) world: &'a mut World,
+    pub(crate) now: ScaledInstant,
+    pub(crate) world: &'a mut ProviderState,
     pub(crate) schedule: &'a Schedule,
-    pub(crate) limits: &'a mut Limits,
+    pub(crate) limits: &'a mut RateLimiter,
 }

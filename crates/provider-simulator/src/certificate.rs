@@ -1,6 +1,6 @@
 //! The simulator's TLS server certificate.
 
-use crate::config::CertificateFiles;
+use crate::config::SimulatorCertificateFiles;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Failure to generate or load the certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum CertificateError {
+pub enum SimulatorCertificateError {
     /// Generating the certificate failed.
     #[error("cannot generate a certificate for the names in `names`: {0}")]
     Make(#[from] rcgen::Error),
@@ -35,15 +35,15 @@ pub enum CertificateError {
 }
 
 /// A certificate with its key and its authority, in PEM.
-pub(crate) struct Identity {
+pub(crate) struct ServerIdentity {
     pub(crate) authority: String,
     pub(crate) chain: String,
     pub(crate) key: String,
 }
 
-impl Identity {
+impl ServerIdentity {
     /// Generates a certificate signed by a new CA. The CA's key is discarded immediately.
-    pub(crate) fn make(names: Vec<String>) -> Result<Self, CertificateError> {
+    pub(crate) fn make(names: Vec<String>) -> Result<Self, SimulatorCertificateError> {
         let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, "twinsite provider simulator");
@@ -59,13 +59,13 @@ impl Identity {
         Ok(Self { authority, chain, key: key.serialize_pem() })
     }
 
-    pub(crate) fn read(files: &CertificateFiles) -> Result<Self, CertificateError> {
+    pub(crate) fn read(files: &SimulatorCertificateFiles) -> Result<Self, SimulatorCertificateError> {
         Ok(Self { authority: read(&files.authority)?, chain: read(&files.chain)?, key: read(&files.key)? })
     }
 
     /// Builds the TLS server configuration.
-    pub(crate) fn server(&self) -> Result<Arc<ServerConfig>, CertificateError> {
-        let unusable = |error: &dyn std::fmt::Display| CertificateError::Unusable(error.to_string());
+    pub(crate) fn server(&self) -> Result<Arc<ServerConfig>, SimulatorCertificateError> {
+        let unusable = |error: &dyn std::fmt::Display| SimulatorCertificateError::Unusable(error.to_string());
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.chain.as_bytes()).collect();
         let chain = chain.map_err(|error| unusable(&error))?;
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|error| unusable(&error))?;
@@ -78,12 +78,12 @@ impl Identity {
     }
 }
 
-fn read(path: &Path) -> Result<String, CertificateError> {
+fn read(path: &Path) -> Result<String, SimulatorCertificateError> {
     let read = || {
         if fs::metadata(path)?.len() > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("longer than {FILE_BYTES_MAX} bytes")));
         }
         fs::read_to_string(path)
     };
-    read().map_err(|source| CertificateError::Read { path: path.to_owned(), source })
+    read().map_err(|source| SimulatorCertificateError::Read { path: path.to_owned(), source })
 }

@@ -13,9 +13,9 @@ const LONGEST: Duration = Duration::from_hours(24 * 36_525);
 
 /// Time since the simulator started, on the scaled clock.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Moment(Duration);
+pub(crate) struct ScaledInstant(Duration);
 
-impl Moment {
+impl ScaledInstant {
     /// Returns the instant `duration` later.
     pub(crate) fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(duration))
@@ -83,23 +83,23 @@ impl Clock {
         Self { started: Instant::now(), began: SystemTime::now(), scale }
     }
 
-    pub(crate) fn now(&self) -> Moment {
-        Moment(self.started.elapsed().mul_f64(self.scale.0))
+    pub(crate) fn now(&self) -> ScaledInstant {
+        ScaledInstant(self.started.elapsed().mul_f64(self.scale.0))
     }
 
     /// Converts a scaled instant to real time.
-    pub(crate) fn instant(&self, moment: Moment) -> Instant {
-        self.started + self.truly(moment.0)
+    pub(crate) fn instant(&self, moment: ScaledInstant) -> Instant {
+        self.started + self.real_duration(moment.0)
     }
 
     /// Converts a scaled duration to the real duration that clients observe.
-    pub(crate) fn truly(&self, duration: Duration) -> Duration {
+    pub(crate) fn real_duration(&self, duration: Duration) -> Duration {
         duration.min(LONGEST).div_f64(self.scale.0)
     }
 
     /// Converts a scaled instant to the real time of day.
-    pub(crate) fn date(&self, moment: Moment) -> SystemTime {
-        self.began + self.truly(moment.0)
+    pub(crate) fn date(&self, moment: ScaledInstant) -> SystemTime {
+        self.began + self.real_duration(moment.0)
     }
 }
 
@@ -108,20 +108,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn runs_as_many_times_as_fast_as_it_is_told() {
+    fn the_clock_runs_at_the_configured_scale() {
         let started = Instant::now().checked_sub(Duration::from_secs(3)).unwrap();
         let scale = TimeScale::try_from(10.0).unwrap();
         let clock = Clock { started, began: SystemTime::UNIX_EPOCH, scale };
         let before = started.elapsed();
-        let now = Moment::default().until(clock.now());
+        let now = ScaledInstant::default().until(clock.now());
         assert!(before * 10 <= now && now <= started.elapsed() * 10, "{now:?}");
-        let after_a_minute = Moment::default().after(Duration::from_mins(1));
+        let after_a_minute = ScaledInstant::default().after(Duration::from_mins(1));
         assert_eq!(clock.instant(after_a_minute) - started, Duration::from_secs(6));
         assert_eq!(clock.date(after_a_minute), SystemTime::UNIX_EPOCH + Duration::from_secs(6));
     }
 
     #[test]
-    fn stands_neither_still_nor_runs_backwards() {
+    fn out_of_range_scales_are_rejected() {
         for wrong in [0.0, -1.0, 1_001.0, f64::NAN, f64::INFINITY] {
             assert!(TimeScale::try_from(wrong).is_err(), "{wrong}");
         }

@@ -1,12 +1,12 @@
 //! Configuration of a simulated provider: servers, addresses, task behaviour, credentials and scheduled faults.
 
-use crate::Provider;
-use crate::block::Block;
+use crate::SimulatedProvider;
+use crate::block::AddressBlock;
 use crate::clock::TimeScale;
 use crate::delay::Delay;
+use crate::faults::{ApiFault, ScheduledApiFault};
 use crate::permission;
-use crate::secret::Secret;
-use crate::trouble::{Scheduled, Trouble};
+use crate::secret::SimulatorSecret;
 use serde::Deserialize;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -34,7 +34,7 @@ pub struct Config {
     /// Names for the generated certificate, in addition to `localhost` and the address of `listen`.
     pub names: Vec<String>,
     /// A certificate of your own. Paths are relative to the configuration.
-    pub certificate: Option<CertificateFiles>,
+    pub certificate: Option<SimulatorCertificateFiles>,
     /// Speed of the provider's clock relative to real time.
     pub time_scale: TimeScale,
     /// Random seed. The same seed and the same calls give the same outcomes.
@@ -43,19 +43,19 @@ pub struct Config {
     pub namespace: Option<String>,
     /// The servers that addresses can be routed to.
     #[serde(rename = "server")]
-    pub servers: Vec<Server>,
+    pub servers: Vec<SimulatedServer>,
     /// The addresses.
     #[serde(rename = "address")]
     pub addresses: Vec<Address>,
     /// Behaviour of moves when no fault is active.
-    pub tasks: TaskHabits,
+    pub tasks: TaskBehaviour,
     /// Credentials for the OVH API.
-    pub ovh: OvhConfig,
+    pub ovh: OvhAccessConfig,
     /// Credentials for Hetzner's Robot.
     pub robot: RobotConfig,
     /// Scheduled faults.
     #[serde(rename = "trouble")]
-    pub troubles: Vec<Scheduled>,
+    pub troubles: Vec<ScheduledApiFault>,
 }
 
 impl Default for Config {
@@ -69,8 +69,8 @@ impl Default for Config {
             namespace: None,
             servers: Vec::new(),
             addresses: Vec::new(),
-            tasks: TaskHabits::default(),
-            ovh: OvhConfig::default(),
+            tasks: TaskBehaviour::default(),
+            ovh: OvhAccessConfig::default(),
             robot: RobotConfig::default(),
             troubles: Vec::new(),
         }
@@ -80,7 +80,7 @@ impl Default for Config {
 /// PEM files.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct CertificateFiles {
+pub struct SimulatorCertificateFiles {
     /// The certificate, followed by any intermediate certificates.
     pub chain: PathBuf,
     /// Its private key.
@@ -92,7 +92,7 @@ pub struct CertificateFiles {
 /// A server, and how packets get to it.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Server {
+pub struct SimulatedServer {
     /// The provider's name for the server.
     pub name: ServerName,
     /// OVH: its region. Addresses move within one, and between `eu-west-gra`, `eu-west-rbx` and `eu-west-sbg`.
@@ -128,7 +128,7 @@ fn gravelines() -> String {
 #[serde(deny_unknown_fields)]
 pub struct Address {
     /// The address or block.
-    pub block: Block,
+    pub block: AddressBlock,
     /// The server that it is routed to initially.
     pub routed_to: ServerName,
 }
@@ -136,22 +136,22 @@ pub struct Address {
 /// Behaviour of moves when no fault is active.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct TaskHabits {
+pub struct TaskBehaviour {
     /// Duration of a move, from reaching the head of the queue until the address is routed.
     pub takes: Delay,
     /// OVH: delay until a new task appears in the task list.
     pub listed_after: Delay,
     /// OVH: handling of a move while an older move of the same address is unfinished.
-    pub when_busy: WhenBusy,
+    pub when_busy: BusyPolicy,
 }
 
-impl Default for TaskHabits {
+impl Default for TaskBehaviour {
     fn default() -> Self {
         let seconds = Duration::from_secs;
         Self {
             takes: Delay::Between(seconds(20), seconds(90)),
             listed_after: Delay::Between(seconds(0), seconds(4)),
-            when_busy: WhenBusy::Queue,
+            when_busy: BusyPolicy::Queue,
         }
     }
 }
@@ -159,7 +159,7 @@ impl Default for TaskHabits {
 /// Handling of a move while an older move is unfinished.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum WhenBusy {
+pub enum BusyPolicy {
     /// The move is queued, so the last call wins.
     Queue,
     /// The move is rejected with 409.
@@ -169,7 +169,7 @@ pub enum WhenBusy {
 /// Credentials for the OVH API. If there are neither keys nor accounts, one of each is generated at start.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct OvhConfig {
+pub struct OvhAccessConfig {
     /// Consumer keys, each with its application.
     #[serde(rename = "key")]
     pub keys: Vec<ConsumerKey>,
@@ -182,7 +182,7 @@ pub struct OvhConfig {
     pub token_lasts: HumanDuration,
 }
 
-impl Default for OvhConfig {
+impl Default for OvhAccessConfig {
     fn default() -> Self {
         Self {
             keys: Vec::new(),
@@ -200,9 +200,9 @@ pub struct ConsumerKey {
     /// The application key. It is not secret.
     pub application_key: String,
     /// The application secret.
-    pub application_secret: Secret,
+    pub application_secret: SimulatorSecret,
     /// The consumer key.
-    pub consumer_key: Secret,
+    pub consumer_key: SimulatorSecret,
     /// Allowed calls: a method and a path in which `*` is a wildcard, as in `GET /ip/*`.
     #[serde(default = "least_rules")]
     pub rules: Vec<String>,
@@ -226,7 +226,7 @@ pub struct ServiceAccount {
     /// The client ID. It is not secret.
     pub client_id: String,
     /// Its secret.
-    pub client_secret: Secret,
+    pub client_secret: SimulatorSecret,
     /// Allowed IAM actions; `*` is a wildcard.
     #[serde(default = "least_actions")]
     pub actions: Vec<String>,
@@ -243,21 +243,21 @@ pub struct RobotConfig {
     /// The user of the web service.
     pub user: String,
     /// Its password.
-    pub password: Option<Secret>,
+    pub password: Option<SimulatorSecret>,
     /// When a move is answered.
-    pub answers: RobotAnswers,
+    pub answers: RobotResponseMode,
 }
 
 impl Default for RobotConfig {
     fn default() -> Self {
-        Self { user: "#ws+simulator".to_owned(), password: None, answers: RobotAnswers::WhenRouted }
+        Self { user: "#ws+simulator".to_owned(), password: None, answers: RobotResponseMode::WhenRouted }
     }
 }
 
 /// When Robot answers a move.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum RobotAnswers {
+pub enum RobotResponseMode {
     /// When the address is routed. Robot's users report this behaviour.
     WhenRouted,
     /// As soon as the move is accepted.
@@ -266,7 +266,7 @@ pub enum RobotAnswers {
 
 /// An invalid configuration. Displays as one line with the problem, its location and the remedy.
 #[derive(Debug, thiserror::Error)]
-pub struct ConfigError {
+pub struct SimulatorConfigError {
     /// The file, if the configuration came from one.
     file: Option<PathBuf>,
     /// The 1-based line number, if known.
@@ -274,7 +274,7 @@ pub struct ConfigError {
     problem: String,
 }
 
-impl fmt::Display for ConfigError {
+impl fmt::Display for SimulatorConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(file) = &self.file {
             write!(f, "{}", file.display())?;
@@ -287,7 +287,7 @@ impl fmt::Display for ConfigError {
     }
 }
 
-impl ConfigError {
+impl SimulatorConfigError {
     fn new(problem: impl Into<String>) -> Self {
         Self { file: None, line: None, problem: problem.into() }
     }
@@ -295,8 +295,9 @@ impl ConfigError {
 
 impl Config {
     /// Reads a file. Paths in the file are relative to its folder.
-    pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let in_file = |error: ConfigError| ConfigError { file: Some(path.to_owned()), ..error };
+    pub fn read(path: &Path) -> Result<Self, SimulatorConfigError> {
+        let in_file =
+            |error: SimulatorConfigError| SimulatorConfigError { file: Some(path.to_owned()), ..error };
         let text = || -> io::Result<String> {
             let length = fs::metadata(path)?.len();
             if length > FILE_BYTES_MAX {
@@ -304,7 +305,7 @@ impl Config {
             }
             fs::read_to_string(path)
         };
-        let text = text().map_err(|error| in_file(ConfigError::new(error.to_string())))?;
+        let text = text().map_err(|error| in_file(SimulatorConfigError::new(error.to_string())))?;
         let mut config: Self = text.parse().map_err(in_file)?;
         if let (Some(files), Some(folder)) = (&mut config.certificate, path.parent()) {
             for file in [&mut files.chain, &mut files.key, &mut files.authority] {
@@ -315,7 +316,7 @@ impl Config {
     }
 
     /// Checks for settings that conflict with each other or do not apply to this provider.
-    pub fn check(&self, provider: Provider) -> Result<(), ConfigError> {
+    pub fn check(&self, provider: SimulatedProvider) -> Result<(), SimulatorConfigError> {
         let counts = [
             ("server", self.servers.len()),
             ("address", self.addresses.len()),
@@ -324,11 +325,11 @@ impl Config {
             ("trouble", self.troubles.len()),
         ];
         if let Some((key, _)) = counts.iter().find(|(_, count)| *count > EACH_MAX) {
-            return Err(ConfigError::new(format!("{key}: more than {EACH_MAX}")));
+            return Err(SimulatorConfigError::new(format!("{key}: more than {EACH_MAX}")));
         }
         if self.servers.is_empty() || self.addresses.is_empty() {
             let problem = "there is nothing to simulate: name at least one [[server]] and one [[address]]";
-            return Err(ConfigError::new(problem));
+            return Err(SimulatorConfigError::new(problem));
         }
         for (at, server) in self.servers.iter().enumerate() {
             self.check_server(at, server, provider)?;
@@ -336,26 +337,29 @@ impl Config {
         for (at, address) in self.addresses.iter().enumerate() {
             let block = address.block;
             if self.addresses[..at].iter().any(|other| other.block == block) {
-                return Err(ConfigError::new(format!("address {block}: is there twice")));
+                return Err(SimulatorConfigError::new(format!("address {block}: is there twice")));
             }
             if !self.servers.iter().any(|server| server.name == address.routed_to) {
                 let problem = format!(
                     "address {block}: routed_to: there is no [[server]] called {}",
                     address.routed_to
                 );
-                return Err(ConfigError::new(problem));
+                return Err(SimulatorConfigError::new(problem));
             }
         }
         for (at, trouble) in self.troubles.iter().enumerate() {
-            let in_trouble = |problem| ConfigError::new(format!("trouble {}: {problem}", at + 1));
-            trouble.check(provider).and_then(|()| self.knows(&trouble.trouble)).map_err(in_trouble)?;
+            let in_trouble = |problem| SimulatorConfigError::new(format!("trouble {}: {problem}", at + 1));
+            trouble
+                .check(provider)
+                .and_then(|()| self.check_fault_targets(&trouble.trouble))
+                .map_err(in_trouble)?;
         }
         Ok(())
     }
 
     /// Checks that the address and server named by a fault exist.
-    pub(crate) fn knows(&self, trouble: &Trouble) -> Result<(), String> {
-        let Trouble::MoveByHand { address, to } = trouble else { return Ok(()) };
+    pub(crate) fn check_fault_targets(&self, trouble: &ApiFault) -> Result<(), String> {
+        let ApiFault::MoveByHand { address, to } = trouble else { return Ok(()) };
         if !self.addresses.iter().any(|known| known.block == *address) {
             return Err(format!("address: there is no [[address]] {address}"));
         }
@@ -367,26 +371,33 @@ impl Config {
         }
     }
 
-    fn check_server(&self, at: usize, server: &Server, provider: Provider) -> Result<(), ConfigError> {
+    fn check_server(
+        &self,
+        at: usize,
+        server: &SimulatedServer,
+        provider: SimulatedProvider,
+    ) -> Result<(), SimulatorConfigError> {
         let problem = if self.servers[..at].iter().any(|other| other.name == server.name) {
             "is there twice"
         } else if server.via.is_some() && !server.command.is_empty() {
             "say either `via` or `command`"
         } else if server.device.is_some() && server.via.is_none() {
             "device: only together with `via`"
-        } else if provider == Provider::HetznerRobot && (server.ip.is_none() || server.number.is_none()) {
+        } else if provider == SimulatedProvider::HetznerRobot
+            && (server.ip.is_none() || server.number.is_none())
+        {
             "Robot knows servers by `ip` and `number`: write both"
         } else {
             return Ok(());
         };
-        Err(ConfigError::new(format!("server {}: {problem}", server.name)))
+        Err(SimulatorConfigError::new(format!("server {}: {problem}", server.name)))
     }
 }
 
 impl std::str::FromStr for Config {
-    type Err = ConfigError;
-    fn from_str(text: &str) -> Result<Self, ConfigError> {
-        toml::from_str(text).map_err(|error| ConfigError {
+    type Err = SimulatorConfigError;
+    fn from_str(text: &str) -> Result<Self, SimulatorConfigError> {
+        toml::from_str(text).map_err(|error| SimulatorConfigError {
             file: None,
             line: error.span().map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1),
             problem: error.message().replace('\n', "; "),
@@ -401,16 +412,16 @@ mod tests {
     #[test]
     fn the_example_is_complete_for_every_provider() {
         let config: Config = EXAMPLE.parse().unwrap();
-        for provider in [Provider::Ovh, Provider::HetznerRobot] {
+        for provider in [SimulatedProvider::Ovh, SimulatedProvider::HetznerRobot] {
             config.check(provider).unwrap();
         }
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_place() {
+    fn errors_name_the_problem_and_its_location() {
         let said = |text: &str| match text.parse::<Config>() {
             Err(error) => format!("{:?} {error}", error.line),
-            Ok(config) => config.check(Provider::HetznerRobot).unwrap_err().to_string(),
+            Ok(config) => config.check(SimulatedProvider::HetznerRobot).unwrap_err().to_string(),
         };
         let server = "[[server]]\nname = \"a\"\nip = \"203.0.113.1\"\nnumber = 1\n";
         for (text, expected) in [

@@ -1,8 +1,8 @@
 //! The control interface of a running simulator. A request and its response are one line of JSON each. They
 //! use a Unix socket that only the simulator's user can access.
 
-use crate::shared::Shared;
-use crate::trouble::Scheduled;
+use crate::faults::ScheduledApiFault;
+use crate::shared::SimulatorContext;
 use crate::view::{View, view};
 use crate::world::{Status, TaskId};
 use serde::{Deserialize, Serialize};
@@ -30,11 +30,11 @@ const ASKERS_MAX: usize = 16;
 /// A control request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Wish {
+pub enum SimulatorRequest {
     /// Returns the current state.
     View,
     /// Injects a fault.
-    Trouble(Scheduled),
+    Trouble(ScheduledApiFault),
     /// Clears one fault by number, or all faults.
     Heal(Option<u64>),
     /// Ends an unfinished task. `done` routes the address.
@@ -49,7 +49,7 @@ pub enum Wish {
 /// The response to a control request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Outcome {
+pub enum SimulatorResponse {
     /// The current state.
     View(Box<View>),
     /// Success, with a line that describes the result.
@@ -61,15 +61,15 @@ pub enum Outcome {
 /// Failure to reach the simulator.
 #[derive(Debug, thiserror::Error)]
 #[error("{}: {source}; no simulator answers there: start one, or name its folder with --directory", path.display())]
-pub struct AskError {
+pub struct ControlSocketError {
     path: PathBuf,
     source: io::Error,
 }
 
 /// Sends a request to the simulator that owns this folder.
-pub fn ask(directory: &Path, wish: &Wish) -> Result<Outcome, AskError> {
+pub fn ask(directory: &Path, wish: &SimulatorRequest) -> Result<SimulatorResponse, ControlSocketError> {
     let path = directory.join(SOCKET);
-    let asked = || -> io::Result<Outcome> {
+    let asked = || -> io::Result<SimulatorResponse> {
         let mut stream = Stream::connect(&path)?;
         stream.set_read_timeout(Some(ASKING_MAX))?;
         stream.set_write_timeout(Some(ASKING_MAX))?;
@@ -78,7 +78,7 @@ pub fn ask(directory: &Path, wish: &Wish) -> Result<Outcome, AskError> {
         BufReader::new(stream.take(LINE_MAX)).read_line(&mut answer)?;
         Ok(serde_json::from_str(&answer)?)
     };
-    asked().map_err(|source| AskError { path, source })
+    asked().map_err(|source| ControlSocketError { path, source })
 }
 
 fn line(said: &impl Serialize) -> io::Result<Vec<u8>> {
@@ -88,24 +88,24 @@ fn line(said: &impl Serialize) -> io::Result<Vec<u8>> {
 }
 
 /// Executes a control request.
-pub(crate) fn carry_out(wish: Wish, shared: &Shared) -> Outcome {
+pub(crate) fn execute(wish: SimulatorRequest, shared: &SimulatorContext) -> SimulatorResponse {
     let outcome = match wish {
-        Wish::View => return Outcome::View(Box::new(view(shared))),
-        Wish::Trouble(said) => trouble(said, shared),
-        Wish::Heal(number) => match (shared.state().schedule.end(number), number) {
-            (0, Some(number)) => Outcome::Refused(format!("there is no trouble {number}")),
-            (0, None) => Outcome::Done("there was no trouble".to_owned()),
-            (1, _) => Outcome::Done("1 trouble has ended".to_owned()),
-            (count, _) => Outcome::Done(format!("{count} troubles have ended")),
+        SimulatorRequest::View => return SimulatorResponse::View(Box::new(view(shared))),
+        SimulatorRequest::Trouble(said) => inject_fault(said, shared),
+        SimulatorRequest::Heal(number) => match (shared.state().schedule.end(number), number) {
+            (0, Some(number)) => SimulatorResponse::Refused(format!("there is no trouble {number}")),
+            (0, None) => SimulatorResponse::Done("there was no trouble".to_owned()),
+            (1, _) => SimulatorResponse::Done("1 trouble has ended".to_owned()),
+            (count, _) => SimulatorResponse::Done(format!("{count} troubles have ended")),
         },
-        Wish::EndTask { status, .. } if !status.is_final() => {
-            Outcome::Refused("a task ends as done, customerError, ovhError or cancelled".to_owned())
+        SimulatorRequest::EndTask { status, .. } if !status.is_final() => {
+            SimulatorResponse::Refused("a task ends as done, customerError, ovhError or cancelled".to_owned())
         }
-        Wish::EndTask { task, status } => {
+        SimulatorRequest::EndTask { task, status } => {
             if shared.state().world.end(task, status, shared.clock.now()) {
-                Outcome::Done(format!("task {} ends as {}", task.0, status.as_str()))
+                SimulatorResponse::Done(format!("task {} ends as {}", task.0, status.as_str()))
             } else {
-                Outcome::Refused(format!("there is no unfinished task {}", task.0))
+                SimulatorResponse::Refused(format!("there is no unfinished task {}", task.0))
             }
         }
     };
@@ -113,17 +113,19 @@ pub(crate) fn carry_out(wish: Wish, shared: &Shared) -> Outcome {
     outcome
 }
 
-fn trouble(said: Scheduled, shared: &Shared) -> Outcome {
-    if let Err(problem) = said.check(shared.provider).and_then(|()| shared.config.knows(&said.trouble)) {
-        return Outcome::Refused(problem);
+fn inject_fault(said: ScheduledApiFault, shared: &SimulatorContext) -> SimulatorResponse {
+    if let Err(problem) =
+        said.check(shared.provider).and_then(|()| shared.config.check_fault_targets(&said.trouble))
+    {
+        return SimulatorResponse::Refused(problem);
     }
     let text = said.to_string();
     match shared.state().schedule.add(said, shared.clock.now()) {
         Some(number) => {
             tracing::info!(number, trouble = text, "fault injected");
-            Outcome::Done(format!("trouble {number}: {text}"))
+            SimulatorResponse::Done(format!("trouble {number}: {text}"))
         }
-        None => Outcome::Refused("there are too many troubles already; end some".to_owned()),
+        None => SimulatorResponse::Refused("there are too many troubles already; end some".to_owned()),
     }
 }
 
@@ -143,7 +145,7 @@ pub(crate) fn bind(directory: &Path) -> io::Result<UnixListener> {
 }
 
 /// Serves control requests until the task is dropped.
-pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
+pub(crate) async fn serve(listener: UnixListener, shared: Arc<SimulatorContext>) {
     let places = Arc::new(Semaphore::new(ASKERS_MAX));
     loop {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else { return };
@@ -152,7 +154,7 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
                 let shared = Arc::clone(&shared);
                 tokio::spawn(async move {
                     // A disconnect or timeout affects only that client, so it is ignored.
-                    timeout(ASKING_MAX, attend(stream, &shared)).await.ok();
+                    timeout(ASKING_MAX, handle_connection(stream, &shared)).await.ok();
                     drop(place);
                 });
             }
@@ -164,13 +166,13 @@ pub(crate) async fn serve(listener: UnixListener, shared: Arc<Shared>) {
     }
 }
 
-async fn attend(stream: UnixStream, shared: &Shared) -> io::Result<()> {
+async fn handle_connection(stream: UnixStream, shared: &SimulatorContext) -> io::Result<()> {
     let (reading, mut writing) = stream.into_split();
     let mut asked = Vec::new();
     tokio::io::BufReader::new(reading.take(LINE_MAX)).read_until(b'\n', &mut asked).await?;
     let outcome = match serde_json::from_slice(&asked) {
-        Ok(wish) => carry_out(wish, shared),
-        Err(error) => Outcome::Refused(format!("not understood: {error}")),
+        Ok(wish) => execute(wish, shared),
+        Err(error) => SimulatorResponse::Refused(format!("not understood: {error}")),
     };
     writing.write_all(&line(&outcome)?).await
 }

@@ -33,9 +33,7 @@ pub enum Delay {
 
 /// The text is not a valid distribution of durations.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "`{0}` is not a valid delay: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most"
-)]
+#[error("`{0}` is not a valid delay: write \"30s\", \"20s..90s\" or \"35s, p99 4m\", a year at most")]
 pub struct DelayError(String);
 
 impl Delay {
@@ -115,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn half_are_below_the_median_and_one_of_a_hundred_above_the_99th_percentile() {
+    fn samples_match_the_median_and_99th_percentile() {
         let (tail, mut lots) = (delay("35s, p99 4m"), Rng::with_seed(1));
         let draws: Vec<_> = (0..20_000).map(|_| tail.draw(&mut lots)).collect();
         let longer_than = |limit| {
@@ -127,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_examples() {
+    fn invalid_delays_are_rejected_with_examples() {
         for wrong in ["", "30", "90s..20s", "4m, p99 35s", "0s, p99 4m", "20s..", "2years", "-3s"] {
             let said = wrong.parse::<Delay>().unwrap_err().to_string();
             assert!(said.contains("20s..90s"), "{wrong}: {said}");
@@ -143,7 +141,7 @@ mod tests {
         }
 
         #[test]
-        fn what_is_written_is_read_again(text in "[0-9a-z., ]{0,20}") {
+        fn display_and_parse_round_trip(text in "[0-9a-z., ]{0,20}") {
             if let Ok(delay) = text.parse::<Delay>() {
                 prop_assert_eq!(delay.to_string().parse::<Delay>().unwrap(), delay);
             }

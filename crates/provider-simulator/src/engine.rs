@@ -1,41 +1,45 @@
 //! The background loop: advances tasks, routes addresses, and starts and ends faults.
 
-use crate::clock::Moment;
-use crate::road;
-use crate::shared::{Shared, State};
-use crate::trouble::Trouble;
-use crate::world::{Next, Order};
+use crate::clock::ScaledInstant;
+use crate::faults::ApiFault;
+use crate::routing;
+use crate::shared::{SimulatorContext, State};
+use crate::world::{EngineAction, RouteOrder};
 use std::sync::Arc;
 use tokio::time::timeout_at;
 use twinsite_model::spec::ServerName;
 
 /// Runs until dropped. Routes one address at a time, so that the last order determines the final route.
-pub(crate) async fn run(shared: Arc<Shared>) {
+pub(crate) async fn run(shared: Arc<SimulatorContext>) {
     loop {
         let next = next(&mut shared.state(), shared.clock.now());
-        shared.tell();
+        shared.notify_waiters();
         match next {
-            Next::Route(order) => route(order, &shared).await,
-            Next::Wait(None) => shared.asked().await,
-            Next::Wait(Some(until)) => drop(timeout_at(shared.clock.instant(until), shared.asked()).await),
+            EngineAction::Route(order) => route(order, &shared).await,
+            EngineAction::Wait(None) => shared.wait_for_change().await,
+            EngineAction::Wait(Some(until)) => {
+                drop(timeout_at(shared.clock.instant(until), shared.wait_for_change()).await);
+            }
         }
     }
 }
 
-fn next(state: &mut State, now: Moment) -> Next {
+fn next(state: &mut State, now: ScaledInstant) -> EngineAction {
     for trouble in state.schedule.due(now) {
-        if let Trouble::MoveByHand { address, to } = trouble {
+        if let ApiFault::MoveByHand { address, to } = trouble {
             state.world.move_unannounced(address, to, now);
         }
     }
     match state.world.next(now) {
-        Next::Wait(until) => Next::Wait(until.into_iter().chain(state.schedule.changes(now)).min()),
-        route @ Next::Route(_) => route,
+        EngineAction::Wait(until) => {
+            EngineAction::Wait(until.into_iter().chain(state.schedule.changes(now)).min())
+        }
+        route @ EngineAction::Route(_) => route,
     }
 }
 
-async fn route(order: Order, shared: &Shared) {
-    let outcome = road::follow(&order, &shared.config).await;
+async fn route(order: RouteOrder, shared: &SimulatorContext) {
+    let outcome = routing::apply(&order, &shared.config).await;
     let (address, to) = (order.block, order.to.as_ref().map_or("nowhere", ServerName::as_str));
     match &outcome {
         Ok(()) => tracing::info!(%address, to, "address routed"),

@@ -1,7 +1,7 @@
 //! The simulator's folder: the control socket, and one file for each certificate or credential that clients need.
 
-use crate::Provider;
-use crate::certificate::Identity;
+use crate::SimulatedProvider;
+use crate::certificate::ServerIdentity;
 use crate::config::Config;
 use crate::control;
 use std::fs::{self, OpenOptions};
@@ -24,9 +24,9 @@ pub struct FolderError {
 /// Writes all files and binds the control socket. Only the owner can read the secrets.
 pub(crate) fn prepare(
     directory: &Path,
-    provider: Provider,
+    provider: SimulatedProvider,
     config: &Config,
-    identity: &Identity,
+    identity: &ServerIdentity,
 ) -> Result<UnixListener, FolderError> {
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -36,7 +36,7 @@ pub(crate) fn prepare(
     let socket = control::bind(directory).map_err(failed(directory))?;
     let mut files = vec![(AUTHORITY, identity.authority.as_str(), 0o644)];
     match provider {
-        Provider::Ovh => {
+        SimulatedProvider::Ovh => {
             if let Some(key) = config.ovh.keys.first() {
                 files.push(("application-key", &key.application_key, 0o644));
                 files.push(("application-secret", key.application_secret.reveal(), 0o600));
@@ -47,7 +47,7 @@ pub(crate) fn prepare(
                 files.push(("client-secret", account.client_secret.reveal(), 0o600));
             }
         }
-        Provider::HetznerRobot => {
+        SimulatedProvider::HetznerRobot => {
             files.push(("user", &config.robot.user, 0o644));
             files.extend(
                 config.robot.password.as_ref().map(|password| ("password", password.reveal(), 0o600)),

@@ -2,7 +2,7 @@
 
 use crate::folder::AUTHORITY;
 use crate::ovh::TOKEN_PATH;
-use crate::{Provider, Simulator};
+use crate::{SimulatedProvider, Simulator};
 use std::fmt::Write;
 use std::path::Path;
 
@@ -18,7 +18,7 @@ pub(crate) fn introduction(simulator: &Simulator, directory: &Path) -> String {
         node_section(simulator, directory),
     );
     for server in &config.servers {
-        let by_address = server.ip.filter(|_| simulator.provider() == Provider::HetznerRobot);
+        let by_address = server.ip.filter(|_| simulator.provider() == SimulatedProvider::HetznerRobot);
         let called = by_address.map_or_else(|| server.name.to_string(), |ip| ip.to_string());
         writeln!(text, "  server = \"{called}\"").ok(); // writing to a string cannot fail
     }
@@ -43,7 +43,7 @@ pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
     let file = |name: &str| directory.join(name).display().to_string();
     let mut lines = vec![("endpoint", simulator.url()), ("ca_file", file(AUTHORITY))];
     match simulator.provider() {
-        Provider::Ovh => match (config.ovh.keys.first(), config.ovh.accounts.first()) {
+        SimulatedProvider::Ovh => match (config.ovh.keys.first(), config.ovh.accounts.first()) {
             (Some(key), _) => lines.extend([
                 ("application_key", key.application_key.clone()),
                 ("application_secret_file", file("application-secret")),
@@ -55,7 +55,7 @@ pub(crate) fn node_section(simulator: &Simulator, directory: &Path) -> String {
                 ("token_endpoint", format!("https://{}{TOKEN_PATH}", simulator.address())),
             ]),
         },
-        Provider::HetznerRobot => {
+        SimulatedProvider::HetznerRobot => {
             lines.extend([("user", config.robot.user.clone()), ("password_file", file("password"))]);
         }
     }

@@ -8,35 +8,37 @@ mod config;
 pub mod control;
 mod delay;
 mod engine;
+mod faults;
 mod folder;
 mod introduction;
 mod limit;
 mod ovh;
 mod permission;
-mod road;
 mod robot;
+mod routing;
 mod schedule;
 mod secret;
 mod server;
 mod shared;
 mod simulator;
-mod trouble;
 mod view;
 mod world;
 
-pub use block::{Block, BlockError};
-pub use certificate::CertificateError;
+pub use block::{AddressBlock, AddressBlockError};
+pub use certificate::SimulatorCertificateError;
 pub use clock::{TimeScale, TimeScaleError};
 pub use config::{
-    Address, CertificateFiles, Config, ConfigError, ConsumerKey, EXAMPLE, OvhConfig, PORT, RobotAnswers,
-    RobotConfig, Server, ServiceAccount, TaskHabits, WhenBusy,
+    Address, BusyPolicy, Config, ConsumerKey, EXAMPLE, OvhAccessConfig, PORT, RobotConfig, RobotResponseMode,
+    ServiceAccount, SimulatedServer, SimulatorCertificateFiles, SimulatorConfigError, TaskBehaviour,
 };
 pub use delay::{Delay, DelayError};
+pub use faults::{
+    ApiFault, CallFilter, FaultPercent, STATUSES, ScheduledApiFault, TaskFailureMode, UnreachableMode,
+};
 pub use folder::FolderError;
-pub use schedule::TroubleView;
-pub use secret::Secret;
-pub use simulator::{Simulator, StartError};
-pub use trouble::{Calls, Ending, Percent, STATUSES, Scheduled, Trouble, Unreached};
+pub use schedule::ApiFaultView;
+pub use secret::SimulatorSecret;
+pub use simulator::{Simulator, SimulatorStartError};
 pub use view::{AddressView, TaskView, View};
 pub use world::{Status, TaskId};
 
@@ -46,14 +48,14 @@ pub use twinsite_model::spec::ServerName;
 /// The provider whose API is simulated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Provider {
+pub enum SimulatedProvider {
     /// The OVH API, version 1.
     Ovh,
     /// Hetzner's Robot.
     HetznerRobot,
 }
 
-impl Provider {
+impl SimulatedProvider {
     /// Returns the name used on the command line.
     pub const fn as_str(self) -> &'static str {
         match self {

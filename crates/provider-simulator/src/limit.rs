@@ -1,6 +1,6 @@
 //! Sliding-window rate limits.
 
-use crate::clock::Moment;
+use crate::clock::ScaledInstant;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
@@ -9,16 +9,16 @@ const CALLERS_MAX: usize = 1_000;
 
 /// Times of each caller's recent calls.
 #[derive(Debug, Default)]
-pub(crate) struct Limits(BTreeMap<String, VecDeque<Moment>>);
+pub(crate) struct RateLimiter(BTreeMap<String, VecDeque<ScaledInstant>>);
 
-impl Limits {
+impl RateLimiter {
     /// Counts a call. A call over the limit is not counted, and the error is the time until the next call is allowed.
     pub(crate) fn count(
         &mut self,
         caller: &str,
         most: u32,
         per: Duration,
-        now: Moment,
+        now: ScaledInstant,
     ) -> Result<(), Duration> {
         if self.0.len() >= CALLERS_MAX && !self.0.contains_key(caller) {
             self.0.pop_first();
@@ -43,9 +43,9 @@ mod tests {
 
     #[test]
     fn a_window_slides() {
-        let (mut limits, hour) = (Limits::default(), Duration::from_hours(1));
+        let (mut limits, hour) = (RateLimiter::default(), Duration::from_hours(1));
         let mut call = |caller, seconds| {
-            limits.count(caller, 2, hour, Moment::default().after(Duration::from_secs(seconds)))
+            limits.count(caller, 2, hour, ScaledInstant::default().after(Duration::from_secs(seconds)))
         };
         assert_eq!((call("a", 0), call("a", 600), call("b", 600)), (Ok(()), Ok(()), Ok(())));
         assert_eq!(call("a", 601), Err(Duration::from_secs(2_999)));

@@ -1,14 +1,14 @@
 //! The subset of Hetzner's Robot API needed to move a failover IP. Paths, fields, errors and limits follow
 //! its public documentation.
 
-use crate::block::Block;
-use crate::call::{Answer, Call, Reply, Scene, pieces};
-use crate::clock::Moment;
-use crate::config::{Config, RobotAnswers, Server};
+use crate::block::AddressBlock;
+use crate::call::{ApiRequest, ApiResponse, CallContext, Reply, path_segments};
+use crate::clock::ScaledInstant;
+use crate::config::{Config, RobotResponseMode, SimulatedServer};
+use crate::faults::ApiFault;
 use crate::ovh::basic;
-use crate::secret::Secret;
-use crate::trouble::Trouble;
-use crate::world::{Status, Task, World};
+use crate::secret::SimulatorSecret;
+use crate::world::{ProviderState, Status, Task};
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -27,26 +27,26 @@ const BLOCKED_FOR: Duration = Duration::from_mins(10);
 const WATCHED_MAX: usize = 1_000;
 
 /// The credentials, and the failed logins per client address.
-pub(crate) struct Access {
+pub(crate) struct RobotAuthenticator {
     user: String,
-    password: Secret,
-    wrong: BTreeMap<IpAddr, (u32, Moment)>,
+    password: SimulatorSecret,
+    wrong: BTreeMap<IpAddr, (u32, ScaledInstant)>,
 }
 
-impl Access {
-    pub(crate) fn new(user: &str, password: Secret) -> Self {
+impl RobotAuthenticator {
+    pub(crate) fn new(user: &str, password: SimulatorSecret) -> Self {
         Self { user: user.to_owned(), password, wrong: BTreeMap::new() }
     }
 
-    fn check(&mut self, call: &Call, scene: &Scene<'_>) -> Result<(), Answer> {
+    fn check(&mut self, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<(), ApiResponse> {
         let refused = || error(401, "UNAUTHORIZED", "Unauthorized");
         let (count, since) = self.wrong.get(&call.from).copied().unwrap_or_default();
-        let (has_waited, is_blocked) = (since.until(scene.now) >= BLOCKED_FOR, count >= WRONG_MAX);
+        let (has_waited, is_blocked) = (since.until(call_context.now) >= BLOCKED_FOR, count >= WRONG_MAX);
         if is_blocked && !has_waited {
             return Err(refused());
         }
-        let expired = scene.schedule.now(scene.now).any(|trouble| match trouble {
-            Trouble::ExpiredKey { key } => key.as_ref().is_none_or(|key| *key == self.user),
+        let expired = call_context.schedule.now(call_context.now).any(|trouble| match trouble {
+            ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| *key == self.user),
             _ => false,
         });
         let given = basic(call);
@@ -60,112 +60,141 @@ impl Access {
             self.wrong.pop_first();
         }
         let count = if is_blocked { 1 } else { count + 1 };
-        self.wrong.insert(call.from, (count, scene.now));
+        self.wrong.insert(call.from, (count, call_context.now));
         Err(refused())
     }
 }
 
 /// Answers a call.
-pub(crate) fn answer(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Reply {
-    answered(access, call, scene).unwrap_or_else(Reply::Now)
+pub(crate) fn answer(
+    access: &mut RobotAuthenticator,
+    call: &ApiRequest,
+    call_context: &mut CallContext<'_>,
+) -> Reply {
+    dispatch(access, call, call_context).unwrap_or_else(Reply::Now)
 }
 
-fn answered(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Result<Reply, Answer> {
-    access.check(call, scene)?;
+fn dispatch(
+    access: &mut RobotAuthenticator,
+    call: &ApiRequest,
+    call_context: &mut CallContext<'_>,
+) -> Result<Reply, ApiResponse> {
+    access.check(call, call_context)?;
     let not_found = || error(404, "NOT_FOUND", "Failover IP address not found");
-    let pieces = pieces(&call.path);
+    let pieces = path_segments(&call.path);
     let pieces: Vec<&str> = pieces.iter().map(String::as_str).collect();
     let block = match pieces[..] {
         ["", "failover"] => None,
         ["", "failover", ip] => {
             let ip: Option<IpAddr> = ip.parse().ok();
-            let found = scene.world.blocks().find(|block| Some(block.base()) == ip);
+            let found = call_context.world.blocks().find(|block| Some(block.base()) == ip);
             Some(found.ok_or_else(not_found)?)
         }
         _ => return Err(error(404, "NOT_FOUND", "Not found")),
     };
-    let rate = |scene: &mut Scene<'_>, most| rate(call, block.is_some(), most, scene);
+    let rate = |call_context: &mut CallContext<'_>, most| rate(call, block.is_some(), most, call_context);
     match (&call.method, block) {
         (&Method::GET, None) => {
-            rate(scene, READS_MAX)?;
-            let all: Vec<_> =
-                scene.world.blocks().map(|block| describe(block, scene.world, scene.config)).collect();
-            Ok(Reply::Now(Answer::json(StatusCode::OK, &all.into())))
+            rate(call_context, READS_MAX)?;
+            let all: Vec<_> = call_context
+                .world
+                .blocks()
+                .map(|block| describe(block, call_context.world, call_context.config))
+                .collect();
+            Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &all.into())))
         }
         (&Method::GET, Some(block)) => {
-            rate(scene, READS_MAX)?;
-            Ok(Reply::Now(Answer::json(StatusCode::OK, &describe(block, scene.world, scene.config))))
+            rate(call_context, READS_MAX)?;
+            Ok(Reply::Now(ApiResponse::json(
+                StatusCode::OK,
+                &describe(block, call_context.world, call_context.config),
+            )))
         }
         (&Method::POST, Some(block)) => {
-            rate(scene, WRITES_MAX)?;
-            let to = destination(block, call, scene.config)?;
-            if scene.world.is_busy(block) {
+            rate(call_context, WRITES_MAX)?;
+            let to = destination(block, call, call_context.config)?;
+            if call_context.world.is_busy(block) {
                 let message = "Switching the failover IP address is blocked due to another active request";
                 return Err(error(409, "FAILOVER_LOCKED", message));
             }
-            if scene.world.routed_to(block) == Some(&to) {
+            if call_context.world.routed_to(block) == Some(&to) {
                 let message = "The failover IP address is already routed to the selected server";
                 return Err(error(409, "FAILOVER_ALREADY_ROUTED", message));
             }
-            begin(block, Some(to), scene)
+            begin(block, Some(to), call_context)
         }
         (&Method::DELETE, Some(block)) => {
-            rate(scene, WRITES_MAX)?;
-            if scene.world.is_busy(block) {
+            rate(call_context, WRITES_MAX)?;
+            if call_context.world.is_busy(block) {
                 let message = "Deleting the failover IP routing is blocked due to another active request";
                 return Err(error(409, "FAILOVER_LOCKED", message));
             }
-            begin(block, None, scene)
+            begin(block, None, call_context)
         }
         _ => Err(error(405, "METHOD_NOT_ALLOWED", "Method not allowed")),
     }
 }
 
 /// Builds the response to a call that waited for its task.
-pub(crate) fn answer_after(task: &Task, world: &World, config: &Config) -> Answer {
+pub(crate) fn answer_after(task: &Task, world: &ProviderState, config: &Config) -> ApiResponse {
     let message = "Due to an internal error switching of the failover IP address failed";
     match task.status {
-        Status::Done => Answer::json(StatusCode::OK, &describe(task.block, world, config)),
+        Status::Done => ApiResponse::json(StatusCode::OK, &describe(task.block, world, config)),
         Status::Cancelled => error(500, "FAILOVER_NOT_COMPLETE", message),
         _ => error(500, "FAILOVER_FAILED", message),
     }
 }
 
 /// Builds the error response for a status injected by a fault.
-pub(crate) fn simulated(status: u16) -> Answer {
+pub(crate) fn simulated(status: u16) -> ApiResponse {
     match status {
         403 | 429 => limited(READS_MAX, HOUR),
         409 => error(409, "CONFLICT", "Simulated trouble"),
-        503 => Answer::html(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable due to maintenance"),
+        503 => ApiResponse::html(StatusCode::SERVICE_UNAVAILABLE, "Service unavailable due to maintenance"),
         status => error(status, "INTERNAL_ERROR", "Simulated trouble"),
     }
 }
 
-fn begin(block: Block, to: Option<ServerName>, scene: &mut Scene<'_>) -> Result<Reply, Answer> {
-    let taken = scene.world.take(block, to.clone(), scene.now, scene.schedule.now(scene.now));
+fn begin(
+    block: AddressBlock,
+    to: Option<ServerName>,
+    call_context: &mut CallContext<'_>,
+) -> Result<Reply, ApiResponse> {
+    let taken = call_context.world.take(
+        block,
+        to.clone(),
+        call_context.now,
+        call_context.schedule.now(call_context.now),
+    );
     let Ok(task) = taken else { return Err(error(500, "FAILOVER_FAILED", "The move cannot be taken")) };
-    if scene.config.robot.answers == RobotAnswers::WhenRouted {
+    if call_context.config.robot.answers == RobotResponseMode::WhenRouted {
         return Ok(Reply::After(task.id));
     }
-    let mut described = describe(block, scene.world, scene.config);
-    let server = to.and_then(|to| scene.config.servers.iter().find(|server| server.name == to));
+    let mut described = describe(block, call_context.world, call_context.config);
+    let server = to.and_then(|to| call_context.config.servers.iter().find(|server| server.name == to));
     described["failover"]["active_server_ip"] = json!(server.and_then(|server| main_address(server, block)));
-    Ok(Reply::Now(Answer::json(StatusCode::OK, &described)))
+    Ok(Reply::Now(ApiResponse::json(StatusCode::OK, &described)))
 }
 
 /// Counts a call against the hourly limit. The list endpoint and the single-address endpoint are counted separately.
-fn rate(call: &Call, is_one: bool, most: u32, scene: &mut Scene<'_>) -> Result<(), Answer> {
-    let other = scene.schedule.now(scene.now).find_map(|trouble| match trouble {
-        Trouble::RateLimit { most, per } => Some((*most, per.0)),
+fn rate(
+    call: &ApiRequest,
+    is_one: bool,
+    most: u32,
+    call_context: &mut CallContext<'_>,
+) -> Result<(), ApiResponse> {
+    let other = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+        ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });
     let (most, per) = other.unwrap_or((most, HOUR));
-    let counted = scene.limits.count(&format!("{} {is_one}", call.method), most, per, scene.now);
-    counted.map_err(|_| limited(most, scene.clock.truly(per)))
+    let counted =
+        call_context.limits.count(&format!("{} {is_one}", call.method), most, per, call_context.now);
+    counted.map_err(|_| limited(most, call_context.clock.real_duration(per)))
 }
 
 /// The server that a move names, by its main address.
-fn destination(block: Block, call: &Call, config: &Config) -> Result<ServerName, Answer> {
+fn destination(block: AddressBlock, call: &ApiRequest, config: &Config) -> Result<ServerName, ApiResponse> {
     let invalid = |missing: &[&str], invalid: &[&str]| {
         let list = |names: &[&str]| if names.is_empty() { Value::Null } else { json!(names) };
         let mut answer = error(400, "INVALID_INPUT", "invalid input");
@@ -196,11 +225,11 @@ fn destination(block: Block, call: &Call, config: &Config) -> Result<ServerName,
 }
 
 /// Returns the address that identifies a server: its IPv4 address, or its subnet for an IPv6 block.
-fn main_address(server: &Server, block: Block) -> Option<IpAddr> {
+fn main_address(server: &SimulatedServer, block: AddressBlock) -> Option<IpAddr> {
     if block.base().is_ipv4() { server.ip.map(IpAddr::V4) } else { server.ipv6_net.map(IpAddr::V6) }
 }
 
-fn describe(block: Block, world: &World, config: &Config) -> Value {
+fn describe(block: AddressBlock, world: &ProviderState, config: &Config) -> Value {
     let server = |name: &ServerName| config.servers.iter().find(|server| server.name == *name);
     let ordered_with = config.addresses.iter().find(|address| address.block == block);
     let ordered_with = ordered_with.and_then(|address| server(&address.routed_to));
@@ -215,14 +244,14 @@ fn describe(block: Block, world: &World, config: &Config) -> Value {
     }})
 }
 
-fn error(status: u16, code: &str, message: &str) -> Answer {
+fn error(status: u16, code: &str, message: &str) -> ApiResponse {
     let body = json!({ "error": { "status": status, "code": code, "message": message } });
     let status = StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    Answer { error: Some(code.to_owned()), ..Answer::json(status, &body) }
+    ApiResponse { error: Some(code.to_owned()), ..ApiResponse::json(status, &body) }
 }
 
 /// Builds the rate-limit error. Robot reports the limit, but not the time to wait.
-fn limited(most: u32, per: Duration) -> Answer {
+fn limited(most: u32, per: Duration) -> ApiResponse {
     let code = "RATE_LIMIT_EXCEEDED";
     let error = json!({
         "status": 403,
@@ -231,5 +260,8 @@ fn limited(most: u32, per: Duration) -> Answer {
         "max_request": most,
         "interval": per.as_secs().max(1),
     });
-    Answer { error: Some(code.to_owned()), ..Answer::json(StatusCode::FORBIDDEN, &json!({ "error": error })) }
+    ApiResponse {
+        error: Some(code.to_owned()),
+        ..ApiResponse::json(StatusCode::FORBIDDEN, &json!({ "error": error }))
+    }
 }

@@ -1,7 +1,7 @@
 //! The schedule of active and future faults.
 
-use crate::clock::Moment;
-use crate::trouble::{Scheduled, Trouble};
+use crate::clock::ScaledInstant;
+use crate::faults::{ApiFault, ScheduledApiFault};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
@@ -10,19 +10,19 @@ use twinsite_model::spec::HumanDuration;
 const TROUBLES_MAX: usize = 2_000;
 
 #[derive(Debug)]
-struct Noted {
+struct ScheduleEntry {
     number: u64,
-    said: Scheduled,
-    from: Moment,
-    until: Option<Moment>,
+    said: ScheduledApiFault,
+    from: ScaledInstant,
+    until: Option<ScaledInstant>,
 }
 
-impl Noted {
-    fn is_on(&self, now: Moment) -> bool {
+impl ScheduleEntry {
+    fn is_on(&self, now: ScaledInstant) -> bool {
         self.from <= now && !self.is_over(now)
     }
 
-    fn is_over(&self, now: Moment) -> bool {
+    fn is_over(&self, now: ScaledInstant) -> bool {
         self.until.is_some_and(|until| until <= now)
     }
 }
@@ -30,7 +30,7 @@ impl Noted {
 /// A scheduled fault, for display.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct TroubleView {
+pub struct ApiFaultView {
     /// The number used to clear the fault.
     pub number: u64,
     /// The fault in command-line syntax.
@@ -44,20 +44,20 @@ pub struct TroubleView {
 /// All active and future faults.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
-    noted: Vec<Noted>,
+    noted: Vec<ScheduleEntry>,
     numbers: u64,
 }
 
 impl Schedule {
     /// Adds a fault and returns its number, or `None` if the schedule is full.
-    pub(crate) fn add(&mut self, said: Scheduled, now: Moment) -> Option<u64> {
+    pub(crate) fn add(&mut self, said: ScheduledApiFault, now: ScaledInstant) -> Option<u64> {
         if self.noted.len() >= TROUBLES_MAX {
             return None;
         }
         let from = now.after(said.after.map_or(Duration::ZERO, |after| after.0));
         let until = said.lasts.map(|lasts| from.after(lasts.0));
         self.numbers += 1;
-        self.noted.push(Noted { number: self.numbers, said, from, until });
+        self.noted.push(ScheduleEntry { number: self.numbers, said, from, until });
         Some(self.numbers)
     }
 
@@ -69,34 +69,35 @@ impl Schedule {
     }
 
     /// Returns the active faults, newest first.
-    pub(crate) fn now(&self, now: Moment) -> impl Iterator<Item = &Trouble> {
+    pub(crate) fn now(&self, now: ScaledInstant) -> impl Iterator<Item = &ApiFault> {
         self.noted.iter().rev().filter(move |noted| noted.is_on(now)).map(|noted| &noted.said.trouble)
     }
 
     /// Drops expired faults, then removes and returns the one-shot faults that are due.
-    pub(crate) fn due(&mut self, now: Moment) -> Vec<Trouble> {
+    pub(crate) fn due(&mut self, now: ScaledInstant) -> Vec<ApiFault> {
         self.noted.retain(|noted| !noted.is_over(now));
-        let is_due =
-            |noted: &mut Noted| noted.from <= now && matches!(noted.said.trouble, Trouble::MoveByHand { .. });
+        let is_due = |noted: &mut ScheduleEntry| {
+            noted.from <= now && matches!(noted.said.trouble, ApiFault::MoveByHand { .. })
+        };
         self.noted.extract_if(.., is_due).map(|noted| noted.said.trouble).collect()
     }
 
     /// Returns the next time at which a fault begins or ends.
-    pub(crate) fn changes(&self, now: Moment) -> Option<Moment> {
+    pub(crate) fn changes(&self, now: ScaledInstant) -> Option<ScaledInstant> {
         let times = self.noted.iter().flat_map(|noted| [Some(noted.from), noted.until]);
         times.flatten().filter(|time| *time > now).min()
     }
 
     /// Returns the faults for display.
-    pub(crate) fn view(&self, now: Moment) -> Vec<TroubleView> {
+    pub(crate) fn view(&self, now: ScaledInstant) -> Vec<ApiFaultView> {
         // Round up to whole seconds for display.
-        let left = |until: Moment| {
+        let left = |until: ScaledInstant| {
             let left = now.until(until);
             HumanDuration(Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() > 0)))
         };
-        let view = |noted: &Noted| TroubleView {
+        let view = |noted: &ScheduleEntry| ApiFaultView {
             number: noted.number,
-            what: Scheduled::now(noted.said.trouble.clone()).to_string(),
+            what: ScheduledApiFault::now(noted.said.trouble.clone()).to_string(),
             begins_in: (noted.from > now).then(|| left(noted.from)),
             ends_in: noted.until.map(left),
         };
@@ -108,19 +109,19 @@ impl Schedule {
 mod tests {
     use super::*;
 
-    fn at(seconds: u64) -> Moment {
-        Moment::default().after(Duration::from_secs(seconds))
+    fn at(seconds: u64) -> ScaledInstant {
+        ScaledInstant::default().after(Duration::from_secs(seconds))
     }
 
-    fn said(line: &str) -> Scheduled {
+    fn parse_fault(line: &str) -> ScheduledApiFault {
         let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-        Scheduled::from_words(&words[0], &words[1..]).unwrap()
+        ScheduledApiFault::from_words(&words[0], &words[1..]).unwrap()
     }
 
     #[test]
-    fn trouble_begins_and_ends_when_it_is_said() {
+    fn a_fault_begins_and_ends_on_schedule() {
         let mut schedule = Schedule::default();
-        assert_eq!(schedule.add(said("down after=5m for=10m"), at(0)), Some(1));
+        assert_eq!(schedule.add(parse_fault("down after=5m for=10m"), at(0)), Some(1));
         let is_down = |schedule: &Schedule, seconds| schedule.now(at(seconds)).next().is_some();
         assert!(!is_down(&schedule, 299) && is_down(&schedule, 300) && is_down(&schedule, 899));
         assert!(!is_down(&schedule, 900));
@@ -136,18 +137,18 @@ mod tests {
     }
 
     #[test]
-    fn one_or_all_are_ended() {
+    fn one_or_all_faults_are_cleared() {
         let mut schedule = Schedule::default();
         for _ in 0..3 {
-            schedule.add(said("down"), at(0));
+            schedule.add(parse_fault("down"), at(0));
         }
         assert_eq!((schedule.end(Some(2)), schedule.end(Some(2)), schedule.end(None)), (1, 0, 2));
     }
 
     #[test]
-    fn what_happens_once_is_taken_out_once() {
+    fn a_one_shot_fault_fires_once() {
         let mut schedule = Schedule::default();
-        schedule.add(said("move-by-hand address=198.51.100.7 after=1m"), at(0));
+        schedule.add(parse_fault("move-by-hand address=198.51.100.7 after=1m"), at(0));
         assert!(schedule.due(at(59)).is_empty());
         assert_eq!((schedule.due(at(60)).len(), schedule.due(at(61)).len()), (1, 0));
     }

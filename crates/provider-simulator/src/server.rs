@@ -1,8 +1,8 @@
 //! The listener of the simulated API: HTTPS with HTTP/1.1, including transport-level faults.
 
-use crate::call::{Answer, Call, Reply};
-use crate::shared::{Shared, State};
-use crate::trouble::{Trouble, Unreached};
+use crate::call::{ApiRequest, ApiResponse, Reply};
+use crate::faults::{ApiFault, UnreachableMode};
+use crate::shared::{SimulatorContext, State};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HOST, RETRY_AFTER};
 use http::{HeaderValue, Request, Response};
@@ -34,10 +34,10 @@ const HELD_MAX: Duration = Duration::from_mins(10);
 /// Closes the connection without a response.
 #[derive(Debug, thiserror::Error)]
 #[error("no answer because of an injected fault")]
-struct Unanswered;
+struct NoResponse;
 
 /// Serves connections until the task is dropped.
-pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<Shared>) {
+pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<SimulatorContext>) {
     let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     // Connection tasks end with the simulator.
     let mut connections = JoinSet::new();
@@ -49,7 +49,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<S
             Ok((stream, from)) => {
                 let (tls, shared) = (tls.clone(), Arc::clone(&shared));
                 connections.spawn(async move {
-                    attend(stream, from.ip().to_canonical(), &tls, &shared).await;
+                    handle_connection(stream, from.ip().to_canonical(), &tls, &shared).await;
                     drop(place);
                 });
             }
@@ -62,20 +62,25 @@ pub(crate) async fn serve(listener: TcpListener, tls: TlsAcceptor, shared: Arc<S
     }
 }
 
-async fn attend(mut stream: TcpStream, from: IpAddr, tls: &TlsAcceptor, shared: &Arc<Shared>) {
+async fn handle_connection(
+    mut stream: TcpStream,
+    from: IpAddr,
+    tls: &TlsAcceptor,
+    shared: &Arc<SimulatorContext>,
+) {
     match shared.cuts_off(from) {
-        Some(Unreached::Refused) => {
+        Some(UnreachableMode::Refused) => {
             tracing::info!(client = %from, "connection refused by an injected fault");
             // Send a reset, as a closed port does.
             stream.set_zero_linger().ok();
             return;
         }
-        Some(Unreached::Silent) => {
+        Some(UnreachableMode::Silent) => {
             tracing::info!(client = %from, "connection ignored by an injected fault");
             let left = async { drop(copy(&mut stream, &mut sink()).await) };
             tokio::select! {
                 () = left => {}
-                () = held(shared, |state, now| is_cut_off(state, now, from)) => {}
+                () = stall_while(shared, |state, now| is_cut_off(state, now, from)) => {}
             }
             return;
         }
@@ -90,7 +95,7 @@ async fn attend(mut stream: TcpStream, from: IpAddr, tls: &TlsAcceptor, shared: 
         }
         Err(_) => return,
     };
-    let service = service_fn(|request| answered(request, from, shared));
+    let service = service_fn(|request| handle_request(request, from, shared));
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(PATIENCE)
@@ -101,35 +106,35 @@ async fn attend(mut stream: TcpStream, from: IpAddr, tls: &TlsAcceptor, shared: 
     }
 }
 
-fn is_cut_off(state: &State, now: crate::clock::Moment, from: IpAddr) -> bool {
+fn is_cut_off(state: &State, now: crate::clock::ScaledInstant, from: IpAddr) -> bool {
     state.schedule.now(now).any(|trouble| trouble.cuts_off(from).is_some())
 }
 
 /// Keeps the client waiting while the fault that suppresses responses is active.
-async fn held(shared: &Shared, is_so: impl Fn(&State, crate::clock::Moment) -> bool) {
-    timeout(HELD_MAX, shared.while_it_is(is_so)).await.ok();
+async fn stall_while(shared: &SimulatorContext, is_so: impl Fn(&State, crate::clock::ScaledInstant) -> bool) {
+    timeout(HELD_MAX, shared.wait_while(is_so)).await.ok();
 }
 
-async fn answered(
+async fn handle_request(
     request: Request<Incoming>,
     from: IpAddr,
-    shared: &Shared,
-) -> Result<Response<Full<Bytes>>, Unanswered> {
+    shared: &SimulatorContext,
+) -> Result<Response<Full<Bytes>>, NoResponse> {
     let began = Instant::now();
     if shared.cuts_off(from).is_some() {
-        held(shared, |state, now| is_cut_off(state, now, from)).await;
-        return Err(Unanswered);
+        stall_while(shared, |state, now| is_cut_off(state, now, from)).await;
+        return Err(NoResponse);
     }
-    let Some(call) = received(request, from).await else { return Err(Unanswered) };
-    let misfortune = shared.misfortune(call.is_write());
-    tokio::time::sleep(misfortune.slowed).await;
-    if misfortune.is_ignored {
+    let Some(call) = read_request(request, from).await else { return Err(NoResponse) };
+    let injected_fault = shared.draw_call_fault(call.is_write());
+    tokio::time::sleep(injected_fault.slowed).await;
+    if injected_fault.is_ignored {
         tracing::info!(client = %from, method = %call.method, path = call.path, "call ignored by an injected fault");
-        let is_silence = |trouble: &Trouble| matches!(trouble, Trouble::Silence { .. });
-        held(shared, |state, now| state.schedule.now(now).any(is_silence)).await;
-        return Err(Unanswered);
+        let is_silence = |trouble: &ApiFault| matches!(trouble, ApiFault::Silence { .. });
+        stall_while(shared, |state, now| state.schedule.now(now).any(is_silence)).await;
+        return Err(NoResponse);
     }
-    let answer = match misfortune.answer {
+    let answer = match injected_fault.answer {
         Some(answer) => answer,
         None => match shared.answer(&call) {
             Reply::Now(answer) => answer,
@@ -137,21 +142,21 @@ async fn answered(
         },
     };
     let query = query_id();
-    log(&call, &answer, &query, misfortune.is_lost, began.elapsed());
+    log(&call, &answer, &query, injected_fault.is_lost, began.elapsed());
     if !answer.status.is_success() {
         shared.state().refused += 1;
     }
-    if misfortune.is_lost { Err(Unanswered) } else { Ok(response(answer, &query)) }
+    if injected_fault.is_lost { Err(NoResponse) } else { Ok(response(answer, &query)) }
 }
 
 /// Reads the whole request. Returns `None` if it is incomplete or too large.
-async fn received(request: Request<Incoming>, from: IpAddr) -> Option<Call> {
+async fn read_request(request: Request<Incoming>, from: IpAddr) -> Option<ApiRequest> {
     let (head, body) = request.into_parts();
     let body = timeout(PATIENCE, Limited::new(body, BODY_MAX).collect()).await.ok()?.ok()?.to_bytes();
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
     let target = head.uri.path_and_query().map_or("/", http::uri::PathAndQuery::as_str);
     let query = head.uri.query().unwrap_or_default();
-    Some(Call {
+    Some(ApiRequest {
         url: format!("https://{host}{target}"),
         path: head.uri.path().to_owned(),
         query: form_urlencoded::parse(query.as_bytes()).into_owned().collect(),
@@ -163,7 +168,7 @@ async fn received(request: Request<Incoming>, from: IpAddr) -> Option<Call> {
 }
 
 /// Logs one line per call. Omits the query string, because it may contain a key's validation token.
-fn log(call: &Call, answer: &Answer, query: &str, is_lost: bool, took: Duration) {
+fn log(call: &ApiRequest, answer: &ApiResponse, query: &str, is_lost: bool, took: Duration) {
     let (client, method, path) = (call.from, &call.method, call.path.as_str());
     let (status, milliseconds) = (answer.status.as_u16(), took.as_millis());
     let lost = if is_lost { "; the answer is lost, as asked for" } else { "" };
@@ -175,7 +180,7 @@ fn log(call: &Call, answer: &Answer, query: &str, is_lost: bool, took: Duration)
     }
 }
 
-fn response(answer: Answer, query: &str) -> Response<Full<Bytes>> {
+fn response(answer: ApiResponse, query: &str) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(answer.body)));
     *response.status_mut() = answer.status;
     let headers = response.headers_mut();

@@ -1,13 +1,13 @@
 //! State that the simulator's tasks share, and change notification.
 
-use crate::Provider;
-use crate::call::{Answer, Call, Reply, Scene};
-use crate::clock::{Clock, Moment};
+use crate::SimulatedProvider;
+use crate::call::{ApiRequest, ApiResponse, CallContext, Reply};
+use crate::clock::{Clock, ScaledInstant};
 use crate::config::Config;
-use crate::limit::Limits;
+use crate::faults::{ApiFault, UnreachableMode};
+use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
-use crate::trouble::{Trouble, Unreached};
-use crate::world::{TaskId, World, lots};
+use crate::world::{ProviderState, TaskId, seeded_rng};
 use crate::{ovh, robot};
 use std::net::IpAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -18,14 +18,14 @@ use tokio::sync::{Notify, watch};
 const OF_CALLS: u64 = 1 << 40;
 
 /// The simulated API, with its credentials.
-pub(crate) enum Imitation {
-    Ovh(ovh::Access),
-    Robot(robot::Access),
+pub(crate) enum SimulatedApi {
+    Ovh(ovh::OvhAuthenticator),
+    Robot(robot::RobotAuthenticator),
 }
 
-impl Imitation {
+impl SimulatedApi {
     /// Builds an injected error in this API's format.
-    fn simulated(&self, status: u16) -> Answer {
+    fn simulated(&self, status: u16) -> ApiResponse {
         match self {
             Self::Ovh(_) => ovh::Refusal::Simulated(status).answer(),
             Self::Robot(_) => robot::simulated(status),
@@ -35,10 +35,10 @@ impl Imitation {
 
 /// All mutable state.
 pub(crate) struct State {
-    pub(crate) world: World,
+    pub(crate) world: ProviderState,
     pub(crate) schedule: Schedule,
-    pub(crate) limits: Limits,
-    pub(crate) imitation: Imitation,
+    pub(crate) limits: RateLimiter,
+    pub(crate) simulated_api: SimulatedApi,
     /// Number of calls received, and of calls rejected.
     pub(crate) calls: u64,
     pub(crate) refused: u64,
@@ -46,19 +46,19 @@ pub(crate) struct State {
 
 /// The combined effect of the active faults on one call.
 #[derive(Debug, Default)]
-pub(crate) struct Misfortune {
+pub(crate) struct CallFault {
     /// Delay of the response, in real time.
     pub(crate) slowed: Duration,
     /// The call is neither executed nor answered.
     pub(crate) is_ignored: bool,
     /// The call gets this response and is not executed.
-    pub(crate) answer: Option<Answer>,
+    pub(crate) answer: Option<ApiResponse>,
     /// The call is executed, but the response is dropped.
     pub(crate) is_lost: bool,
 }
 
-pub(crate) struct Shared {
-    pub(crate) provider: Provider,
+pub(crate) struct SimulatorContext {
+    pub(crate) provider: SimulatedProvider,
     pub(crate) config: Config,
     pub(crate) clock: Clock,
     state: Mutex<State>,
@@ -68,8 +68,8 @@ pub(crate) struct Shared {
     changes: watch::Sender<()>,
 }
 
-impl Shared {
-    pub(crate) fn new(provider: Provider, config: Config, clock: Clock, state: State) -> Self {
+impl SimulatorContext {
+    pub(crate) fn new(provider: SimulatedProvider, config: Config, clock: Clock, state: State) -> Self {
         Self {
             provider,
             config,
@@ -91,23 +91,23 @@ impl Shared {
     }
 
     /// Waits for a state change. Called by the engine.
-    pub(crate) async fn asked(&self) {
+    pub(crate) async fn wait_for_change(&self) {
         self.wakes.notified().await;
     }
 
     /// Signals that the state is up to date. Called by the engine.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn notify_waiters(&self) {
         self.changes.send_replace(());
     }
 
     /// Returns how the provider is unreachable for this client, or `None` if it is reachable.
-    pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<Unreached> {
+    pub(crate) fn cuts_off(&self, client: IpAddr) -> Option<UnreachableMode> {
         let (state, now) = (self.state(), self.clock.now());
         state.schedule.now(now).find_map(|trouble| trouble.cuts_off(client))
     }
 
     /// Waits until the condition is false.
-    pub(crate) async fn while_it_is(&self, is_so: impl Fn(&State, Moment) -> bool) {
+    pub(crate) async fn wait_while(&self, is_so: impl Fn(&State, ScaledInstant) -> bool) {
         let mut changes = self.changes.subscribe();
         while is_so(&self.state(), self.clock.now()) {
             // The sender lives as long as `self`.
@@ -118,41 +118,43 @@ impl Shared {
     }
 
     /// Counts a call and draws the faults that hit it.
-    pub(crate) fn misfortune(&self, is_write: bool) -> Misfortune {
+    pub(crate) fn draw_call_fault(&self, is_write: bool) -> CallFault {
         let (mut state, now) = (self.state(), self.clock.now());
         state.calls += 1;
-        let (state, mut lots) = (&*state, lots(self.config.seed, OF_CALLS + state.calls));
-        let mut misfortune = Misfortune::default();
+        let (state, mut lots) = (&*state, seeded_rng(self.config.seed, OF_CALLS + state.calls));
+        let mut injected_fault = CallFault::default();
         for trouble in state.schedule.now(now) {
             if let Some(delay) = trouble.slows(is_write) {
-                misfortune.slowed += self.clock.truly(delay.draw(&mut lots));
+                injected_fault.slowed += self.clock.real_duration(delay.draw(&mut lots));
             }
             let hits = trouble.chance(is_write).is_some_and(|percent| lots.u8(0..100) < percent.get());
             match trouble {
-                Trouble::Down {} => {
+                ApiFault::Down {} => {
                     let text = "503 Service Unavailable";
-                    misfortune.answer = Some(Answer::html(http::StatusCode::SERVICE_UNAVAILABLE, text));
+                    injected_fault.answer =
+                        Some(ApiResponse::html(http::StatusCode::SERVICE_UNAVAILABLE, text));
                 }
-                Trouble::Silence { .. } if hits => misfortune.is_ignored = true,
-                Trouble::LostAnswers { .. } if hits => misfortune.is_lost = true,
-                Trouble::Errors { status, .. } if hits && misfortune.answer.is_none() => {
-                    misfortune.answer = Some(state.imitation.simulated(*status));
+                ApiFault::Silence { .. } if hits => injected_fault.is_ignored = true,
+                ApiFault::LostAnswers { .. } if hits => injected_fault.is_lost = true,
+                ApiFault::Errors { status, .. } if hits && injected_fault.answer.is_none() => {
+                    injected_fault.answer = Some(state.simulated_api.simulated(*status));
                 }
                 _ => {}
             }
         }
-        misfortune
+        injected_fault
     }
 
     /// Answers a call as the provider does.
-    pub(crate) fn answer(&self, call: &Call) -> Reply {
+    pub(crate) fn answer(&self, call: &ApiRequest) -> Reply {
         let now = self.clock.now();
         let mut state = self.state();
-        let State { world, schedule, limits, imitation, .. } = &mut *state;
-        let mut scene = Scene { config: &self.config, clock: &self.clock, now, world, schedule, limits };
-        let reply = match imitation {
-            Imitation::Ovh(access) => Reply::Now(ovh::answer(access, call, &mut scene)),
-            Imitation::Robot(access) => robot::answer(access, call, &mut scene),
+        let State { world, schedule, limits, simulated_api, .. } = &mut *state;
+        let mut call_context =
+            CallContext { config: &self.config, clock: &self.clock, now, world, schedule, limits };
+        let reply = match simulated_api {
+            SimulatedApi::Ovh(access) => Reply::Now(ovh::answer(access, call, &mut call_context)),
+            SimulatedApi::Robot(access) => robot::answer(access, call, &mut call_context),
         };
         drop(state);
         self.changed(); // there may be a new task
@@ -160,8 +162,8 @@ impl Shared {
     }
 
     /// Waits for a task to end and returns the response to the call that started it.
-    pub(crate) async fn answer_after(&self, id: TaskId) -> Answer {
-        self.while_it_is(|state, _| state.world.task(id).is_some_and(|task| !task.status.is_final())).await;
+    pub(crate) async fn answer_after(&self, id: TaskId) -> ApiResponse {
+        self.wait_while(|state, _| state.world.task(id).is_some_and(|task| !task.status.is_final())).await;
         let state = self.state();
         match state.world.task(id) {
             Some(task) => robot::answer_after(task, &state.world, &self.config),

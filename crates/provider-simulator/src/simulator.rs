@@ -1,19 +1,19 @@
 //! The handle of a running simulator.
 
-use crate::certificate::{CertificateError, Identity};
+use crate::certificate::{ServerIdentity, SimulatorCertificateError};
 use crate::clock::Clock;
-use crate::config::{Config, ConfigError, ConsumerKey, ServiceAccount, least_actions, least_rules};
-use crate::control::{self, Outcome, Wish};
+use crate::config::{Config, ConsumerKey, ServiceAccount, SimulatorConfigError, least_actions, least_rules};
+use crate::control::{self, SimulatorRequest, SimulatorResponse};
+use crate::faults::ScheduledApiFault;
 use crate::folder::{self, FolderError};
 use crate::introduction::introduction;
-use crate::limit::Limits;
+use crate::limit::RateLimiter;
 use crate::schedule::Schedule;
-use crate::secret::{Secret, random_name};
-use crate::shared::{Imitation, Shared, State};
-use crate::trouble::Scheduled;
+use crate::secret::{SimulatorSecret, random_name};
+use crate::shared::{SimulatedApi, SimulatorContext, State};
 use crate::view::{View, view};
-use crate::world::{Order, World};
-use crate::{Provider, engine, ovh, road, robot, server};
+use crate::world::{ProviderState, RouteOrder};
+use crate::{SimulatedProvider, engine, ovh, robot, routing, server};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -25,10 +25,10 @@ use tokio_rustls::TlsAcceptor;
 
 /// Why a simulator cannot start.
 #[derive(Debug, thiserror::Error)]
-pub enum StartError {
+pub enum SimulatorStartError {
     /// The configuration is invalid.
     #[error(transparent)]
-    Config(#[from] ConfigError),
+    Config(#[from] SimulatorConfigError),
     /// Binding the listening address failed.
     #[error("listen: {address}: {source}; choose a free address of this machine, or port 0")]
     Listen {
@@ -39,7 +39,7 @@ pub enum StartError {
     },
     /// The certificate cannot be generated or loaded.
     #[error(transparent)]
-    Certificate(#[from] CertificateError),
+    Certificate(#[from] SimulatorCertificateError),
     /// The folder cannot be used.
     #[error(transparent)]
     Folder(#[from] FolderError),
@@ -47,7 +47,7 @@ pub enum StartError {
     #[error("address {block}: cannot be routed to {server}: {why}")]
     Route {
         /// The address.
-        block: crate::Block,
+        block: crate::AddressBlock,
         /// The server.
         server: crate::ServerName,
         /// The reason.
@@ -60,7 +60,7 @@ pub enum StartError {
 
 /// A simulated provider. Dropping it stops it; [`Simulator::stop`] also removes its routes.
 pub struct Simulator {
-    shared: Arc<Shared>,
+    shared: Arc<SimulatorContext>,
     address: SocketAddr,
     authority: String,
     tasks: JoinSet<()>,
@@ -70,21 +70,21 @@ impl Simulator {
     /// Starts a simulator in the calling thread's network namespace. If a folder is given, writes `ca.pem`
     /// and the credentials there and listens for [`control::ask`].
     pub async fn start(
-        provider: Provider,
+        provider: SimulatedProvider,
         mut config: Config,
         directory: Option<&Path>,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Self, SimulatorStartError> {
         config.check(provider)?;
         give_credentials(provider, &mut config)?;
         let listener = TcpListener::bind(config.listen).await;
-        let failed = |source| StartError::Listen { address: config.listen, source };
+        let failed = |source| SimulatorStartError::Listen { address: config.listen, source };
         let listener = listener.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let identity = match &config.certificate {
-            Some(files) => Identity::read(files)?,
+            Some(files) => ServerIdentity::read(files)?,
             None => {
                 let own = ["localhost".to_owned(), address.ip().to_string()];
-                Identity::make(own.into_iter().chain(config.names.iter().cloned()).collect())?
+                ServerIdentity::make(own.into_iter().chain(config.names.iter().cloned()).collect())?
             }
         };
         let tls = TlsAcceptor::from(identity.server()?);
@@ -93,7 +93,12 @@ impl Simulator {
         route_all(&config).await?;
 
         let clock = Clock::start(config.time_scale);
-        let shared = Arc::new(Shared::new(provider, config.clone(), clock, begin(provider, &config, &clock)));
+        let shared = Arc::new(SimulatorContext::new(
+            provider,
+            config.clone(),
+            clock,
+            begin(provider, &config, &clock),
+        ));
         let mut tasks = JoinSet::new();
         tasks.spawn(engine::run(Arc::clone(&shared)));
         tasks.spawn(server::serve(listener, tls, Arc::clone(&shared)));
@@ -112,8 +117,8 @@ impl Simulator {
     /// Returns the base URL for clients, such as `https://127.0.0.1:8443`, with `/1.0` appended for OVH.
     pub fn url(&self) -> String {
         let base = match self.shared.provider {
-            Provider::Ovh => "/1.0",
-            Provider::HetznerRobot => "",
+            SimulatedProvider::Ovh => "/1.0",
+            SimulatedProvider::HetznerRobot => "",
         };
         format!("https://{}{base}", self.address)
     }
@@ -142,21 +147,21 @@ impl Simulator {
     }
 
     /// Injects a fault. Returns a description of the result, or the reason for rejection.
-    pub fn trouble(&self, trouble: Scheduled) -> Result<String, String> {
-        self.ask(Wish::Trouble(trouble))
+    pub fn trouble(&self, trouble: ScheduledApiFault) -> Result<String, String> {
+        self.ask(SimulatorRequest::Trouble(trouble))
     }
 
     /// Clears one fault by number, or all faults.
     pub fn heal(&self, number: Option<u64>) -> Result<String, String> {
-        self.ask(Wish::Heal(number))
+        self.ask(SimulatorRequest::Heal(number))
     }
 
     /// Executes a state-changing control request directly, without the socket.
-    pub fn ask(&self, wish: Wish) -> Result<String, String> {
-        match control::carry_out(wish, &self.shared) {
-            Outcome::Done(said) => Ok(said),
-            Outcome::Refused(why) => Err(why),
-            Outcome::View(_) => Ok(String::new()),
+    pub fn ask(&self, wish: SimulatorRequest) -> Result<String, String> {
+        match control::execute(wish, &self.shared) {
+            SimulatorResponse::Done(said) => Ok(said),
+            SimulatorResponse::Refused(why) => Err(why),
+            SimulatorResponse::View(_) => Ok(String::new()),
         }
     }
 
@@ -166,7 +171,7 @@ impl Simulator {
     }
 
     /// Returns the simulated provider.
-    pub fn provider(&self) -> Provider {
+    pub fn provider(&self) -> SimulatedProvider {
         self.shared.provider
     }
 
@@ -178,7 +183,7 @@ impl Simulator {
             let server =
                 config.servers.iter().find(|server| Some(&server.name) == address.routed_to.as_ref());
             if server.is_some_and(|server| server.via.is_some())
-                && let Err(why) = road::remove(address.block, config).await
+                && let Err(why) = routing::remove(address.block, config).await
             {
                 tracing::warn!(address = %address.block, %why, "removing a route failed");
             }
@@ -187,25 +192,25 @@ impl Simulator {
 }
 
 /// Generates credentials if none are configured.
-fn give_credentials(provider: Provider, config: &mut Config) -> Result<(), getrandom::Error> {
+fn give_credentials(provider: SimulatedProvider, config: &mut Config) -> Result<(), getrandom::Error> {
     match provider {
-        Provider::Ovh if config.ovh.keys.is_empty() && config.ovh.accounts.is_empty() => {
+        SimulatedProvider::Ovh if config.ovh.keys.is_empty() && config.ovh.accounts.is_empty() => {
             config.ovh.keys.push(ConsumerKey {
                 application_key: random_name()?.split_off(16),
-                application_secret: Secret::make()?,
-                consumer_key: Secret::make()?,
+                application_secret: SimulatorSecret::make()?,
+                consumer_key: SimulatorSecret::make()?,
                 rules: least_rules(),
                 allowed_ips: Vec::new(),
                 expires_after: None,
             });
             config.ovh.accounts.push(ServiceAccount {
                 client_id: format!("EU.{}", random_name()?.split_off(16)),
-                client_secret: Secret::make()?,
+                client_secret: SimulatorSecret::make()?,
                 actions: least_actions(),
             });
         }
-        Provider::HetznerRobot if config.robot.password.is_none() => {
-            config.robot.password = Some(Secret::make()?);
+        SimulatedProvider::HetznerRobot if config.robot.password.is_none() => {
+            config.robot.password = Some(SimulatorSecret::make()?);
         }
         _ => {}
     }
@@ -213,32 +218,36 @@ fn give_credentials(provider: Provider, config: &mut Config) -> Result<(), getra
 }
 
 /// Routes every address to its initial server.
-async fn route_all(config: &Config) -> Result<(), StartError> {
+async fn route_all(config: &Config) -> Result<(), SimulatorStartError> {
     for address in &config.addresses {
         let (block, server) = (address.block, address.routed_to.clone());
-        let order = Order::at_start(block, server.clone());
-        road::follow(&order, config).await.map_err(|why| StartError::Route { block, server, why })?;
+        let order = RouteOrder::at_start(block, server.clone());
+        routing::apply(&order, config).await.map_err(|why| SimulatorStartError::Route {
+            block,
+            server,
+            why,
+        })?;
     }
     Ok(())
 }
 
-fn begin(provider: Provider, config: &Config, clock: &Clock) -> State {
+fn begin(provider: SimulatedProvider, config: &Config, clock: &Clock) -> State {
     let mut schedule = Schedule::default();
     for trouble in &config.troubles {
         // The schedule cannot be full, because the configuration was checked.
         schedule.add(trouble.clone(), clock.now());
     }
-    let imitation = match (provider, &config.robot.password) {
-        (Provider::HetznerRobot, Some(password)) => {
-            Imitation::Robot(robot::Access::new(&config.robot.user, password.clone()))
+    let simulated_api = match (provider, &config.robot.password) {
+        (SimulatedProvider::HetznerRobot, Some(password)) => {
+            SimulatedApi::Robot(robot::RobotAuthenticator::new(&config.robot.user, password.clone()))
         }
-        _ => Imitation::Ovh(ovh::Access::new(&config.ovh.keys, &config.ovh.accounts)),
+        _ => SimulatedApi::Ovh(ovh::OvhAuthenticator::new(&config.ovh.keys, &config.ovh.accounts)),
     };
     State {
-        world: World::new(config.seed, config.tasks, &config.addresses),
+        world: ProviderState::new(config.seed, config.tasks, &config.addresses),
         schedule,
-        limits: Limits::default(),
-        imitation,
+        limits: RateLimiter::default(),
+        simulated_api,
         calls: 0,
         refused: 0,
     }

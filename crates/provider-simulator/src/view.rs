@@ -1,10 +1,10 @@
 //! Snapshot of a simulator's state, for operators and programs.
 
-use crate::block::Block;
-use crate::schedule::TroubleView;
-use crate::shared::Shared;
+use crate::block::AddressBlock;
+use crate::schedule::ApiFaultView;
+use crate::shared::SimulatorContext;
 use crate::world::{Status, TaskId};
-use crate::{Provider, TimeScale};
+use crate::{SimulatedProvider, TimeScale};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use twinsite_model::spec::HumanDuration;
@@ -18,7 +18,7 @@ const TASKS_MAX: usize = 100;
 #[serde(deny_unknown_fields)]
 pub struct View {
     /// The simulated provider.
-    pub provider: Provider,
+    pub provider: SimulatedProvider,
     /// Speed of its clock relative to real time.
     pub time_scale: TimeScale,
     /// The addresses.
@@ -26,7 +26,7 @@ pub struct View {
     /// The latest 100 tasks, oldest first.
     pub tasks: Vec<TaskView>,
     /// Active and future faults.
-    pub troubles: Vec<TroubleView>,
+    pub troubles: Vec<ApiFaultView>,
     /// Calls since the start.
     pub calls: u64,
     /// Number of rejected calls.
@@ -38,7 +38,7 @@ pub struct View {
 #[serde(deny_unknown_fields)]
 pub struct AddressView {
     /// The address or block.
-    pub block: Block,
+    pub block: AddressBlock,
     /// The server to which it is routed.
     pub routed_to: Option<ServerName>,
     /// Whether the address has an unfinished task.
@@ -52,7 +52,7 @@ pub struct TaskView {
     /// Its number.
     pub id: TaskId,
     /// The address that it moves.
-    pub block: Block,
+    pub block: AddressBlock,
     /// The destination server; `None` if the task unroutes the address.
     pub to: Option<ServerName>,
     /// The task's status.
@@ -63,7 +63,7 @@ pub struct TaskView {
     pub comment: Option<String>,
 }
 
-pub(crate) fn view(shared: &Shared) -> View {
+pub(crate) fn view(shared: &SimulatorContext) -> View {
     let (state, now) = (shared.state(), shared.clock.now());
     let address = |block| AddressView {
         block,

@@ -3,11 +3,11 @@
 //! An address has one running task at a time. The others queue in call order, so the last call wins. A task's
 //! outcome is drawn at creation from the seed and the task number, so polling does not affect it.
 
-use crate::block::Block;
-use crate::clock::Moment;
-use crate::config::{Address, TaskHabits};
+use crate::block::AddressBlock;
+use crate::clock::ScaledInstant;
+use crate::config::{Address, TaskBehaviour};
 use crate::delay::Delay;
-use crate::trouble::{Ending, Trouble};
+use crate::faults::{ApiFault, TaskFailureMode};
 use fastrand::Rng;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -70,7 +70,7 @@ impl Status {
 
 /// The predetermined outcome of a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum TaskOutcome {
     Routed,
     Nothing(Status),
     /// The address is routed this long after "done".
@@ -81,68 +81,68 @@ enum Fate {
 #[derive(Debug, Clone)]
 pub(crate) struct Task {
     pub(crate) id: TaskId,
-    pub(crate) block: Block,
+    pub(crate) block: AddressBlock,
     pub(crate) to: Option<ServerName>,
     pub(crate) status: Status,
-    pub(crate) made: Moment,
-    pub(crate) listed: Moment,
-    pub(crate) updated: Option<Moment>,
-    pub(crate) ended: Option<Moment>,
+    pub(crate) made: ScaledInstant,
+    pub(crate) listed: ScaledInstant,
+    pub(crate) updated: Option<ScaledInstant>,
+    pub(crate) ended: Option<ScaledInstant>,
     pub(crate) comment: Option<String>,
     /// Duration from reaching the head of the queue until the end; `None` if the task is stuck.
     takes: Option<Duration>,
-    fate: Fate,
+    final_outcome: TaskOutcome,
     /// Time of the next transition; `None` while the task is queued or stuck.
-    due: Option<Moment>,
+    due: Option<ScaledInstant>,
 }
 
 impl Task {
     /// Returns the time of the task's last effect. Routing may happen some time after "done".
-    pub(crate) fn over(&self) -> Option<Moment> {
-        match self.fate {
-            Fate::RoutedAfter(later) => self.ended.map(|ended| ended.after(later)),
-            Fate::Routed | Fate::Nothing(_) => self.ended,
+    pub(crate) fn over(&self) -> Option<ScaledInstant> {
+        match self.final_outcome {
+            TaskOutcome::RoutedAfter(later) => self.ended.map(|ended| ended.after(later)),
+            TaskOutcome::Routed | TaskOutcome::Nothing(_) => self.ended,
         }
     }
 }
 
 /// An address with its unfinished tasks.
 #[derive(Debug)]
-struct Place {
-    block: Block,
+struct AddressState {
+    block: AddressBlock,
     routed_to: Option<ServerName>,
     tasks: VecDeque<TaskId>,
 }
 
 /// A routing change to apply to the real network.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Order {
-    pub(crate) block: Block,
+pub(crate) struct RouteOrder {
+    pub(crate) block: AddressBlock,
     pub(crate) from: Option<ServerName>,
     pub(crate) to: Option<ServerName>,
     /// The task that ends once the change is applied.
     task: Option<TaskId>,
 }
 
-impl Order {
+impl RouteOrder {
     /// Returns the order for an address's initial route.
-    pub(crate) const fn at_start(block: Block, to: ServerName) -> Self {
+    pub(crate) const fn at_start(block: AddressBlock, to: ServerName) -> Self {
         Self { block, from: None, to: Some(to), task: None }
     }
 }
 
 /// The engine's next action.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    /// Apply this order, then report the result with [`World::routed`].
-    Route(Order),
+pub(crate) enum EngineAction {
+    /// Apply this order, then report the result with [`ProviderState::routed`].
+    Route(RouteOrder),
     /// Wait until this instant, or indefinitely if `None`.
-    Wait(Option<Moment>),
+    Wait(Option<ScaledInstant>),
 }
 
 /// Why a move is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum NotTaken {
+pub(crate) enum MoveRejection {
     /// The address's queue is full.
     Full,
     /// The provider has no such address.
@@ -151,26 +151,26 @@ pub(crate) enum NotTaken {
 
 /// The provider's network.
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct ProviderState {
     seed: u64,
-    habits: TaskHabits,
-    places: Vec<Place>,
+    behaviour: TaskBehaviour,
+    places: Vec<AddressState>,
     tasks: BTreeMap<TaskId, Task>,
     next_task: u64,
     /// Pending routing changes without a visible task: manual moves, and routing that lags behind "done".
-    unannounced: Vec<(Moment, Block, Option<ServerName>)>,
+    unannounced: Vec<(ScaledInstant, AddressBlock, Option<ServerName>)>,
 }
 
-impl World {
-    pub(crate) fn new(seed: u64, habits: TaskHabits, addresses: &[Address]) -> Self {
-        let place = |address: &Address| Place {
+impl ProviderState {
+    pub(crate) fn new(seed: u64, behaviour: TaskBehaviour, addresses: &[Address]) -> Self {
+        let place = |address: &Address| AddressState {
             block: address.block,
             routed_to: Some(address.routed_to.clone()),
             tasks: VecDeque::new(),
         };
         Self {
             seed,
-            habits,
+            behaviour,
             places: addresses.iter().map(place).collect(),
             tasks: BTreeMap::new(),
             next_task: FIRST_TASK,
@@ -178,17 +178,17 @@ impl World {
         }
     }
 
-    pub(crate) fn blocks(&self) -> impl Iterator<Item = Block> {
+    pub(crate) fn blocks(&self) -> impl Iterator<Item = AddressBlock> {
         self.places.iter().map(|place| place.block)
     }
 
     /// Where an address is routed, if it is routed anywhere.
-    pub(crate) fn routed_to(&self, block: Block) -> Option<&ServerName> {
+    pub(crate) fn routed_to(&self, block: AddressBlock) -> Option<&ServerName> {
         self.place(block)?.routed_to.as_ref()
     }
 
     /// Whether a task of this address is not finished.
-    pub(crate) fn is_busy(&self, block: Block) -> bool {
+    pub(crate) fn is_busy(&self, block: AddressBlock) -> bool {
         self.place(block).is_some_and(|place| !place.tasks.is_empty())
     }
 
@@ -203,22 +203,23 @@ impl World {
     /// Creates a task that moves an address, subject to the currently active faults.
     pub(crate) fn take<'a>(
         &mut self,
-        block: Block,
+        block: AddressBlock,
         to: Option<ServerName>,
-        now: Moment,
-        troubles: impl Iterator<Item = &'a Trouble>,
-    ) -> Result<&Task, NotTaken> {
+        now: ScaledInstant,
+        troubles: impl Iterator<Item = &'a ApiFault>,
+    ) -> Result<&Task, MoveRejection> {
         let number = self.next_task;
-        let place = self.places.iter_mut().find(|place| place.block == block).ok_or(NotTaken::NoAddress)?;
+        let place =
+            self.places.iter_mut().find(|place| place.block == block).ok_or(MoveRejection::NoAddress)?;
         if place.tasks.len() >= WAITING_MAX {
-            return Err(NotTaken::Full);
+            return Err(MoveRejection::Full);
         }
         let id = TaskId(number);
         self.next_task += 1;
         place.tasks.push_back(id);
-        let mut lots = lots(self.seed, number);
-        let listed = now.after(self.habits.listed_after.draw(&mut lots));
-        let (takes, fate) = drawn(self.habits.takes, troubles, &mut lots);
+        let mut lots = seeded_rng(self.seed, number);
+        let listed = now.after(self.behaviour.listed_after.draw(&mut lots));
+        let (takes, final_outcome) = draw_outcome(self.behaviour.takes, troubles, &mut lots);
         let mut task = Task {
             id,
             block,
@@ -230,7 +231,7 @@ impl World {
             ended: None,
             comment: None,
             takes,
-            fate,
+            final_outcome,
             due: None,
         };
         if place.tasks.len() == 1 {
@@ -242,15 +243,20 @@ impl World {
     }
 
     /// Moves an address without a task, like a manual move in the console.
-    pub(crate) fn move_unannounced(&mut self, block: Block, to: Option<ServerName>, now: Moment) {
+    pub(crate) fn move_unannounced(
+        &mut self,
+        block: AddressBlock,
+        to: Option<ServerName>,
+        now: ScaledInstant,
+    ) {
         self.unannounced.push((now, block, to));
     }
 
     /// Ends an unfinished task; "done" routes the address first. Returns whether such a task existed.
-    pub(crate) fn end(&mut self, id: TaskId, status: Status, now: Moment) -> bool {
+    pub(crate) fn end(&mut self, id: TaskId, status: Status, now: ScaledInstant) -> bool {
         let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.status.is_final()) else { return false };
         if status == Status::Done {
-            task.fate = Fate::Routed;
+            task.final_outcome = TaskOutcome::Routed;
             task.status = Status::Doing;
             task.due = Some(now);
             // The task jumps ahead of older ones.
@@ -265,11 +271,11 @@ impl World {
     }
 
     /// Advances the tasks to `now` and returns the next routing change, or the time to wait.
-    pub(crate) fn next(&mut self, now: Moment) -> Next {
+    pub(crate) fn next(&mut self, now: ScaledInstant) -> EngineAction {
         if let Some(at) = self.unannounced.iter().position(|(due, ..)| *due <= now) {
             let (_, block, to) = self.unannounced.remove(at);
             let from = self.routed_to(block).cloned();
-            return Next::Route(Order { block, from, to, task: None });
+            return EngineAction::Route(RouteOrder { block, from, to, task: None });
         }
         while let Some(id) = self.due(now) {
             let Some(task) = self.tasks.get_mut(&id) else { break };
@@ -280,18 +286,18 @@ impl World {
                 task.due = task.due.zip(doing).map(|(since, doing)| since.after(doing));
                 continue;
             }
-            match task.fate {
-                Fate::Routed => {
+            match task.final_outcome {
+                TaskOutcome::Routed => {
                     task.due = None; // until `routed` reports the result
                     let (block, to) = (task.block, task.to.clone());
                     let from = self.routed_to(block).cloned();
-                    return Next::Route(Order { block, from, to, task: Some(id) });
+                    return EngineAction::Route(RouteOrder { block, from, to, task: Some(id) });
                 }
-                Fate::Nothing(status) => {
+                TaskOutcome::Nothing(status) => {
                     let comment = (status != Status::Done).then(|| "Simulated trouble".to_owned());
                     self.finish(id, status, comment, now);
                 }
-                Fate::RoutedAfter(later) => {
+                TaskOutcome::RoutedAfter(later) => {
                     let (block, to) = (task.block, task.to.clone());
                     self.unannounced.push((now.after(later), block, to));
                     self.finish(id, Status::Done, None, now);
@@ -299,11 +305,11 @@ impl World {
             }
         }
         let dues = self.unannounced.iter().map(|(due, ..)| *due);
-        Next::Wait(dues.chain(self.tasks.values().filter_map(|task| task.due)).min())
+        EngineAction::Wait(dues.chain(self.tasks.values().filter_map(|task| task.due)).min())
     }
 
     /// Records the result of applying an order.
-    pub(crate) fn routed(&mut self, order: Order, outcome: Result<(), String>, now: Moment) {
+    pub(crate) fn routed(&mut self, order: RouteOrder, outcome: Result<(), String>, now: ScaledInstant) {
         let place = self.places.iter_mut().find(|place| place.block == order.block);
         if let (Ok(()), Some(place)) = (&outcome, place) {
             place.routed_to = order.to;
@@ -317,12 +323,12 @@ impl World {
     }
 
     /// The task that is due first.
-    fn due(&self, now: Moment) -> Option<TaskId> {
+    fn due(&self, now: ScaledInstant) -> Option<TaskId> {
         let due = self.tasks.values().filter_map(|task| Some((task.due.filter(|due| *due <= now)?, task.id)));
         due.min().map(|(_, id)| id)
     }
 
-    fn finish(&mut self, id: TaskId, status: Status, comment: Option<String>, now: Moment) {
+    fn finish(&mut self, id: TaskId, status: Status, comment: Option<String>, now: ScaledInstant) {
         // It may have been ended by hand while its address was being routed.
         let Some(task) = self.tasks.get_mut(&id).filter(|task| !task.status.is_final()) else { return };
         (task.status, task.comment, task.due) = (status, comment, None);
@@ -343,34 +349,34 @@ impl World {
         }
     }
 
-    fn place(&self, block: Block) -> Option<&Place> {
+    fn place(&self, block: AddressBlock) -> Option<&AddressState> {
         self.places.iter().find(|place| place.block == block)
     }
 }
 
 /// Returns when a task that reaches the head of the queue now changes to `doing`.
-fn turn(task: &Task, now: Moment) -> Moment {
+fn turn(task: &Task, now: ScaledInstant) -> ScaledInstant {
     now.after(task.takes.unwrap_or_default().mul_f64(TODO_PART))
 }
 
 /// Returns an independent random generator for one task or call, so that other events do not affect its draws.
-pub(crate) fn lots(seed: u64, number: u64) -> Rng {
+pub(crate) fn seeded_rng(seed: u64, number: u64) -> Rng {
     // Adjacent seeds would give similar first draws; the golden ratio spreads them.
     Rng::with_seed(seed ^ number.wrapping_mul(0x9e37_79b9_7f4a_7c15))
 }
 
 /// Draws a task's duration and outcome. A later fault in `troubles` overrides the duration. With several
 /// ending faults, each gets its own percentage.
-fn drawn<'a>(
+fn draw_outcome<'a>(
     usual: Delay,
-    troubles: impl Iterator<Item = &'a Trouble>,
+    troubles: impl Iterator<Item = &'a ApiFault>,
     lots: &mut Rng,
-) -> (Option<Duration>, Fate) {
+) -> (Option<Duration>, TaskOutcome) {
     let (mut takes, mut lot, mut ending) = (usual, lots.u8(0..100), None);
     for trouble in troubles {
         match trouble {
-            Trouble::TaskTimes { takes: other } => takes = *other,
-            Trouble::TaskEnds { how, percent, delay } if ending.is_none() => {
+            ApiFault::TaskTimes { takes: other } => takes = *other,
+            ApiFault::TaskEnds { how, percent, delay } if ending.is_none() => {
                 if lot < percent.get() {
                     ending = Some((*how, *delay));
                 } else {
@@ -381,16 +387,18 @@ fn drawn<'a>(
         }
     }
     let takes = takes.draw(lots);
-    let Some((how, delay)) = ending else { return (Some(takes), Fate::Routed) };
+    let Some((how, delay)) = ending else { return (Some(takes), TaskOutcome::Routed) };
     let mut later = || delay.unwrap_or(LATE).draw(lots);
     match how {
-        Ending::CustomerError => (Some(takes), Fate::Nothing(Status::CustomerError)),
-        Ending::OvhError => (Some(takes), Fate::Nothing(Status::OvhError)),
-        Ending::Cancelled => (Some(takes), Fate::Nothing(Status::Cancelled)),
-        Ending::NotRouted => (Some(takes), Fate::Nothing(Status::Done)),
-        Ending::Late => (Some(takes + later()), Fate::Routed),
-        Ending::RoutedLater => (Some(takes), Fate::RoutedAfter(later())),
-        Ending::Stuck => (delay.map(|delay| delay.draw(lots)), Fate::Nothing(Status::Cancelled)),
+        TaskFailureMode::CustomerError => (Some(takes), TaskOutcome::Nothing(Status::CustomerError)),
+        TaskFailureMode::OvhError => (Some(takes), TaskOutcome::Nothing(Status::OvhError)),
+        TaskFailureMode::Cancelled => (Some(takes), TaskOutcome::Nothing(Status::Cancelled)),
+        TaskFailureMode::NotRouted => (Some(takes), TaskOutcome::Nothing(Status::Done)),
+        TaskFailureMode::Late => (Some(takes + later()), TaskOutcome::Routed),
+        TaskFailureMode::RoutedLater => (Some(takes), TaskOutcome::RoutedAfter(later())),
+        TaskFailureMode::Stuck => {
+            (delay.map(|delay| delay.draw(lots)), TaskOutcome::Nothing(Status::Cancelled))
+        }
     }
 }
 

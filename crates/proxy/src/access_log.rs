@@ -3,8 +3,8 @@
 //! Paths and queries may contain room names, so they are not logged. A hash of the path is logged instead.
 
 use crate::client_address::Origin;
-use crate::facts::scheme_name;
-use crate::wall::wall_clock;
+use crate::clock::wall_clock;
+use crate::match_input::scheme_name;
 use http::{Method, Version};
 use serde::Serialize;
 use std::fs::{File, OpenOptions};
@@ -92,7 +92,7 @@ pub(crate) struct AccessLog {
 impl AccessLog {
     /// Opens the file and starts the writer thread. The thread ends when the last clone is dropped.
     pub(crate) fn start(path: &Path) -> io::Result<Self> {
-        let file = Destination::open(path)?;
+        let file = LogFile::open(path)?;
         let (lines, inbox) = sync_channel(LINES_MAX);
         std::thread::Builder::new().name("access-log".to_owned()).spawn(move || file.run(&inbox))?;
         Ok(Self { lines, left_out: Arc::default() })
@@ -110,13 +110,13 @@ impl AccessLog {
 }
 
 /// The log file. It is reopened after it has been moved, for example by `logrotate`.
-struct Destination {
+struct LogFile {
     path: PathBuf,
     file: BufWriter<File>,
     inode: u64,
 }
 
-impl Destination {
+impl LogFile {
     fn open(path: &Path) -> io::Result<Self> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let inode = file.metadata()?.ino();
@@ -143,12 +143,12 @@ impl Destination {
             complained = written.is_err();
             if looked.elapsed() >= LOOK_EVERY {
                 looked = std::time::Instant::now();
-                self.begin_anew_if_moved();
+                self.reopen_if_moved();
             }
         }
     }
 
-    fn begin_anew_if_moved(&mut self) {
+    fn reopen_if_moved(&mut self) {
         if std::fs::metadata(&self.path).is_ok_and(|there| there.ino() == self.inode) {
             return;
         }
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_what_happened_and_names_no_room() {
+    fn a_line_describes_the_request_without_the_room_name() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("access.log");
         let log = AccessLog::start(&path).unwrap();
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_moved_away_is_begun_anew() {
+    fn a_rotated_file_is_reopened() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("access.log");
         let log = AccessLog::start(&path).unwrap();

@@ -20,27 +20,27 @@ pub(crate) struct Admission {
     streams: AtomicU32,
     /// The connection limit at the time of the last accepted connection.
     max: AtomicU32,
-    full: Seldom,
-    exhausted: Seldom,
+    full: LogThrottle,
+    exhausted: LogThrottle,
 }
 
 /// Holds one unit of an admission counter until dropped.
-pub(crate) struct Taken {
+pub(crate) struct AdmissionGuard {
     admission: Arc<Admission>,
-    what: What,
+    what: PermitKind,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum PermitKind {
     Connection,
     Goodbye,
     Stream,
 }
 
 /// Counts one connection against its core and the node until dropped.
-pub(crate) struct Seat {
+pub(crate) struct ConnectionPermit {
     core: Arc<AtomicU32>,
-    taken: Taken,
+    taken: AdmissionGuard,
 }
 
 /// Reasons for rejecting clients: `proxy.connections_max`, or too few descriptors.
@@ -63,8 +63,8 @@ impl Admission {
             goodbyes: AtomicU32::new(0),
             streams: AtomicU32::new(0),
             max: AtomicU32::new(descriptors.connections_max()),
-            full: Seldom::new(),
-            exhausted: Seldom::new(),
+            full: LogThrottle::new(),
+            exhausted: LogThrottle::new(),
         })
     }
 
@@ -72,54 +72,54 @@ impl Admission {
     ///
     /// If the node is full, the permit is only for an overload response, provided that the last argument
     /// allows one. `None` means that the connection must be closed without a response.
-    pub(crate) fn seat(
+    pub(crate) fn acquire(
         self: &Arc<Self>,
         core: &Arc<AtomicU32>,
         stream: &impl AsRawFd,
         allowed: u32,
         told: bool,
-    ) -> Option<Seat> {
+    ) -> Option<ConnectionPermit> {
         let max = allowed.min(self.descriptors.connections_max());
         self.max.store(max, Ordering::Relaxed);
-        let enough = self.descriptors.are_left_after(stream);
-        let taken = enough.then(|| self.take(What::Connection, max)).flatten();
+        let enough = self.descriptors.leaves_reserve(stream);
+        let taken = enough.then(|| self.take(PermitKind::Connection, max)).flatten();
         let taken = taken.or_else(|| {
             self.refused(allowed, enough && max == allowed);
-            told.then(|| self.take(What::Goodbye, self.descriptors.goodbyes_max())).flatten()
+            told.then(|| self.take(PermitKind::Goodbye, self.descriptors.overload_responses_max())).flatten()
         })?;
         core.fetch_add(1, Ordering::AcqRel);
-        Some(Seat { core: Arc::clone(core), taken })
+        Some(ConnectionPermit { core: Arc::clone(core), taken })
     }
 
     /// Acquires a permit for an HTTP/2 request. The limit equals the connection limit.
-    pub(crate) fn stream(self: &Arc<Self>) -> Option<Taken> {
-        self.take(What::Stream, self.max.load(Ordering::Relaxed))
+    pub(crate) fn stream(self: &Arc<Self>) -> Option<AdmissionGuard> {
+        self.take(PermitKind::Stream, self.max.load(Ordering::Relaxed))
     }
 
     /// Whether the node is nearly full. Idle connections are then closed.
-    pub(crate) fn is_crowded(&self) -> bool {
+    pub(crate) fn is_nearly_full(&self) -> bool {
         let max = self.max.load(Ordering::Relaxed);
         self.connections.load(Ordering::Relaxed) > max - max / 8
     }
 
-    fn take(self: &Arc<Self>, what: What, max: u32) -> Option<Taken> {
+    fn take(self: &Arc<Self>, what: PermitKind, max: u32) -> Option<AdmissionGuard> {
         let counter = self.counter(what);
         let taken = counter
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, |taken| (taken < max).then(|| taken + 1));
-        taken.ok().map(|_| Taken { admission: Arc::clone(self), what })
+        taken.ok().map(|_| AdmissionGuard { admission: Arc::clone(self), what })
     }
 
-    const fn counter(&self, what: What) -> &AtomicU32 {
+    const fn counter(&self, what: PermitKind) -> &AtomicU32 {
         match what {
-            What::Connection => &self.connections,
-            What::Goodbye => &self.goodbyes,
-            What::Stream => &self.streams,
+            PermitKind::Connection => &self.connections,
+            PermitKind::Goodbye => &self.goodbyes,
+            PermitKind::Stream => &self.streams,
         }
     }
 
     fn refused(&self, allowed: u32, by_specification: bool) {
         refusals(if by_specification { BY_SPECIFICATION } else { BY_DESCRIPTORS }).increment(1);
-        if !self.full.is_time() {
+        if !self.full.should_log() {
             return;
         }
         let open = self.connections.load(Ordering::Relaxed);
@@ -137,44 +137,44 @@ impl Admission {
     /// Counts and logs a failed `accept`.
     pub(crate) fn cannot_accept(&self, error: &io::Error) {
         metrics::counter!("twinsite_accept_failures_total", "at" => "proxy").increment(1);
-        if self.exhausted.is_time() {
+        if self.exhausted.should_log() {
             tracing::warn!(%error, "cannot accept; if too many files are open, raise LimitNOFILE of the node's unit");
         }
     }
 }
 
-impl Seat {
+impl ConnectionPermit {
     /// Whether this permit is only for an overload response.
-    pub(crate) fn is_to_say_goodbye(&self) -> bool {
-        self.taken.what == What::Goodbye
+    pub(crate) fn is_for_rejection(&self) -> bool {
+        self.taken.what == PermitKind::Goodbye
     }
 }
 
-impl Drop for Seat {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.core.fetch_sub(1, Ordering::AcqRel);
     }
 }
 
-impl Drop for Taken {
+impl Drop for AdmissionGuard {
     fn drop(&mut self) {
         self.admission.counter(self.what).fetch_sub(1, Ordering::AcqRel);
     }
 }
 
 /// Limits the rate of a warning.
-struct Seldom {
+struct LogThrottle {
     born: Instant,
     /// Earliest time of the next warning, in seconds since `born`.
     next: AtomicU64,
 }
 
-impl Seldom {
+impl LogThrottle {
     fn new() -> Self {
         Self { born: Instant::now(), next: AtomicU64::new(0) }
     }
 
-    fn is_time(&self) -> bool {
+    fn should_log(&self) -> bool {
         let (now, next) = (self.born.elapsed().as_secs(), self.next.load(Ordering::Relaxed));
         let later = now + WARN_EVERY;
         now >= next && self.next.compare_exchange(next, later, Ordering::Relaxed, Ordering::Relaxed).is_ok()

@@ -9,11 +9,11 @@ use twinsite_model::{FloatingIpName, RoomKey, UpstreamName, rendezvous};
 
 /// The round-robin counter of one core.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
+pub(crate) struct RoundRobin {
     round_robin: Cell<u32>,
 }
 
-impl Turns {
+impl RoundRobin {
     fn next(&self) -> u32 {
         self.round_robin.replace(self.round_robin.get().wrapping_add(1))
     }
@@ -28,7 +28,7 @@ pub(crate) fn choose<'a>(
     ip: Option<&FloatingIpName>,
     client: &HeaderValue,
     tried: &[UpstreamName],
-    turns: &Turns,
+    turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     let among = |takes: &dyn Fn(&Upstream) -> bool| {
         table.tiers(route, ip).find_map(|tier| {
@@ -40,17 +40,18 @@ pub(crate) fn choose<'a>(
     if !table.ejects() {
         return among(&|_| true);
     }
-    among(&|upstream| !upstream.load.strikes.is_out()).or_else(|| among(&|_| true))
+    among(&|upstream| !upstream.load.outlier_detector.is_ejected()).or_else(|| among(&|_| true))
 }
 
 fn one_of<'a>(
     left: impl Iterator<Item = &'a Upstream> + Clone,
     route: &Route,
     client: &HeaderValue,
-    turns: &Turns,
+    turns: &RoundRobin,
 ) -> Option<&'a Upstream> {
     // Fast path: usually all weights are equal and no upstream is in slow start.
-    let alike = !route.is_uneven && left.clone().all(|upstream| upstream.load.warmth.share().is_none());
+    let alike =
+        !route.is_uneven && left.clone().all(|upstream| upstream.load.slow_start_state.share().is_none());
     match route.balance {
         Balance::First => left.clone().next(),
         Balance::IpHash if alike => by_hash(left, client.as_bytes()),
@@ -73,11 +74,11 @@ fn one_of<'a>(
 
 /// Returns the effective weight of an upstream, which is reduced during slow start.
 fn share(upstream: &Upstream) -> f64 {
-    f64::from(upstream.weight) * upstream.load.warmth.share().unwrap_or(1.0)
+    f64::from(upstream.weight) * upstream.load.slow_start_state.share().unwrap_or(1.0)
 }
 
 /// Chooses the upstream for a new room. The result is the same on every node and for every client.
-pub(crate) fn place_of_room<'a>(
+pub(crate) fn upstream_for_room<'a>(
     table: &'a RoutingTable,
     route: &'a Route,
     ip: Option<&FloatingIpName>,
@@ -103,7 +104,7 @@ fn by_weighted_hash<'a>(
     key: &[u8],
 ) -> Option<&'a Upstream> {
     let warm = candidates.clone().filter(|upstream| {
-        let Some(share) = upstream.load.warmth.share() else { return true };
+        let Some(share) = upstream.load.slow_start_state.share() else { return true };
         // Use a hash independent of the choosing hash, or high-scoring keys would be admitted first.
         let part = rendezvous::score(upstream.name.as_str(), key);
         rendezvous::fraction(part) < share

@@ -2,14 +2,14 @@
 
 use crate::access_log::{AccessLog, Record};
 use crate::compress::Encoder;
-use crate::group::Counted;
-use crate::http1::Http1;
-use crate::http2::StreamPatience;
-use crate::patience::Silence;
-use crate::pool::{Returning, Stream};
+use crate::group::CountGuard;
+use crate::http1::Http1Connection;
+use crate::http2::StreamTimeout;
+use crate::pool::{PoolReturn, StreamGuard};
+use crate::request_stats::{RequestSample, RequestStats};
 use crate::sticky::SidRecorder;
-use crate::table::Opened;
-use crate::tally::{Counts, Tally};
+use crate::table::UpstreamGuard;
+use crate::timers::IdleTimeout;
 use crate::upload::{BodyError, Upload};
 use bytes::Bytes;
 use http::StatusCode;
@@ -25,8 +25,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The data that is recorded when a request ends.
-pub(crate) struct Counting {
-    pub(crate) tally: Arc<Tally>,
+pub(crate) struct RequestAccounting {
+    pub(crate) tally: Arc<RequestStats>,
     pub(crate) core: usize,
     pub(crate) began: Instant,
     pub(crate) status: u16,
@@ -37,13 +37,13 @@ pub(crate) struct Counting {
     pub(crate) logged: Option<Box<(Record, AccessLog)>>,
 }
 
-impl Counting {
+impl RequestAccounting {
     /// Records the finished request.
     fn count(self, now: Instant) {
         let bytes_in = self.upload.as_ref().map_or(0, Upload::bytes);
         let duration = now.saturating_duration_since(self.began);
         let (status, bytes_out) = (self.status, self.bytes_out);
-        self.tally.count(self.core, Counts { status, duration, bytes_in, bytes_out });
+        self.tally.count(self.core, RequestSample { status, duration, bytes_in, bytes_out });
         if let Some(logged) = self.logged {
             let (mut record, log) = *logged;
             record.duration_us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
@@ -54,19 +54,19 @@ impl Counting {
 }
 
 /// Guards and counters that live as long as the response.
-pub(crate) struct Attached {
+pub(crate) struct ResponseGuards {
     /// None before a route is found.
-    pub(crate) counting: Option<Counting>,
-    pub(crate) request: Option<Counted>,
-    pub(crate) upstream: Option<Opened>,
+    pub(crate) counting: Option<RequestAccounting>,
+    pub(crate) request: Option<CountGuard>,
+    pub(crate) upstream: Option<UpstreamGuard>,
     /// Reader of the body, if it opens a Socket.IO session that must be remembered.
     pub(crate) sid: Option<Box<SidRecorder>>,
-    pub(crate) waiting: Arc<crate::client_io::Waiting>,
+    pub(crate) waiting: Arc<crate::client_io::ClientTimeouts>,
     /// With HTTP/2, the timeout for a client that stops reading.
-    pub(crate) stream: Option<Rc<StreamPatience>>,
+    pub(crate) stream: Option<Rc<StreamTimeout>>,
 }
 
-impl Drop for Attached {
+impl Drop for ResponseGuards {
     fn drop(&mut self) {
         let now = Instant::now();
         self.waiting.idle(now);
@@ -80,10 +80,10 @@ impl Drop for Attached {
 }
 
 /// The body of a response to a client.
-pub(crate) struct AnswerBody {
+pub(crate) struct ResponseBody {
     source: Source,
     encoding: Option<Box<Encoding>>,
-    attached: Attached,
+    attached: ResponseGuards,
 }
 
 /// State of streaming compression.
@@ -96,19 +96,19 @@ struct Encoding {
 
 enum Source {
     Own(Full<Bytes>),
-    Upstream { from: From, silence: Silence },
+    Upstream { from: UpstreamBody, silence: IdleTimeout },
 }
 
 /// The source of an upstream's response body.
-pub(crate) enum From {
+pub(crate) enum UpstreamBody {
     /// A connection that this request holds until the body ends; `None` once it is back in the pool.
-    Http1(Option<(Box<Http1>, Returning)>),
+    Http1(Option<(Box<Http1Connection>, PoolReturn)>),
     /// An HTTP/2 body, and the guard that counts its stream on the connection.
-    Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] Stream),
+    Http2(Incoming, #[allow(dead_code, reason = "it counts while it lives")] StreamGuard),
 }
 
-impl From {
-    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
+impl UpstreamBody {
+    fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match self {
             Self::Http1(None) => Poll::Ready(None),
             Self::Http1(Some((connection, _))) => connection.poll_frame(cx).map_err(Into::into),
@@ -144,45 +144,45 @@ impl From {
     }
 }
 
-impl AnswerBody {
-    pub(crate) fn own(bytes: Bytes, attached: Attached) -> Self {
+impl ResponseBody {
+    pub(crate) fn own(bytes: Bytes, attached: ResponseGuards) -> Self {
         Self { source: Source::Own(Full::new(bytes)), encoding: None, attached }
     }
 
     /// Wraps an upstream's body. `silence` is its idle timeout.
-    pub(crate) fn upstream(mut from: From, silence: Duration, attached: Attached) -> Self {
+    pub(crate) fn upstream(mut from: UpstreamBody, silence: Duration, attached: ResponseGuards) -> Self {
         from.give_back_at_end();
-        let silence = Silence::new(silence);
+        let silence = IdleTimeout::new(silence);
         Self { source: Source::Upstream { from, silence }, encoding: None, attached }
     }
 }
 
 /// The error that aborted a response.
-type AnswerError = Box<dyn StdError + Send + Sync>;
+type ResponseBodyError = Box<dyn StdError + Send + Sync>;
 
-impl AnswerBody {
+impl ResponseBody {
     /// Records the response status for the statistics.
-    pub(crate) fn answered(&mut self, status: StatusCode) {
+    pub(crate) fn set_status(&mut self, status: StatusCode) {
         if let Some(counting) = &mut self.attached.counting {
             counting.status = status.as_u16();
         }
     }
 
     /// Compresses this body with `encoder`.
-    pub(crate) fn through(mut self, encoder: Encoder) -> Self {
+    pub(crate) fn with_encoder(mut self, encoder: Encoder) -> Self {
         self.encoding = Some(Box::new(Encoding { encoder: Some(encoder), trailers: None }));
         self
     }
 
-    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
+    fn poll_source(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         match &mut self.source {
             Source::Own(full) => Pin::new(full).poll_frame(cx).map_err(|never| match never {}),
             Source::Upstream { from, silence } => {
                 let Poll::Ready(frame) = from.poll_frame(cx) else {
-                    ready!(silence.poll_over(cx));
+                    ready!(silence.poll_expired(cx));
                     return Poll::Ready(Some(Err(BodyError::Silent(silence.limit()).into())));
                 };
-                silence.broken();
+                silence.reset();
                 if let Some(Ok(frame)) = &frame {
                     self.attached.sid.take_if(|sid| frame.data_ref().is_some_and(|data| sid.read(data)));
                 }
@@ -194,7 +194,10 @@ impl AnswerBody {
 
     /// Polls the source and compresses its data. Flushes when the source is pending, so that the client never
     /// waits for data that has already arrived.
-    fn poll_encoded(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
+    fn poll_encoded(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         loop {
             let is_over = self.encoding.as_ref().is_none_or(|encoding| encoding.encoder.is_none());
             if is_over {
@@ -233,17 +236,17 @@ impl Encoding {
     }
 }
 
-impl Body for AnswerBody {
+impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = AnswerError;
+    type Error = ResponseBodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, AnswerError>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, ResponseBodyError>>> {
         let this = &mut *self;
         if let Some(stream) = &this.attached.stream {
-            stream.asked();
+            stream.stop();
         }
         let frame = if this.encoding.is_some() { this.poll_encoded(cx) } else { this.poll_source(cx) };
         if let Poll::Ready(Some(Ok(frame))) = &frame {
@@ -251,7 +254,7 @@ impl Body for AnswerBody {
                 counting.bytes_out += data.len() as u64;
             }
             if let Some(stream) = &this.attached.stream {
-                stream.gave();
+                stream.start();
             }
         }
         frame

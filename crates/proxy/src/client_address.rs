@@ -88,14 +88,14 @@ mod tests {
     const TRUSTED: [&str; 2] = ["10.0.0.0/8", "2001:db8:1::/48"];
 
     #[test]
-    fn nobody_is_believed_who_is_not_trusted() {
+    fn forwarded_for_is_ignored_from_untrusted_peers() {
         assert_eq!(found("192.0.2.1", &["198.51.100.1"], &TRUSTED), "192.0.2.1");
         assert_eq!(found("10.0.0.1", &["198.51.100.1"], &[]), "10.0.0.1");
         assert_eq!(found("::ffff:192.0.2.1", &[], &[]), "192.0.2.1");
     }
 
     #[test]
-    fn the_first_from_the_right_that_is_no_trusted_proxy_is_the_client() {
+    fn the_rightmost_untrusted_address_is_the_client() {
         assert_eq!(found("10.0.0.1", &["198.51.100.1"], &TRUSTED), "198.51.100.1");
         assert_eq!(found("10.0.0.1", &["203.0.113.9, 198.51.100.1, 10.0.0.2"], &TRUSTED), "198.51.100.1");
         assert_eq!(found("10.0.0.1", &["203.0.113.9", "198.51.100.1,10.0.0.2"], &TRUSTED), "198.51.100.1");
@@ -116,13 +116,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_ends_the_search() {
+    fn an_invalid_entry_ends_the_search() {
         assert_eq!(found("10.0.0.1", &["198.51.100.1, unknown, 10.0.0.2"], &TRUSTED), "10.0.0.2");
         assert_eq!(found("10.0.0.1", &["198.51.100.1, "], &TRUSTED), "10.0.0.1");
     }
 
     #[test]
-    fn a_trusted_proxy_says_how_the_client_came() {
+    fn a_trusted_proxy_sets_the_scheme() {
         let scheme = |connection: &str, said: &[&str]| {
             let mut headers = HeaderMap::new();
             for one in said {

@@ -1,6 +1,6 @@
 //! A client connection that reads and writes only while the lease is held.
 
-use crate::group::{Closing, Group, Phase};
+use crate::group::{CloseMode, Group, Phase};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 /// The timeout state of a connection, shared between its reader and its watchdog.
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct ClientTimeouts {
     born: Instant,
     /// Timeout for a request head. `idle` is the timeout between requests.
     head: Duration,
@@ -40,7 +40,7 @@ const KIND_IDLE: u64 = 1;
 const KIND_BUSY: u64 = 2;
 const FLOWING: u64 = u64::MAX;
 
-impl Waiting {
+impl ClientTimeouts {
     fn new(head: Duration, idle: Duration, stall_min: Duration) -> Self {
         Self {
             born: Instant::now(),
@@ -78,7 +78,7 @@ impl Waiting {
     }
 
     /// Starts the head timeout on an idle connection. `at` is evaluated lazily, because a tunnel reads constantly.
-    fn bytes_came(&self, at: impl FnOnce() -> Duration) {
+    fn on_read(&self, at: impl FnOnce() -> Duration) {
         if self.is_idle() && !self.is_framed.load(Ordering::Relaxed) {
             self.set(KIND_HEAD, at());
         }
@@ -113,19 +113,19 @@ impl Waiting {
     }
 
     /// Whether a timeout has expired.
-    pub(crate) fn is_over(&self) -> bool {
-        self.over_at().is_some_and(|over| self.born.elapsed() >= over)
+    pub(crate) fn has_expired(&self) -> bool {
+        self.deadline().is_some_and(|over| self.born.elapsed() >= over)
     }
 
     /// Returns the time of the next check: the current deadline, or the earliest deadline that could be set meanwhile.
-    pub(crate) fn look_at(&self) -> Instant {
+    pub(crate) fn next_check(&self) -> Instant {
         let now = self.born.elapsed();
         let soonest = now + self.head.min(self.idle).min(self.stall_min);
-        self.born + self.over_at().map_or(soonest, |over| over.min(soonest))
+        self.born + self.deadline().map_or(soonest, |over| over.min(soonest))
     }
 
     /// Returns the current deadline, measured from `born`.
-    fn over_at(&self) -> Option<Duration> {
+    fn deadline(&self) -> Option<Duration> {
         let since = self.since.load(Ordering::Relaxed);
         let asked = Duration::from_millis(since >> 2);
         let asking = match since & 3 {
@@ -147,7 +147,7 @@ impl Waiting {
 pub(crate) struct ClientIo {
     stream: TcpStream,
     group: Arc<Group>,
-    pub(crate) waiting: Arc<Waiting>,
+    pub(crate) waiting: Arc<ClientTimeouts>,
 }
 
 impl ClientIo {
@@ -159,7 +159,7 @@ impl ClientIo {
         idle: Duration,
         stall_min: Duration,
     ) -> Self {
-        Self { stream, group, waiting: Arc::new(Waiting::new(head, idle, stall_min)) }
+        Self { stream, group, waiting: Arc::new(ClientTimeouts::new(head, idle, stall_min)) }
     }
 
     fn check(&self) -> io::Result<()> {
@@ -173,7 +173,7 @@ impl ClientIo {
 impl Drop for ClientIo {
     /// Resets the connection if the lease is lost or the client has stalled, so that the kernel discards unsent data.
     fn drop(&mut self) {
-        let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(Closing::Involuntary);
+        let silenced = !self.group.holds() || self.group.phase() == Phase::Closed(CloseMode::Involuntary);
         if silenced || self.waiting.is_stalled() {
             drop(self.stream.set_zero_linger()); // fails only if the socket is already broken
         }
@@ -190,7 +190,7 @@ impl AsyncRead for ClientIo {
         std::task::ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
         self.check()?;
         if buf.filled().len() > before {
-            self.waiting.bytes_came(|| self.waiting.born.elapsed());
+            self.waiting.on_read(|| self.waiting.born.elapsed());
         }
         Poll::Ready(Ok(()))
     }
@@ -246,8 +246,8 @@ mod tests {
     #[tokio::test]
     async fn a_head_and_an_idle_connection_have_limits_of_their_own() {
         let at = Duration::from_secs;
-        let waiting = Waiting::new(at(10), at(75), at(5));
-        let is_over = |waiting: &Waiting, now| waiting.over_at().is_some_and(|over| at(now) >= over);
+        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
+        let is_over = |waiting: &ClientTimeouts, now| waiting.deadline().is_some_and(|over| at(now) >= over);
         assert!(!is_over(&waiting, 9));
         assert!(is_over(&waiting, 10), "a new connection must send a head");
         waiting.set(KIND_BUSY, at(10));
@@ -255,43 +255,43 @@ mod tests {
         waiting.set(KIND_IDLE, at(1_010));
         assert!(!is_over(&waiting, 1_084));
         assert!(is_over(&waiting, 1_085));
-        waiting.bytes_came(|| at(1_080));
+        waiting.on_read(|| at(1_080));
         assert!(!is_over(&waiting, 1_089));
-        waiting.bytes_came(|| at(1_089));
+        waiting.on_read(|| at(1_089));
         assert!(is_over(&waiting, 1_090), "dripping bytes wins no time");
     }
 
     #[tokio::test]
-    async fn of_several_requests_the_last_one_makes_a_connection_idle() {
+    async fn a_connection_is_idle_only_after_its_last_request() {
         let at = Duration::from_secs;
-        let waiting = Waiting::new(at(10), at(75), at(5));
+        let waiting = ClientTimeouts::new(at(10), at(75), at(5));
         waiting.set_framed();
         waiting.busy(Instant::now());
         waiting.busy(Instant::now());
         waiting.idle(Instant::now());
-        assert_eq!(waiting.over_at(), None, "one is under way");
+        assert_eq!(waiting.deadline(), None, "one is under way");
         waiting.idle(Instant::now());
-        let over = waiting.over_at();
+        let over = waiting.deadline();
         assert!(over.is_some_and(|over| over >= at(75)));
-        waiting.bytes_came(|| at(70));
-        assert_eq!(waiting.over_at(), over, "a frame is no request");
+        waiting.on_read(|| at(70));
+        assert_eq!(waiting.deadline(), over, "a frame is no request");
     }
 
     #[tokio::test]
-    async fn a_client_that_takes_nothing_has_had_its_time_from_its_first_refusal() {
+    async fn the_stall_timeout_starts_at_the_first_blocked_write() {
         let at = Duration::from_secs;
-        let waiting = Waiting::new(at(3_600), at(3_600), at(3));
+        let waiting = ClientTimeouts::new(at(3_600), at(3_600), at(3));
         waiting.busy(Instant::now());
         waiting.set_stall(at(5));
-        assert_eq!(waiting.over_at(), None, "a request takes its time");
-        assert!(waiting.look_at() <= Instant::now() + at(3), "a shorter stall may begin at once");
+        assert_eq!(waiting.deadline(), None, "a request takes its time");
+        assert!(waiting.next_check() <= Instant::now() + at(3), "a shorter stall may begin at once");
         waiting.wrote(true);
-        let over = waiting.over_at().unwrap();
+        let over = waiting.deadline().unwrap();
         assert!(over <= waiting.born.elapsed() + at(5));
         waiting.stalled_since.store(0, Ordering::Relaxed);
         waiting.wrote(true);
-        assert_eq!(waiting.over_at(), Some(at(5)), "the next refusal begins nothing");
+        assert_eq!(waiting.deadline(), Some(at(5)), "the next refusal begins nothing");
         waiting.wrote(false);
-        assert_eq!(waiting.over_at(), None);
+        assert_eq!(waiting.deadline(), None);
     }
 }

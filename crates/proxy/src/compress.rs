@@ -18,20 +18,20 @@ const ZSTD_LEVEL: i32 = 3;
 
 /// The client's encoding preference, kept until the response arrives.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Wish {
+pub(crate) struct EncodingPreference {
     /// `None` if the client wants no compression.
     encoding: Option<Compression>,
     is_head: bool,
 }
 
-impl Wish {
+impl EncodingPreference {
     /// Negotiates an encoding. `offered` lists the route's encodings, the preferred one first.
     pub(crate) fn of(method: &Method, headers: &HeaderMap, offered: &[Compression]) -> Self {
         Self { encoding: accepted(headers, offered), is_head: method == Method::HEAD }
     }
 
     /// Adjusts the head for a compressed response and returns the encoder; `None` if the body stays uncompressed.
-    pub(crate) fn grant(self, head: &mut Parts, length: Option<u64>) -> io::Result<Option<Encoder>> {
+    pub(crate) fn apply(self, head: &mut Parts, length: Option<u64>) -> io::Result<Option<Encoder>> {
         if !may_be_compressed(head, length) {
             return Ok(None);
         }
@@ -60,9 +60,10 @@ const fn name(encoding: Compression) -> &'static str {
 /// client prefers `identity`.
 fn accepted(headers: &HeaderMap, offered: &[Compression]) -> Option<Compression> {
     let lines = headers.get_all(header::ACCEPT_ENCODING).iter().filter_map(|line| line.to_str().ok());
-    let wishes: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(wish).collect();
-    let of =
-        |name: &str| wishes.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q);
+    let preferences: Vec<(&str, f64)> = lines.flat_map(|line| line.split(',')).filter_map(wish).collect();
+    let of = |name: &str| {
+        preferences.iter().find(|(coding, _)| coding.eq_ignore_ascii_case(name)).map(|(_, q)| *q)
+    };
     let any = of("*");
     let best = offered
         .iter()
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_client_likes_most_is_taken() {
+    fn the_highest_quality_encoding_is_chosen() {
         use Compression::{Gzip, Zstd};
         for (line, wanted) in [
             ("gzip, deflate, br, zstd", Some(Zstd)),
@@ -274,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn the_head_says_what_was_done() {
+    fn headers_describe_the_compression() {
         let lines = [
             ("content-type", "text/css"),
             ("content-length", "9000"),
@@ -282,9 +283,9 @@ mod tests {
             ("accept-ranges", "bytes"),
             ("vary", "origin"),
         ];
-        let wish = |encoding| Wish { encoding, is_head: false };
+        let wish = |encoding| EncodingPreference { encoding, is_head: false };
         let mut compressed = head(200, &lines);
-        assert!(wish(Some(Compression::Gzip)).grant(&mut compressed, Some(9_000)).unwrap().is_some());
+        assert!(wish(Some(Compression::Gzip)).apply(&mut compressed, Some(9_000)).unwrap().is_some());
         let all = |head: &Parts, name: &str| {
             head.headers
                 .get_all(name)
@@ -298,9 +299,9 @@ mod tests {
         assert!(
             all(&compressed, "content-length").is_empty() && all(&compressed, "accept-ranges").is_empty()
         );
-        for other in [wish(None), Wish { encoding: Some(Compression::Gzip), is_head: true }] {
+        for other in [wish(None), EncodingPreference { encoding: Some(Compression::Gzip), is_head: true }] {
             let mut plain = head(200, &lines);
-            assert!(other.grant(&mut plain, Some(9_000)).unwrap().is_none());
+            assert!(other.apply(&mut plain, Some(9_000)).unwrap().is_none());
             assert_eq!(all(&plain, "vary"), ["origin", "accept-encoding"], "a cache must know");
             assert_eq!(
                 (all(&plain, "content-length"), all(&plain, "etag")),
@@ -321,7 +322,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_comes_out_is_what_went_in(
+        fn compression_round_trips(
             pieces in prop::collection::vec((prop::collection::vec(any::<u8>(), 0..30_000), any::<bool>()), 0..6),
             gzip in any::<bool>(),
         ) {

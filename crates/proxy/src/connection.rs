@@ -1,15 +1,15 @@
 //! One client connection, from its first byte to its end.
 
 use crate::admission::Admission;
-use crate::client_io::{ClientIo, Waiting};
-use crate::context::{Context, Core, Place};
+use crate::client_io::{ClientIo, ClientTimeouts};
+use crate::context::{ConnectionGuard, Context, Core};
 use crate::forward::answer;
-use crate::goodbye::say_goodbye;
-use crate::greeting::{Greeted, greet};
-use crate::group::{Closing, Group, LAST_BYTES, Phase, cut_off, is_closed};
+use crate::group::{CloseMode, Group, LAST_BYTES, Phase, cut_off, is_closed};
+use crate::handshake::{NegotiatedConnection, handshake};
 use crate::headers;
-use crate::http2::{self, Guarded, PatientlyOnThisCore, answer_seated};
-use crate::seldom::seldom;
+use crate::http2::{self, FloodGuard, StreamExecutor, answer_if_admitted};
+use crate::overload_response::send_overload_response;
+use crate::poll_on_wake::poll_on_wake;
 use http::HeaderValue;
 use hyper::server::conn::{http1, http2 as hyper_http2};
 use hyper::service::service_fn;
@@ -33,19 +33,25 @@ pub(crate) async fn serve(
     stream: TcpStream,
     scheme: Scheme,
     group: Arc<Group>,
-    place: Place,
+    place: ConnectionGuard,
 ) {
-    if place.seat.is_to_say_goodbye() {
-        say_goodbye(stream, group).await;
+    if place.seat.is_for_rejection() {
+        send_overload_response(stream, group).await;
         return;
     }
     let place = Rc::new(place);
     // The socket is closed when this returns, so that an open socket never counts as closed.
-    converse(core, stream, scheme, group, &place).await;
+    serve_http(core, stream, scheme, group, &place).await;
     drop(place);
 }
 
-async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<Group>, place: &Rc<Place>) {
+async fn serve_http(
+    core: Rc<Core>,
+    stream: TcpStream,
+    scheme: Scheme,
+    group: Arc<Group>,
+    place: &Rc<ConnectionGuard>,
+) {
     let (Ok(peer), Ok(local)) = (stream.peer_addr(), stream.local_addr()) else { return };
     drop(stream.set_nodelay(true)); // affects only latency
     let table = core.table();
@@ -58,14 +64,14 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     phases.mark_changed(); // also see a phase that was set before subscribing
     let tls = (scheme == Scheme::Https).then_some(&*core.tls);
     // Boxed, so that the handshake state is not kept for the life of the connection.
-    let greeting = Box::pin(greet(io, peer, &limits.proxy_protocol_from, tls));
-    let greeted = tokio::select! {
+    let greeting = Box::pin(handshake(io, peer, &limits.proxy_protocol_from, tls));
+    let negotiated = tokio::select! {
         biased;
-        greeted = timeout(head_timeout, greeting) => greeted,
+        negotiated = timeout(head_timeout, greeting) => negotiated,
         () = is_closed(&mut phases) => return,
     };
-    let Greeted { edge, client, is_http2 } = match greeted {
-        Ok(Ok(greeted)) => greeted,
+    let NegotiatedConnection { edge, client, is_http2 } = match negotiated {
+        Ok(Ok(negotiated)) => negotiated,
         Ok(Err(error)) => {
             tracing::debug!(%peer, %error, "connection closed before HTTP began");
             return;
@@ -88,20 +94,20 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
     if is_http2 {
         // The request starts only in the task of its stream, which has its own timeout.
         let service =
-            service_fn(move |request| answer_seated(Rc::clone(&core), Rc::clone(&context), request));
+            service_fn(move |request| answer_if_admitted(Rc::clone(&core), Rc::clone(&context), request));
         waiting.set_framed();
-        let connection = hyper_http2::Builder::new(PatientlyOnThisCore)
+        let connection = hyper_http2::Builder::new(StreamExecutor)
             .timer(TokioTimer::new())
             .max_concurrent_streams(http2::STREAMS_MAX)
             .max_pending_accept_reset_streams(http2::RESETS_MAX)
             .max_header_list_size(limits.head_bytes_max)
             .keep_alive_interval(http2::PING_EVERY)
             .keep_alive_timeout(http2::PONG_WITHIN)
-            .serve_connection(TokioIo::new(Guarded::new(edge)), service);
+            .serve_connection(TokioIo::new(FloodGuard::new(edge)), service);
         drive(
             connection,
             hyper_http2::Connection::graceful_shutdown,
-            Leaves::WhenDraining,
+            ShutdownPolicy::WhenDraining,
             &waiting,
             &admission,
             &mut phases,
@@ -118,7 +124,7 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
         drive(
             connection,
             http1::UpgradeableConnection::graceful_shutdown,
-            Leaves::WhenClosed,
+            ShutdownPolicy::WhenClosed,
             &waiting,
             &admission,
             &mut phases,
@@ -129,7 +135,7 @@ async fn converse(core: Rc<Core>, stream: TcpStream, scheme: Scheme, group: Arc<
 
 /// When a connection is shut down gracefully.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Leaves {
+enum ShutdownPolicy {
     /// As soon as its group drains. HTTP/2's GOAWAY cannot race with a request (RFC 9113 section 6.8).
     WhenDraining,
     /// Only when its group closes. During a drain, each response asks the client to reconnect. An idle
@@ -148,8 +154,8 @@ enum Event {
 async fn drive<C: Future>(
     connection: C,
     leave: impl Fn(Pin<&mut C>),
-    leaves: Leaves,
-    waiting: &Waiting,
+    leaves: ShutdownPolicy,
+    waiting: &ClientTimeouts,
     admission: &Admission,
     phases: &mut watch::Receiver<Phase>,
 ) {
@@ -160,37 +166,39 @@ async fn drive<C: Future>(
                 tokio::select! {
                     biased;
                     Ok(()) = phases.changed() => Event::Phase(*phases.borrow_and_update()),
-                    () = sleep_until(waiting.look_at()) => Event::Look,
+                    () = sleep_until(waiting.next_check()) => Event::Look,
                 }
             });
             tokio::select! {
                 biased;
                 _ = connection.as_mut() => break, // the client already knows of any error
-                event = seldom(event) => event,
+                event = poll_on_wake(event) => event,
             }
         };
         match event {
             Event::Phase(Phase::Open) => {}
             Event::Phase(Phase::Draining(_)) => {
-                if leaves == Leaves::WhenDraining {
+                if leaves == ShutdownPolicy::WhenDraining {
                     leave(connection.as_mut());
                 }
             }
-            Event::Phase(Phase::Closed(Closing::Planned)) => {
+            Event::Phase(Phase::Closed(CloseMode::Planned)) => {
                 // Let a new connection send its first request. hyper would close it immediately.
-                if leaves == Leaves::WhenDraining || waiting.is_idle() {
+                if leaves == ShutdownPolicy::WhenDraining || waiting.is_idle() {
                     leave(connection.as_mut());
                 }
-                say_last_bytes(connection.as_mut(), phases).await;
+                finish_gracefully(connection.as_mut(), phases).await;
                 break;
             }
-            Event::Phase(Phase::Closed(Closing::Involuntary)) => break,
+            Event::Phase(Phase::Closed(CloseMode::Involuntary)) => break,
             Event::Look => {
                 // When the node is nearly full, close idle connections to make room for new clients.
-                if waiting.is_over() || (admission.is_crowded() && waiting.is_idle_for(IDLE_WHEN_CROWDED)) {
-                    if leaves == Leaves::WhenDraining {
+                if waiting.has_expired()
+                    || (admission.is_nearly_full() && waiting.is_idle_for(IDLE_WHEN_CROWDED))
+                {
+                    if leaves == ShutdownPolicy::WhenDraining {
                         leave(connection.as_mut());
-                        say_last_bytes(connection.as_mut(), phases).await;
+                        finish_gracefully(connection.as_mut(), phases).await;
                     }
                     break;
                 }
@@ -200,7 +208,7 @@ async fn drive<C: Future>(
 }
 
 /// Gives a connection a short time to end gracefully, unless it is cut off first.
-async fn say_last_bytes<C: Future>(connection: Pin<&mut C>, phases: &mut watch::Receiver<Phase>) {
+async fn finish_gracefully<C: Future>(connection: Pin<&mut C>, phases: &mut watch::Receiver<Phase>) {
     tokio::select! {
         biased;
         _ = timeout(LAST_BYTES, connection) => {}

@@ -1,16 +1,16 @@
 //! State that requests share, per core and per connection.
 
 use crate::access_log::AccessLog;
-use crate::admission::{Admission, Seat};
-use crate::balance::Turns;
-use crate::client_io::Waiting;
-use crate::group::{Counted, Group};
+use crate::admission::{Admission, ConnectionPermit};
+use crate::balance::RoundRobin;
+use crate::client_io::ClientTimeouts;
+use crate::connection_tracker::TrackedConnection;
+use crate::group::{CountGuard, Group};
 use crate::live_rooms::LiveRooms;
-use crate::open::OpenConnection;
 use crate::options::ProxyOptions;
 use crate::pool::Pool;
 use crate::retries::RetryBudget;
-use crate::rooms::Rooms;
+use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
 use crate::table::{RoutingTable, Upstream};
 use crate::tls::Tls;
@@ -31,9 +31,9 @@ pub(crate) struct Core {
     pub(crate) number: usize,
     pub(crate) access_log: Option<AccessLog>,
     pub(crate) name_header: HeaderValue,
-    pub(crate) rooms: Arc<dyn Rooms>,
+    pub(crate) rooms: Arc<dyn RoomDirectory>,
     pub(crate) pool: Rc<Pool>,
-    pub(crate) turns: Turns,
+    pub(crate) turns: RoundRobin,
     pub(crate) retries: RetryBudget,
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
@@ -58,7 +58,7 @@ impl Core {
 
     /// Records a failed request to this upstream, which may eject it.
     pub(crate) fn failed(&self, upstream: &Upstream, health: &HealthSpec) {
-        if upstream.load.strikes.strike(health) {
+        if upstream.load.outlier_detector.record_failure(health) {
             tracing::warn!(upstream = %upstream.name, "upstream left out temporarily (ejected): its requests fail on this node");
             metrics::counter!("twinsite_upstream_ejections_total", "upstream" => upstream.name.to_string())
                 .increment(1);
@@ -81,15 +81,15 @@ pub(crate) struct Context {
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
     pub(crate) token_header: Option<HeaderValue>,
-    pub(crate) waiting: Arc<Waiting>,
-    pub(crate) place: Rc<Place>,
+    pub(crate) waiting: Arc<ClientTimeouts>,
+    pub(crate) place: Rc<ConnectionGuard>,
 }
 
 /// The guards that a client socket holds while it is open, also as a tunnel. Dropped only after the socket.
-pub(crate) struct Place {
+pub(crate) struct ConnectionGuard {
     /// `None` at a node's own addresses. Dropped first, so that the close is already recorded when the
     /// group's count reaches zero.
-    pub(crate) _open: Option<OpenConnection>,
-    pub(crate) _counted: Counted,
-    pub(crate) seat: Seat,
+    pub(crate) _open: Option<TrackedConnection>,
+    pub(crate) _counted: CountGuard,
+    pub(crate) seat: ConnectionPermit,
 }

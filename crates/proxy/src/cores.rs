@@ -1,8 +1,8 @@
 //! Assigns new connections to cores.
 
-use crate::admission::Seat;
-use crate::group::{Counted, Group};
-use crate::open::OpenConnection;
+use crate::admission::ConnectionPermit;
+use crate::connection_tracker::TrackedConnection;
+use crate::group::{CountGuard, Group};
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -16,7 +16,7 @@ const UNEVEN: u32 = 2;
 /// A handle for passing connections to a core.
 pub(crate) struct CoreHandle {
     pub(crate) number: usize,
-    given: mpsc::UnboundedSender<Given>,
+    given: mpsc::UnboundedSender<AcceptedConnection>,
     /// Number of connections on the core.
     pub(crate) taken: Arc<AtomicU32>,
 }
@@ -27,7 +27,7 @@ impl CoreHandle {
     }
 
     /// Passes a connection to the core.
-    pub(crate) fn give(&self, given: Given) {
+    pub(crate) fn give(&self, given: AcceptedConnection) {
         // A core ends only with the process.
         let _ended = self.given.send(given);
     }
@@ -39,7 +39,7 @@ pub(crate) struct Cores(Arc<[CoreHandle]>);
 
 impl Cores {
     /// Creates `count` handles and the receiver for each core.
-    pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<Given>>) {
+    pub(crate) fn new(count: usize) -> (Self, Vec<mpsc::UnboundedReceiver<AcceptedConnection>>) {
         let core = |number| {
             let (given, receiver) = mpsc::unbounded_channel();
             (CoreHandle { number, given, taken: Arc::default() }, receiver)
@@ -61,7 +61,7 @@ impl Cores {
     /// busier than another.
     ///
     /// The kernel hashes addresses and ports, so a few clients that stay for hours may all land on one core.
-    pub(crate) fn for_newcomer_at(&self, core: usize) -> Option<&CoreHandle> {
+    pub(crate) fn for_new_connection(&self, core: usize) -> Option<&CoreHandle> {
         let (here, least) = (self.0.get(core)?, self.least_busy()?);
         let enough = least.load() + least.load() / 8 + UNEVEN;
         Some(if here.load() > enough { least } else { here })
@@ -69,13 +69,13 @@ impl Cores {
 }
 
 /// An accepted connection that is passed to a core.
-pub(crate) struct Given {
+pub(crate) struct AcceptedConnection {
     pub(crate) stream: TcpStream,
     pub(crate) scheme: Scheme,
     pub(crate) group: Arc<Group>,
-    pub(crate) counted: Counted,
-    pub(crate) seat: Seat,
-    pub(crate) open: Option<OpenConnection>,
+    pub(crate) counted: CountGuard,
+    pub(crate) seat: ConnectionPermit,
+    pub(crate) open: Option<TrackedConnection>,
 }
 
 #[cfg(test)]
@@ -91,7 +91,7 @@ mod tests {
             for (core, load) in cores.0.iter().zip(loads) {
                 core.taken.store(load, Ordering::Relaxed);
             }
-            assert_eq!(cores.for_newcomer_at(0).unwrap().number, place, "{loads:?}");
+            assert_eq!(cores.for_new_connection(0).unwrap().number, place, "{loads:?}");
         }
     }
 }

@@ -48,7 +48,7 @@ impl Descriptors {
     }
 
     /// Maximum number of concurrent overload responses. Each holds its descriptor only until the client has read it.
-    pub(crate) const fn goodbyes_max(self) -> u32 {
+    pub(crate) const fn overload_responses_max(self) -> u32 {
         self.reserved() / 4
     }
 
@@ -72,7 +72,7 @@ impl Descriptors {
 
     /// Whether a new connection leaves the reserve intact. The kernel assigns the lowest free number, so the
     /// new descriptor shows how many are in use without counting.
-    pub(crate) fn are_left_after(self, new: &impl AsRawFd) -> bool {
+    pub(crate) fn leaves_reserve(self, new: &impl AsRawFd) -> bool {
         u32::try_from(new.as_raw_fd()).is_ok_and(|number| number < self.for_clients())
     }
 }
@@ -83,7 +83,7 @@ mod tests {
     use std::fs::File;
 
     #[test]
-    fn clients_leave_some_to_the_node() {
+    fn the_node_keeps_a_reserve() {
         let enough_for = |max| Descriptors { max }.connections_max();
         assert_eq!([0, 400, 1_024, 65_536].map(enough_for), [0, 150, 384, 32_256]);
         assert_eq!(Descriptors { max: 65_536 }.shortage(10_000), None);
@@ -93,10 +93,10 @@ mod tests {
     }
 
     #[test]
-    fn a_descriptor_says_how_many_are_in_use() {
+    fn a_descriptor_number_shows_how_many_are_in_use() {
         let file = File::open("/dev/null").unwrap();
         let number = u32::try_from(file.as_raw_fd()).unwrap();
-        assert!(Descriptors { max: (number + 1) * 2 }.are_left_after(&file));
-        assert!(!Descriptors { max: number }.are_left_after(&file));
+        assert!(Descriptors { max: (number + 1) * 2 }.leaves_reserve(&file));
+        assert!(!Descriptors { max: number }.leaves_reserve(&file));
     }
 }

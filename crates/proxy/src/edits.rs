@@ -1,6 +1,6 @@
 //! The header edits of a route. They are prepared once per table, except for values that depend on the request.
 
-use crate::facts::Facts;
+use crate::match_input::MatchInput;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use twinsite_model::spec::{self, HeaderEdits, Template};
 
@@ -33,7 +33,7 @@ impl Edits {
     }
 
     /// Evaluates the templates in advance, because the request may be gone when the edits are applied.
-    pub(crate) fn values(&self, facts: &Facts<'_>) -> Values {
+    pub(crate) fn values(&self, facts: &MatchInput<'_>) -> Values {
         let both = self.set.iter().chain(&self.add);
         let values = both.filter_map(|(_, value)| match value {
             Value::Fixed(_) => None,
@@ -89,7 +89,7 @@ pub(crate) struct Values(Vec<Option<HeaderValue>>);
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::facts::tests::with_facts;
+    use crate::match_input::tests::with_facts;
 
     #[test]
     fn headers_are_removed_then_set_then_added() {

@@ -1,19 +1,19 @@
 //! The exchange with upstreams: chooses an upstream and a connection, retries, and handles the response.
 
 use crate::balance::choose;
-use crate::body::{AnswerBody, Attached, From};
-use crate::finish::{Finish, refused};
+use crate::body::{ResponseBody, ResponseGuards, UpstreamBody};
+use crate::direct_response::RequestError;
+use crate::finish::{ResponseFinalizer, error_response};
 use crate::headers;
-use crate::http1::{self, Http1, Unanswered};
-use crate::local::Problem;
-use crate::passed::Passed;
+use crate::http1::{self, Http1Connection, UpstreamError};
 use crate::placement::RoomLookup;
-use crate::pool::{Connection, Sender, Shared};
+use crate::pool::{Connection, Http2Sender, Sender};
+use crate::request_stats::RequestSample;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable, Upstream};
-use crate::tally::Counts;
 use crate::tunnel::Tunnel;
 use crate::upload::{BodyError, RequestBody, Upload};
+use crate::upstream_headers::UpstreamHeaders;
 use http::uri::{Authority, Parts, PathAndQuery, Scheme};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header};
 use hyper::upgrade::OnUpgrade;
@@ -32,10 +32,10 @@ const ATTEMPTS_MAX: usize = 3;
 const VERDICT_WAIT: Duration = Duration::from_millis(1_500);
 
 /// A request as it is sent to upstreams.
-pub(crate) struct Asked {
+pub(crate) struct UpstreamRequest {
     pub(crate) method: Method,
     pub(crate) target: PathAndQuery,
-    pub(crate) headers: Passed,
+    pub(crate) headers: UpstreamHeaders,
     /// `None` if there is no body, or if it is being sent.
     pub(crate) body: Option<RequestBody>,
     pub(crate) has_body: bool,
@@ -52,40 +52,40 @@ pub(crate) struct Exchange {
     pub(crate) table: Arc<RoutingTable>,
     /// Index of the route in the table.
     pub(crate) route: usize,
-    pub(crate) asked: Asked,
+    pub(crate) asked: UpstreamRequest,
     pub(crate) began: Instant,
-    pub(crate) attached: Attached,
-    pub(crate) finish: Finish,
+    pub(crate) attached: ResponseGuards,
+    pub(crate) finish: ResponseFinalizer,
 }
 
 /// An upstream's response, as received.
-struct Answered {
+struct UpstreamResponse {
     response: Response<()>,
-    from: From,
+    from: UpstreamBody,
 }
 
 /// The outcome of handling an upstream's response.
-enum Taken {
+enum UpstreamResult {
     /// The response goes to the client.
-    Answered(Answered),
+    Answered(UpstreamResponse),
     /// The tunnel reached an upstream that no longer hosts its room.
     RoomMoved(RoomKey),
 }
 
 /// Reasons for which an attempt gets no response.
-enum Failed {
+enum AttemptError {
     /// Another upstream can be tried, because the request was not sent or is repeatable.
     Unreached,
     /// The upstream may have acted on the request.
-    Lost(Problem),
+    Lost(RequestError),
     /// The upstream of the room was given up while the request waited.
     GivenUp,
     /// The client caused the failure.
-    Client(Problem),
+    Client(RequestError),
 }
 
 impl Exchange {
-    pub(crate) async fn answer(mut self: Box<Self>) -> Response<AnswerBody> {
+    pub(crate) async fn answer(mut self: Box<Self>) -> Response<ResponseBody> {
         let table = Arc::clone(&self.table);
         let mut answered = self.exchange(&table).await;
         if answered.is_err()
@@ -95,11 +95,11 @@ impl Exchange {
         }
         let Self { route, attached, finish, .. } = *self;
         let response = match answered {
-            Ok(Answered { response, from }) => {
+            Ok(UpstreamResponse { response, from }) => {
                 let silence = table.routes[route].body_idle_timeout;
-                response.map(|()| AnswerBody::upstream(from, silence, attached))
+                response.map(|()| ResponseBody::upstream(from, silence, attached))
             }
-            Err(problem) => refused(&problem, attached),
+            Err(problem) => error_response(&problem, attached),
         };
         finish.finish(&table, response)
     }
@@ -113,7 +113,7 @@ impl Exchange {
         (table.routes.get(self.route)?.name == self.table.routes[self.route].name).then_some(table)
     }
 
-    async fn exchange(&mut self, table: &RoutingTable) -> Result<Answered, Problem> {
+    async fn exchange(&mut self, table: &RoutingTable) -> Result<UpstreamResponse, RequestError> {
         let route = &table.routes[self.route];
         let core = Rc::clone(&self.finish.core);
         let mut fixed = match (self.asked.room, &self.asked.affinity) {
@@ -130,9 +130,10 @@ impl Exchange {
                 fixed
             } else if self.asked.room.is_some() {
                 // A room lives on one upstream. Trying another would split it.
-                return Err(Problem::RoomUnavailable);
+                return Err(RequestError::RoomUnavailable);
             } else {
-                let none = if tried.is_empty() { Problem::NoUpstream } else { Problem::Unreachable };
+                let none =
+                    if tried.is_empty() { RequestError::NoUpstream } else { RequestError::Unreachable };
                 let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
                 choose(table, route, ip, &self.asked.address, &tried, &core.turns).ok_or(none)?
             };
@@ -148,8 +149,8 @@ impl Exchange {
                 self.attempt(route, next, asked_at).await
             };
             match attempt {
-                Ok(answered) => match self.take(route, next, answered, asked_at)? {
-                    Taken::Answered(mut answered) => {
+                Ok(answered) => match self.handle_response(route, next, answered, asked_at)? {
+                    UpstreamResult::Answered(mut answered) => {
                         if let Some(affinity) = &self.asked.affinity {
                             affinity.set_cookie(
                                 &core,
@@ -162,29 +163,29 @@ impl Exchange {
                         }
                         return Ok(answered);
                     }
-                    Taken::RoomMoved(room) => {
+                    UpstreamResult::RoomMoved(room) => {
                         fixed = Some(Box::pin(self.upstream_of_room(table, route, room)).await?);
                     }
                 },
-                Err(Failed::Unreached) => {
+                Err(AttemptError::Unreached) => {
                     core.failed(next, &table.health);
                     if !core.retries.withdraw(Instant::now()) {
                         metrics::counter!("twinsite_proxy_retries_refused_total").increment(1);
-                        return Err(Problem::Unreachable);
+                        return Err(RequestError::Unreachable);
                     }
                     metrics::counter!("twinsite_proxy_retries_total").increment(1);
                 }
-                Err(Failed::Lost(problem)) => {
+                Err(AttemptError::Lost(problem)) => {
                     core.failed(next, &table.health);
                     return Err(problem);
                 }
-                Err(Failed::GivenUp) => return Err(Problem::RoomUnavailable),
-                Err(Failed::Client(problem)) => return Err(problem),
+                Err(AttemptError::GivenUp) => return Err(RequestError::RoomUnavailable),
+                Err(AttemptError::Client(problem)) => return Err(problem),
             }
             tried.push(next.name.clone());
             asked_at = Instant::now();
         }
-        Err(Problem::Unreachable)
+        Err(RequestError::Unreachable)
     }
 
     /// Returns the room's upstream. Assigns one if the room is new or its upstream is no longer usable.
@@ -193,7 +194,7 @@ impl Exchange {
         table: &'a RoutingTable,
         route: &'a Route,
         room: RoomKey,
-    ) -> Result<&'a Upstream, Problem> {
+    ) -> Result<&'a Upstream, RequestError> {
         let ip = self.finish.context.group.authority.as_ref().map(|authority| authority.ip());
         RoomLookup { core: &self.finish.core, ip, table, route, room }.upstream().await
     }
@@ -204,11 +205,13 @@ impl Exchange {
         route: &Route,
         upstream: &Upstream,
         asked_at: Instant,
-    ) -> Result<Answered, Failed> {
+    ) -> Result<UpstreamResponse, AttemptError> {
         let attempt = async {
             let answered = self.attempt(route, upstream, asked_at).await;
-            let is_unreachable =
-                matches!(answered, Err(Failed::Unreached | Failed::Lost(Problem::Unreachable)));
+            let is_unreachable = matches!(
+                answered,
+                Err(AttemptError::Unreached | AttemptError::Lost(RequestError::Unreachable))
+            );
             if is_unreachable && self.is_repeatable() && !upstream.load.is_lost() {
                 self.finish.core.suspect(upstream);
                 sleep_until(asked_at + VERDICT_WAIT).await;
@@ -219,7 +222,7 @@ impl Exchange {
         tokio::select! {
             biased;
             answered = attempt => answered,
-            _ = given_up.wait_for(|given_up| *given_up && upstream.load.is_lost()) => Err(Failed::GivenUp),
+            _ = given_up.wait_for(|given_up| *given_up && upstream.load.is_lost()) => Err(AttemptError::GivenUp),
         }
     }
 
@@ -230,7 +233,7 @@ impl Exchange {
         route: &Route,
         upstream: &Upstream,
         asked_at: Instant,
-    ) -> Result<Answered, Failed> {
+    ) -> Result<UpstreamResponse, AttemptError> {
         let core = Rc::clone(&self.finish.core);
         let pool = &core.pool;
         let mut fresh = self.asked.client.is_some();
@@ -245,43 +248,43 @@ impl Exchange {
                 Ok(connection) => connection,
                 Err(error) => {
                     tracing::debug!(upstream = %upstream.name, %error, "upstream connection failed");
-                    return Err(Failed::Unreached);
+                    return Err(AttemptError::Unreached);
                 }
             };
             // The time to connect does not count towards the upstream's time either.
             let asked_at = if reused { asked_at } else { Instant::now() };
             let answered = match sender {
-                Sender::Http1(connection) => self.ask(connection, route, upstream, asked_at).await,
-                Sender::Http2(shared) => Box::pin(self.ask_by_http2(shared, route)).await,
+                Sender::Http1(connection) => self.send_http1(connection, route, upstream, asked_at).await,
+                Sender::Http2(shared) => Box::pin(self.send_http2(shared, route)).await,
             };
             let error = match answered {
                 Ok(answered) => return Ok(answered),
                 Err(error) => error,
             };
             match error {
-                Unanswered::Unsent(body) => {
+                UpstreamError::Unsent(body) => {
                     self.asked.body = body;
                     if !reused {
-                        return Err(Failed::Unreached);
+                        return Err(AttemptError::Unreached);
                     }
                 }
                 // The upstream may have closed the pooled connection at the same moment.
-                Unanswered::Lost(_) if reused && self.is_repeatable() => {}
-                Unanswered::Body(error) => return Err(Failed::Client(fault_of_body(&error))),
-                Unanswered::Unfinished => return Err(Failed::Client(Problem::Unfinished)),
-                Unanswered::Late(_) => return Err(Failed::Lost(Problem::Late)),
-                error @ (Unanswered::Lost(_) | Unanswered::Malformed(_)) => {
+                UpstreamError::Lost(_) if reused && self.is_repeatable() => {}
+                UpstreamError::Body(error) => return Err(AttemptError::Client(fault_of_body(&error))),
+                UpstreamError::Unfinished => return Err(AttemptError::Client(RequestError::Unfinished)),
+                UpstreamError::Late(_) => return Err(AttemptError::Lost(RequestError::Late)),
+                error @ (UpstreamError::Lost(_) | UpstreamError::Malformed(_)) => {
                     tracing::debug!(upstream = %upstream.name, %error, "no answer from upstream");
                     pool.failed(&upstream.target);
                     // The kernel accepts connections for a dying process, and then resets them. An orderly close is not
                     // retried, because a request that crashes its upstream would crash the next one too.
-                    let is_reset = matches!(&error, Unanswered::Lost(error)
+                    let is_reset = matches!(&error, UpstreamError::Lost(error)
                         if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe));
                     let may_retry = is_reset && self.is_repeatable() && self.asked.room.is_none();
                     return Err(if may_retry {
-                        Failed::Unreached
+                        AttemptError::Unreached
                     } else {
-                        Failed::Lost(Problem::Unreachable)
+                        AttemptError::Lost(RequestError::Unreachable)
                     });
                 }
             }
@@ -294,51 +297,55 @@ impl Exchange {
         self.asked.method.is_idempotent() && !self.asked.has_body
     }
 
-    async fn ask(
+    async fn send_http1(
         &mut self,
-        mut connection: Box<Http1>,
+        mut connection: Box<Http1Connection>,
         route: &Route,
         upstream: &Upstream,
         asked_at: Instant,
-    ) -> Result<Answered, Unanswered> {
+    ) -> Result<UpstreamResponse, UpstreamError> {
         let body = self.asked.body.take();
-        let Asked { method, target, headers, .. } = &self.asked;
-        let head = http1::Asked { method, target, headers };
+        let UpstreamRequest { method, target, headers, .. } = &self.asked;
+        let head = http1::RequestHead { method, target, headers };
         let response = connection.ask(&head, body, asked_at, route.response_timeout).await?;
         let max = self.table.limits.idle_per_upstream_max;
         let returning = self.finish.core.pool.returning(Arc::clone(&upstream.target), max);
-        Ok(Answered { response, from: From::Http1(Some((connection, returning))) })
+        Ok(UpstreamResponse { response, from: UpstreamBody::Http1(Some((connection, returning))) })
     }
 
-    async fn ask_by_http2(&mut self, shared: Shared, route: &Route) -> Result<Answered, Unanswered> {
-        let Shared { mut sender, stream } = shared;
+    async fn send_http2(
+        &mut self,
+        shared: Http2Sender,
+        route: &Route,
+    ) -> Result<UpstreamResponse, UpstreamError> {
+        let Http2Sender { mut sender, stream } = shared;
         let request = self.for_http2();
         let upload = request.body().upload();
-        let unanswered = Upload::unanswered(&upload, route.response_timeout);
+        let unanswered = Upload::response_timeout(&upload, route.response_timeout);
         let sent = tokio::select! {
             biased;
             sent = sender.try_send_request(request) => sent,
-            () = unanswered => return Err(Unanswered::Late(route.response_timeout)),
+            () = unanswered => return Err(UpstreamError::Late(route.response_timeout)),
         };
         let mut error = match sent {
             Ok(response) => {
                 let (mut head, body) = response.into_parts();
-                headers::prepare_answer(&mut head.headers, false);
-                return Ok(Answered {
+                headers::prepare_response(&mut head.headers, false);
+                return Ok(UpstreamResponse {
                     response: Response::from_parts(head, ()),
-                    from: From::Http2(body, stream),
+                    from: UpstreamBody::Http2(body, stream),
                 });
             }
             Err(error) => error,
         };
         if let Some(unsent) = error.take_message() {
-            return Err(Unanswered::Unsent(self.asked.has_body.then(|| unsent.into_body())));
+            return Err(UpstreamError::Unsent(self.asked.has_body.then(|| unsent.into_body())));
         }
         // An error in the client's body surfaces as a stream reset.
         if upload.is_at_fault() {
-            return Err(Unanswered::Unfinished);
+            return Err(UpstreamError::Unfinished);
         }
-        Err(Unanswered::Lost(io::Error::other(error.into_error())))
+        Err(UpstreamError::Lost(io::Error::other(error.into_error())))
     }
 
     /// Builds the HTTP/2 request, with the host in `:authority` and no connection headers (RFC 9113 sections
@@ -365,28 +372,28 @@ impl Exchange {
     ///
     /// The room may have moved during a slow handshake. The handshake is then repeated at the new upstream,
     /// so that the client is never apart from its room, even briefly.
-    fn take(
+    fn handle_response(
         &mut self,
         route: &Route,
         upstream: &Upstream,
-        answered: Answered,
+        answered: UpstreamResponse,
         asked_at: Instant,
-    ) -> Result<Taken, Problem> {
-        let Finish { core, context, .. } = &self.finish;
-        upstream.load.strikes.answered();
+    ) -> Result<UpstreamResult, RequestError> {
+        let ResponseFinalizer { core, context, .. } = &self.finish;
+        upstream.load.outlier_detector.record_success();
         let (status, duration) = (answered.response.status(), asked_at.elapsed());
-        let counts = Counts { status: status.as_u16(), duration, bytes_in: 0, bytes_out: 0 };
+        let counts = RequestSample { status: status.as_u16(), duration, bytes_in: 0, bytes_out: 0 };
         upstream.tally.count(core.number, counts);
         if status != StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(Taken::Answered(answered));
+            return Ok(UpstreamResult::Answered(answered));
         }
-        let Answered { mut response, from } = answered;
+        let UpstreamResponse { mut response, from } = answered;
         let agreed = response.headers().get(header::UPGRADE);
         let is_agreed = agreed.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
-        let (From::Http1(Some((connection, _))), true) = (from, is_agreed) else {
-            return Err(Problem::BadAnswer);
+        let (UpstreamBody::Http1(Some((connection, _))), true) = (from, is_agreed) else {
+            return Err(RequestError::BadAnswer);
         };
-        let client = self.asked.client.take().ok_or(Problem::BadAnswer)?;
+        let client = self.asked.client.take().ok_or(RequestError::BadAnswer)?;
         // Register the tunnel before checking the room, so that no move is missed between the two.
         let tunnel = Tunnel::new(core, context, upstream, self.asked.room, route.tunnel_idle_timeout);
         if let Some(room) = self.asked.room
@@ -394,18 +401,18 @@ impl Exchange {
             && core.rooms.remembered(room).is_some_and(|place| place != upstream.name)
         {
             self.asked.client = Some(client);
-            return Ok(Taken::RoomMoved(room));
+            return Ok(UpstreamResult::RoomMoved(room));
         }
         tokio::task::spawn_local(tunnel.run(client, connection.into_parts()));
-        headers::prepare_answer(response.headers_mut(), true);
-        Ok(Taken::Answered(Answered { response, from: From::Http1(None) }))
+        headers::prepare_response(response.headers_mut(), true);
+        Ok(UpstreamResult::Answered(UpstreamResponse { response, from: UpstreamBody::Http1(None) }))
     }
 }
 
 /// Maps an error in the client's body to a request error.
-const fn fault_of_body(error: &BodyError) -> Problem {
+const fn fault_of_body(error: &BodyError) -> RequestError {
     match error {
-        BodyError::TooLarge(_) => Problem::TooLarge,
-        BodyError::Silent(_) | BodyError::Broken(_) => Problem::Unfinished,
+        BodyError::TooLarge(_) => RequestError::TooLarge,
+        BodyError::Silent(_) | BodyError::Broken(_) => RequestError::Unfinished,
     }
 }

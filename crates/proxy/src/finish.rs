@@ -1,11 +1,11 @@
 //! Completes a response: headers, compression, counters and the access log.
 
-use crate::body::{AnswerBody, Attached};
-use crate::compress::Wish;
+use crate::body::{ResponseBody, ResponseGuards};
+use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
+use crate::direct_response::RequestError;
 use crate::edits::Values;
 use crate::headers;
-use crate::local::Problem;
 use crate::table::RoutingTable;
 use http::{HeaderValue, Request, Response, StatusCode, Version, header};
 use http_body::Body;
@@ -13,12 +13,12 @@ use hyper::body::Incoming;
 use std::rc::Rc;
 
 /// Builds the plain-text response for an error.
-pub(crate) fn refused(problem: &Problem, attached: Attached) -> Response<AnswerBody> {
-    problem.answer().map(|bytes| AnswerBody::own(bytes, attached))
+pub(crate) fn error_response(problem: &RequestError, attached: ResponseGuards) -> Response<ResponseBody> {
+    problem.answer().map(|bytes| ResponseBody::own(bytes, attached))
 }
 
 /// The final processing of every response before it is sent.
-pub(crate) struct Finish {
+pub(crate) struct ResponseFinalizer {
     pub(crate) core: Rc<Core>,
     pub(crate) context: Rc<Context>,
     pub(crate) is_http2: bool,
@@ -26,10 +26,10 @@ pub(crate) struct Finish {
     pub(crate) is_traced: bool,
     /// The index of the route, and the evaluated values for its response header edits.
     pub(crate) edits: Option<(usize, Values)>,
-    pub(crate) wish: Option<Wish>,
+    pub(crate) wish: Option<EncodingPreference>,
 }
 
-impl Finish {
+impl ResponseFinalizer {
     pub(crate) fn new(
         core: &Rc<Core>,
         context: &Rc<Context>,
@@ -46,10 +46,10 @@ impl Finish {
     pub(crate) fn finish(
         self,
         table: &RoutingTable,
-        mut response: Response<AnswerBody>,
-    ) -> Response<AnswerBody> {
+        mut response: Response<ResponseBody>,
+    ) -> Response<ResponseBody> {
         let status = response.status();
-        response.body_mut().answered(status);
+        response.body_mut().set_status(status);
         let switches = status == StatusCode::SWITCHING_PROTOCOLS;
         if !switches {
             if let Some((place, values)) = self.edits
@@ -65,7 +65,7 @@ impl Finish {
         if self.is_http2 {
             // HTTP/2 signals closing at the connection level.
             response.headers_mut().remove(header::CONNECTION);
-        } else if (self.context.group.is_leaving() || self.core.admission.is_crowded()) && !switches {
+        } else if (self.context.group.is_leaving() || self.core.admission.is_nearly_full()) && !switches {
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }
         if self.is_traced {
@@ -78,10 +78,13 @@ impl Finish {
     }
 }
 
-pub(crate) fn compressed(response: Response<AnswerBody>, wish: Wish) -> Response<AnswerBody> {
+pub(crate) fn compressed(
+    response: Response<ResponseBody>,
+    wish: EncodingPreference,
+) -> Response<ResponseBody> {
     let (mut head, body) = response.into_parts();
-    let body = match wish.grant(&mut head, body.size_hint().exact()) {
-        Ok(Some(encoder)) => body.through(encoder),
+    let body = match wish.apply(&mut head, body.size_hint().exact()) {
+        Ok(Some(encoder)) => body.with_encoder(encoder),
         Ok(None) => body,
         Err(error) => {
             tracing::warn!(%error, "cannot compress an answer; sending it uncompressed");

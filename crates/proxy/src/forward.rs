@@ -1,22 +1,22 @@
 //! Routes one request and produces its response. The exchange with upstreams is in `exchange.rs`.
 
 use crate::access_log::Record;
-use crate::body::{AnswerBody, Attached, Counting};
+use crate::body::{RequestAccounting, ResponseBody, ResponseGuards};
 use crate::client_address::Origin;
-use crate::compress::Wish;
+use crate::compress::EncodingPreference;
 use crate::context::{Context, Core};
-use crate::exchange::{Asked, Exchange};
-use crate::facts::Facts;
-use crate::finish::{Finish, refused};
-use crate::group::What;
+use crate::direct_response::{self, RequestError, WHO_PATH};
+use crate::exchange::{Exchange, UpstreamRequest};
+use crate::finish::{ResponseFinalizer, error_response};
+use crate::group::CounterKind;
 use crate::headers;
 use crate::host::Host;
 use crate::http2::current_stream;
-use crate::local::{self, Problem, WHO_PATH};
-use crate::passed::{Passed, Told};
+use crate::match_input::MatchInput;
 use crate::sticky::Affinity;
 use crate::table::{Route, RoutingTable};
 use crate::upload::RequestBody;
+use crate::upstream_headers::{ForwardedInfo, UpstreamHeaders};
 use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{HeaderValue, Method, Request, Response};
@@ -30,11 +30,11 @@ use tokio::time::Instant;
 /// The lease has ended, so no response may be sent.
 #[derive(Debug, thiserror::Error)]
 #[error("the lease for this address has ended")]
-pub(crate) struct Silenced;
+pub(crate) struct LeaseExpired;
 
 /// The result of the synchronous part of a request: a response, or an exchange to run.
-enum Begun {
-    Answered(Box<Response<AnswerBody>>),
+enum Dispatch {
+    Answered(Box<Response<ResponseBody>>),
     Asks(Box<Exchange>),
 }
 
@@ -44,43 +44,43 @@ pub(crate) fn answer(
     core: &Rc<Core>,
     context: &Rc<Context>,
     request: Request<Incoming>,
-) -> impl Future<Output = Result<Response<AnswerBody>, Silenced>> + use<> {
+) -> impl Future<Output = Result<Response<ResponseBody>, LeaseExpired>> + use<> {
     let begun = context.group.holds().then(|| begin(core, context, request));
     async move {
-        match begun.ok_or(Silenced)? {
-            Begun::Answered(response) => Ok(*response),
-            Begun::Asks(exchange) => Ok(exchange.answer().await),
+        match begun.ok_or(LeaseExpired)? {
+            Dispatch::Answered(response) => Ok(*response),
+            Dispatch::Asks(exchange) => Ok(exchange.answer().await),
         }
     }
 }
 
-fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> Begun {
+fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> Dispatch {
     let began = Instant::now();
     context.waiting.busy(began);
     let table = core.table();
-    let mut attached = Attached {
+    let mut attached = ResponseGuards {
         counting: None,
-        request: Some(context.group.count(What::Request)),
+        request: Some(context.group.count(CounterKind::Request)),
         upstream: None,
         sid: None,
         waiting: Arc::clone(&context.waiting),
         stream: current_stream().inspect(|stream| stream.set_limit(table.limits.keep_alive_timeout.0)),
     };
-    let mut finish = Finish::new(core, context, &table, &request);
+    let mut finish = ResponseFinalizer::new(core, context, &table, &request);
     let routed = if request.uri().path() == WHO_PATH {
         let held = context.group.authority.as_ref().map(|authority| (authority.ip(), authority.token()));
-        Ok(Routed::Answered(local::who(&core.options, held)))
+        Ok(RoutingResult::Answered(direct_response::identity_page(&core.options, held)))
     } else {
-        Routing { core, context, table: &table }.route(request, began, &mut attached, &mut finish)
+        Router { core, context, table: &table }.route(request, began, &mut attached, &mut finish)
     };
     let response = match routed {
-        Ok(Routed::Asks(route, asked)) => {
-            return Begun::Asks(Box::new(Exchange { table, route, asked, began, attached, finish }));
+        Ok(RoutingResult::Asks(route, asked)) => {
+            return Dispatch::Asks(Box::new(Exchange { table, route, asked, began, attached, finish }));
         }
-        Ok(Routed::Answered(response)) => response.map(|bytes| AnswerBody::own(bytes, attached)),
-        Err(problem) => refused(&problem, attached),
+        Ok(RoutingResult::Answered(response)) => response.map(|bytes| ResponseBody::own(bytes, attached)),
+        Err(problem) => error_response(&problem, attached),
     };
-    Begun::Answered(Box::new(finish.finish(&table, response)))
+    Dispatch::Answered(Box::new(finish.finish(&table, response)))
 }
 
 /// The result of routing a request.
@@ -88,43 +88,43 @@ fn begin(core: &Rc<Core>, context: &Rc<Context>, request: Request<Incoming>) -> 
     clippy::large_enum_variant,
     reason = "it is taken apart at once, and a box would be one more for each request"
 )]
-enum Routed {
+enum RoutingResult {
     Answered(Response<Bytes>),
     /// Forward the request to an upstream of the route at this index.
-    Asks(usize, Asked),
+    Asks(usize, UpstreamRequest),
 }
 
 /// The context for routing a request.
-struct Routing<'a> {
+struct Router<'a> {
     core: &'a Core,
     context: &'a Context,
     table: &'a RoutingTable,
 }
 
-impl Routing<'_> {
+impl Router<'_> {
     fn route(
         &self,
         request: Request<Incoming>,
         began: Instant,
-        attached: &mut Attached,
-        finish: &mut Finish,
-    ) -> Result<Routed, Problem> {
+        attached: &mut ResponseGuards,
+        finish: &mut ResponseFinalizer,
+    ) -> Result<RoutingResult, RequestError> {
         if headers::size(request.headers()) > self.table.limits.head_bytes_max as usize {
-            return Err(Problem::HeadTooLarge);
+            return Err(RequestError::HeadTooLarge);
         }
-        let host = Host::of(&request).ok_or(Problem::NoHost)?;
+        let host = Host::of(&request).ok_or(RequestError::NoHost)?;
         if request.method() == Method::CONNECT {
-            return Err(Problem::Method);
+            return Err(RequestError::Method);
         }
         let connection = self.context.client.ip();
         let trusted = &self.table.limits.trusted_proxies;
         let Context { port, scheme, .. } = *self.context;
         let origin = Origin::of(connection, port, scheme, request.headers(), trusted);
         let (method, uri, headers) = (request.method(), request.uri(), request.headers());
-        let facts = Facts { host: &host, method, uri, headers, origin, connection, id: OnceCell::new() };
-        let place = self.table.route(&facts).ok_or(Problem::NoRoute)?;
+        let facts = MatchInput { host: &host, method, uri, headers, origin, connection, id: OnceCell::new() };
+        let place = self.table.route(&facts).ok_or(RequestError::NoRoute)?;
         let route = &self.table.routes[place];
-        attached.counting = Some(Counting {
+        attached.counting = Some(RequestAccounting {
             tally: Arc::clone(&route.tally),
             core: self.core.number,
             began,
@@ -140,9 +140,12 @@ impl Routing<'_> {
             }),
         });
         finish.edits = route.response_edits.as_ref().map(|edits| (place, edits.values(&facts)));
-        finish.wish = (!route.compress.is_empty()).then(|| Wish::of(method, headers, &route.compress));
+        finish.wish =
+            (!route.compress.is_empty()).then(|| EncodingPreference::of(method, headers, &route.compress));
         if let Some(answer) = &route.own_answer {
-            return local::own(answer, &facts).map(Routed::Answered).ok_or(Problem::Unanswerable);
+            return direct_response::from_route(answer, &facts)
+                .map(RoutingResult::Answered)
+                .ok_or(RequestError::Unanswerable);
         }
         let edits = route.request_edits.as_ref().map(|edits| (edits, edits.values(&facts)));
         let address = self.prepare(route, origin, &request, attached)?;
@@ -154,8 +157,13 @@ impl Routing<'_> {
         let mut request = request;
         let client = websocket.then(|| hyper::upgrade::on(&mut request));
         let (head, body) = request.into_parts();
-        let told =
-            Told { origin, address: address.clone(), host: host.unsaid(), version: head.version, websocket };
+        let told = ForwardedInfo {
+            origin,
+            address: address.clone(),
+            host: host.header_override(),
+            version: head.version,
+            websocket,
+        };
         let max = self.table.limits.body_bytes_max;
         let body = (!body.is_end_stream()).then(|| RequestBody::new(body, max, route.body_idle_timeout));
         if let Some(counting) = &mut attached.counting {
@@ -163,11 +171,21 @@ impl Routing<'_> {
         }
         let target = head.uri.path_and_query().cloned();
         let target = target.unwrap_or_else(|| PathAndQuery::from_static("/"));
-        let headers = Passed::new(head.headers, told, edits);
+        let headers = UpstreamHeaders::new(head.headers, told, edits);
         let has_body = body.is_some();
-        Ok(Routed::Asks(
+        Ok(RoutingResult::Asks(
             place,
-            Asked { method: head.method, target, headers, body, has_body, client, room, affinity, address },
+            UpstreamRequest {
+                method: head.method,
+                target,
+                headers,
+                body,
+                has_body,
+                client,
+                room,
+                affinity,
+                address,
+            },
         ))
     }
 
@@ -177,15 +195,15 @@ impl Routing<'_> {
         route: &Route,
         origin: Origin,
         request: &Request<Incoming>,
-        attached: &Attached,
-    ) -> Result<HeaderValue, Problem> {
+        attached: &ResponseGuards,
+    ) -> Result<HeaderValue, RequestError> {
         self.context.waiting.set_stall(route.body_idle_timeout);
         if let Some(stream) = &attached.stream {
             stream.set_limit(route.body_idle_timeout);
         }
         let max = self.table.limits.body_bytes_max;
         if max > 0 && request.body().size_hint().lower() > max {
-            return Err(Problem::TooLarge);
+            return Err(RequestError::TooLarge);
         }
         // The client is usually the connection's peer, whose address is already formatted.
         let is_connection = origin.client == self.context.client.ip().to_canonical();

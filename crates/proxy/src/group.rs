@@ -1,6 +1,6 @@
 //! The connections that came in at one address, which are drained and closed together.
 
-use crate::authority::Authority;
+use crate::lease_check::LeaseCheck;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::sleep;
 
 /// How connections are closed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Closing {
+pub enum CloseMode {
     /// A planned move. Clients are asked to reconnect.
     Planned,
     /// The lease is lost or about to be lost. No more bytes are sent.
@@ -18,7 +18,7 @@ pub enum Closing {
 
 /// Counts of open connections, requests and tunnels.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Load {
+pub struct ConnectionCounts {
     /// Client connections, tunnels included.
     pub connections: u32,
     /// Requests in flight, until the last byte of the response.
@@ -38,13 +38,13 @@ pub(crate) enum Phase {
     /// Finishing running requests. Existing tunnels are closed one by one over this time.
     Draining(Duration),
     /// Closing now.
-    Closed(Closing),
+    Closed(CloseMode),
 }
 
 /// A group of connections.
 pub(crate) struct Group {
     /// The lease check; `None` at a node's own addresses.
-    pub(crate) authority: Option<Arc<dyn Authority>>,
+    pub(crate) authority: Option<Arc<dyn LeaseCheck>>,
     phase: watch::Sender<Phase>,
     /// Whether responses ask clients to reconnect. It duplicates the phase, because reading the phase takes a lock.
     leaving: AtomicBool,
@@ -57,7 +57,7 @@ pub(crate) struct Group {
 }
 
 impl Group {
-    pub(crate) fn new(authority: Option<Arc<dyn Authority>>) -> Arc<Self> {
+    pub(crate) fn new(authority: Option<Arc<dyn LeaseCheck>>) -> Arc<Self> {
         Arc::new(Self {
             authority,
             phase: watch::Sender::new(Phase::Open),
@@ -93,8 +93,8 @@ impl Group {
         self.leaving.load(Ordering::Acquire)
     }
 
-    pub(crate) fn load(&self) -> Load {
-        Load {
+    pub(crate) fn load(&self) -> ConnectionCounts {
+        ConnectionCounts {
             connections: self.connections.load(Ordering::Acquire),
             requests: self.requests.load(Ordering::Acquire),
             tunnels: self.tunnels.load(Ordering::Acquire),
@@ -115,23 +115,23 @@ impl Group {
         }
     }
 
-    pub(crate) fn count(self: &Arc<Self>, what: What) -> Counted {
+    pub(crate) fn count(self: &Arc<Self>, what: CounterKind) -> CountGuard {
         self.counter(what).fetch_add(1, Ordering::AcqRel);
-        Counted { group: Arc::clone(self), what }
+        CountGuard { group: Arc::clone(self), what }
     }
 
-    const fn counter(&self, what: What) -> &AtomicU32 {
+    const fn counter(&self, what: CounterKind) -> &AtomicU32 {
         match what {
-            What::Connection => &self.connections,
-            What::Request => &self.requests,
-            What::Tunnel => &self.tunnels,
-            What::LateTunnel => &self.late_tunnels,
+            CounterKind::Connection => &self.connections,
+            CounterKind::Request => &self.requests,
+            CounterKind::Tunnel => &self.tunnels,
+            CounterKind::LateTunnel => &self.late_tunnels,
         }
     }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum What {
+pub(crate) enum CounterKind {
     Connection,
     Request,
     Tunnel,
@@ -139,15 +139,15 @@ pub(crate) enum What {
 }
 
 /// Holds one unit of a group's counter until dropped.
-pub(crate) struct Counted {
+pub(crate) struct CountGuard {
     group: Arc<Group>,
-    what: What,
+    what: CounterKind,
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         let before = self.group.counter(self.what).fetch_sub(1, Ordering::AcqRel);
-        if before == 1 && self.what == What::Connection {
+        if before == 1 && self.what == CounterKind::Connection {
             self.group.ended.notify_waiters();
         }
     }
@@ -158,7 +158,7 @@ impl Drop for Counted {
 pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
     let closed = phases.wait_for(|phase| matches!(phase, Phase::Closed(_))).await.map(|phase| *phase);
     match closed {
-        Ok(Phase::Closed(Closing::Planned)) => {
+        Ok(Phase::Closed(CloseMode::Planned)) => {
             tokio::select! {
                 biased;
                 () = cut_off(phases) => {}
@@ -172,7 +172,7 @@ pub(crate) async fn is_closed(phases: &mut watch::Receiver<Phase>) {
 
 /// Waits for an involuntary close, after which not even a close frame may be sent.
 pub(crate) async fn cut_off(phases: &mut watch::Receiver<Phase>) {
-    if phases.wait_for(|phase| *phase == Phase::Closed(Closing::Involuntary)).await.is_err() {
+    if phases.wait_for(|phase| *phase == Phase::Closed(CloseMode::Involuntary)).await.is_err() {
         std::future::pending::<()>().await; // the group outlives its connections
     }
 }

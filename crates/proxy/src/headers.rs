@@ -91,7 +91,7 @@ pub(crate) fn address(address: IpAddr) -> HeaderValue {
 }
 
 /// Prepares an upstream's response headers for the client.
-pub(crate) fn prepare_answer(headers: &mut HeaderMap, websocket: bool) {
+pub(crate) fn prepare_response(headers: &mut HeaderMap, websocket: bool) {
     let upgrade = headers.get(header::UPGRADE).cloned().filter(|_| websocket);
     strip_hop_by_hop(headers);
     for name in [NODE, TOKEN] {
@@ -119,7 +119,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_concerns_one_connection_stays_there() {
+    fn hop_by_hop_headers_are_removed() {
         let mut map = headers(&[
             ("host", "meet.example.org"),
             ("connection", "keep-alive, X-Secret, content-length"),
@@ -149,7 +149,7 @@ pub(crate) mod tests {
         assert!(!wants_websocket(&headers(&[("upgrade", "h2c"), ("connection", "upgrade")])));
         let mut map =
             headers(&[("upgrade", "websocket"), ("connection", "upgrade"), ("x-twinsite-token", "9.9")]);
-        prepare_answer(&mut map, true);
+        prepare_response(&mut map, true);
         assert_eq!(map, headers(&[("upgrade", "websocket"), ("connection", "upgrade")]));
     }
 }

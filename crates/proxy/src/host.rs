@@ -62,7 +62,7 @@ impl Host {
     }
 
     /// Returns the value to set as `Host`, unless the header already has it.
-    pub(crate) fn unsaid(&self) -> Option<HeaderValue> {
+    pub(crate) fn header_override(&self) -> Option<HeaderValue> {
         // An authority is always a valid header value.
         let said = || HeaderValue::from_str(self.with_port()).unwrap_or(HeaderValue::from_static(""));
         (!self.is_in_header).then(said)
@@ -81,7 +81,7 @@ mod tests {
         }
         let mut request = request.body(()).unwrap();
         let host = Host::of(&request)?;
-        if let Some(unsaid) = host.unsaid() {
+        if let Some(unsaid) = host.header_override() {
             request.headers_mut().insert(header::HOST, unsaid);
         }
         let lines: Vec<_> = request.headers().get_all(header::HOST).iter().collect();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_for_more_or_less_than_one_host_is_none() {
+    fn a_request_needs_exactly_one_valid_host() {
         for lines in [&[][..], &["a", "b"], &["a", "a"], &["who@a"], &["a b"], &["a/b"], &["a, b"]] {
             assert_eq!(host(Version::HTTP_11, "/", lines), None, "{lines:?}");
         }
@@ -129,7 +129,7 @@ mod tests {
                 request.headers_mut().extend(line.map(|line| (header::HOST, line)));
                 *request.uri_mut() = target;
                 let Some(host) = Host::of(&request) else { continue };
-                if let Some(unsaid) = host.unsaid() {
+                if let Some(unsaid) = host.header_override() {
                     request.headers_mut().insert(header::HOST, unsaid);
                 }
                 *request.uri_mut() = http::Uri::from_static("/");

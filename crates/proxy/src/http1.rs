@@ -16,17 +16,17 @@ mod fuzz;
 mod head;
 mod sending;
 
-pub(crate) use framing::Malformed;
-pub(crate) use sending::Asked;
+pub(crate) use framing::ProtocolViolation;
+pub(crate) use sending::RequestHead;
 
-use crate::patience::Patience;
 use crate::read_ahead::read_some;
+use crate::timers::LazyTimer;
 use crate::upload::RequestBody;
 use bytes::Bytes;
-use framing::{Framing, Piece};
+use framing::{BodyItem, Framing};
 use http::Response;
 use http_body::Frame;
-use sending::Sending;
+use sending::RequestWriter;
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -40,23 +40,23 @@ use twinsite_connector::Stream;
 const INTERIM_MAX: u32 = 16;
 
 /// A connection to an upstream.
-pub(crate) struct Http1 {
+pub(crate) struct Http1Connection {
     stream: Stream,
     /// Received bytes that have not been parsed yet.
     read: Bytes,
-    sending: Sending,
+    sending: RequestWriter,
     framing: Framing,
     /// Whether another request may follow.
     keeps_alive: bool,
     /// Timer for the response head. It is reused across requests, so that it is rarely reset.
-    patience: Patience,
+    patience: LazyTimer,
     /// The response timeout.
     limit: Duration,
 }
 
 /// Reasons for which a request gets no response.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unanswered {
+pub(crate) enum UpstreamError {
     /// The request was not sent. Returns its body.
     #[error("the connection is closed")]
     Unsent(Option<RequestBody>),
@@ -70,18 +70,18 @@ pub(crate) enum Unanswered {
     #[error("{0}")]
     Lost(#[from] io::Error),
     #[error("{0}")]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] ProtocolViolation),
 }
 
-impl Http1 {
+impl Http1Connection {
     pub(crate) fn new(stream: Stream) -> Box<Self> {
         Box::new(Self {
             stream,
             read: Bytes::new(),
-            sending: Sending::default(),
+            sending: RequestWriter::default(),
             framing: Framing::Ended,
             keeps_alive: true,
-            patience: Patience::default(),
+            patience: LazyTimer::default(),
             limit: Duration::ZERO,
         })
     }
@@ -99,11 +99,11 @@ impl Http1 {
     /// long as it makes progress.
     pub(crate) fn ask<'a>(
         &'a mut self,
-        asked: &Asked<'_>,
+        asked: &RequestHead<'_>,
         body: Option<RequestBody>,
         begun: Instant,
         limit: Duration,
-    ) -> impl Future<Output = Result<Response<()>, Unanswered>> + use<'a> {
+    ) -> impl Future<Output = Result<Response<()>, UpstreamError>> + use<'a> {
         self.sending.begin(asked, body);
         self.limit = limit;
         let asked_for_head = *asked.method == http::Method::HEAD;
@@ -116,7 +116,7 @@ impl Http1 {
                     if status.is_informational() && status != http::StatusCode::SWITCHING_PROTOCOLS {
                         interim += 1;
                         if interim > INTERIM_MAX {
-                            return Poll::Ready(Err(Malformed::Head.into()));
+                            return Poll::Ready(Err(ProtocolViolation::Head.into()));
                         }
                         continue;
                     }
@@ -125,9 +125,11 @@ impl Http1 {
                 }
                 // An upstream that does not read the whole request may still have responded.
                 match self.sending.poll(cx, &mut self.stream) {
-                    Poll::Ready(Err(sending::Fault::Body(error))) => return Poll::Ready(Err(error.into())),
-                    Poll::Ready(Err(sending::Fault::Unsent)) => {
-                        return Poll::Ready(Err(Unanswered::Unsent(self.sending.take_back())));
+                    Poll::Ready(Err(sending::SendError::Body(error))) => {
+                        return Poll::Ready(Err(error.into()));
+                    }
+                    Poll::Ready(Err(sending::SendError::Unsent)) => {
+                        return Poll::Ready(Err(UpstreamError::Unsent(self.sending.take_back())));
                     }
                     Poll::Ready(Ok(())) | Poll::Pending => {}
                 }
@@ -136,12 +138,12 @@ impl Http1 {
                 }
                 let over = self.sending.upstreams_turn_since(begun) + limit;
                 ready!(self.patience.poll_until(cx, over));
-                return Poll::Ready(Err(Unanswered::Late(limit)));
+                return Poll::Ready(Err(UpstreamError::Late(limit)));
             }
         })
     }
 
-    fn read_head(&self, asked_for_head: bool) -> Result<Option<(usize, head::Head)>, Malformed> {
+    fn read_head(&self, asked_for_head: bool) -> Result<Option<(usize, head::Head)>, ProtocolViolation> {
         if self.read.is_empty() { Ok(None) } else { head::read(&self.read, asked_for_head) }
     }
 
@@ -159,10 +161,10 @@ impl Http1 {
         let malformed = |why| io::Error::new(io::ErrorKind::InvalidData, why);
         loop {
             match self.framing.next(&mut self.read).map_err(malformed)? {
-                Piece::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
-                Piece::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
-                Piece::End => return Poll::Ready(None),
-                Piece::More => {}
+                BodyItem::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
+                BodyItem::Trailers(trailers) => return Poll::Ready(Some(Ok(Frame::trailers(trailers)))),
+                BodyItem::End => return Poll::Ready(None),
+                BodyItem::More => {}
             }
             // The upstream has already responded, so a send error no longer matters.
             let _sent = self.sending.poll(cx, &mut self.stream);
@@ -219,7 +221,7 @@ impl Http1 {
 mod tests {
     use super::*;
     use crate::headers::tests::headers;
-    use crate::passed::Passed;
+    use crate::upstream_headers::UpstreamHeaders;
     use http::Method;
     use http::uri::PathAndQuery;
     use http_body_util::BodyExt;
@@ -231,24 +233,25 @@ mod tests {
     const SOON: Duration = Duration::from_secs(10);
 
     /// A connection, and its other end.
-    async fn connected() -> (Box<Http1>, TcpStream) {
+    async fn connected() -> (Box<Http1Connection>, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let at: SocketAddr = listener.local_addr().unwrap();
         let (here, there) = tokio::join!(TcpStream::connect(at), listener.accept());
-        (Http1::new(Either::Left(here.unwrap())), there.unwrap().0)
+        (Http1Connection::new(Either::Left(here.unwrap())), there.unwrap().0)
     }
 
     async fn ask(
-        connection: &mut Http1,
+        connection: &mut Http1Connection,
         method: Method,
         limit: Duration,
-    ) -> Result<Response<()>, Unanswered> {
-        let (target, passed) = (PathAndQuery::from_static("/x?y"), Passed::Edited(headers(&[("host", "a")])));
-        let asked = Asked { method: &method, target: &target, headers: &passed };
+    ) -> Result<Response<()>, UpstreamError> {
+        let (target, passed) =
+            (PathAndQuery::from_static("/x?y"), UpstreamHeaders::Edited(headers(&[("host", "a")])));
+        let asked = RequestHead { method: &method, target: &target, headers: &passed };
         connection.ask(&asked, None, Instant::now(), limit).await
     }
 
-    async fn body(connection: &mut Http1) -> Vec<u8> {
+    async fn body(connection: &mut Http1Connection) -> Vec<u8> {
         let frames =
             http_body_util::StreamBody::new(futures_util::stream::poll_fn(|cx| connection.poll_frame(cx)));
         frames.collect().await.unwrap().to_bytes().to_vec()
@@ -288,11 +291,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn silence_and_nonsense_are_no_answer() {
+    async fn timeouts_and_malformed_heads_are_errors() {
         let limit = Duration::from_millis(30);
         let (mut connection, _there) = connected().await;
         let begun = Instant::now();
-        assert!(matches!(ask(&mut connection, Method::GET, limit).await, Err(Unanswered::Late(_))));
+        assert!(matches!(ask(&mut connection, Method::GET, limit).await, Err(UpstreamError::Late(_))));
         assert!(begun.elapsed() >= limit);
         for (said, is_malformed) in [
             (&b"HTTP/1.1 200 OK\r\n"[..], false),
@@ -304,7 +307,7 @@ mod tests {
             there.write_all(said).await.unwrap();
             there.shutdown().await.unwrap();
             let answered = ask(&mut connection, Method::GET, SOON).await.unwrap_err();
-            assert_eq!(matches!(answered, Unanswered::Malformed(_)), is_malformed, "{answered}");
+            assert_eq!(matches!(answered, UpstreamError::Malformed(_)), is_malformed, "{answered}");
         }
     }
 }

@@ -1,14 +1,14 @@
 //! HTTP/2 (RFC 9113): per-connection limits, and protection against clients that cause work at no cost to themselves.
 
 mod flood;
-mod patient;
-mod seated;
+mod stall_timeout;
+mod stream_limit;
 
-pub(crate) use flood::Guarded;
-pub(crate) use patient::{StreamPatience, current_stream};
-pub(crate) use seated::answer_seated;
+pub(crate) use flood::FloodGuard;
+pub(crate) use stall_timeout::{StreamTimeout, current_stream};
+pub(crate) use stream_limit::answer_if_admitted;
 
-use patient::patiently;
+use stall_timeout::with_stall_timeout;
 use std::future::Future;
 use std::time::Duration;
 
@@ -23,9 +23,9 @@ pub(crate) const PONG_WITHIN: Duration = Duration::from_secs(10);
 
 /// Spawns HTTP/2's background tasks on the current core.
 #[derive(Clone)]
-pub(crate) struct OnThisCore;
+pub(crate) struct LocalExecutor;
 
-impl<F: Future + 'static> hyper::rt::Executor<F> for OnThisCore {
+impl<F: Future + 'static> hyper::rt::Executor<F> for LocalExecutor {
     fn execute(&self, future: F) {
         drop(tokio::task::spawn_local(async move { drop(future.await) }));
     }
@@ -33,10 +33,10 @@ impl<F: Future + 'static> hyper::rt::Executor<F> for OnThisCore {
 
 /// Spawns HTTP/2's tasks on the current core, each with a timeout for a client that stops reading the response.
 #[derive(Clone)]
-pub(crate) struct PatientlyOnThisCore;
+pub(crate) struct StreamExecutor;
 
-impl<F: Future + 'static> hyper::rt::Executor<F> for PatientlyOnThisCore {
+impl<F: Future + 'static> hyper::rt::Executor<F> for StreamExecutor {
     fn execute(&self, future: F) {
-        drop(tokio::task::spawn_local(patiently(future)));
+        drop(tokio::task::spawn_local(with_stall_timeout(future)));
     }
 }

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nodes_are_no_clients() {
+    fn nodes_do_not_count_as_clients() {
         let (clients, ip) = (LastClients::default(), FloatingIpName::new("public").unwrap());
         clients.set_nodes(["10.1.0.1".parse().unwrap()].into());
         clients.note(&ip, 443, "::ffff:10.1.0.1".parse().unwrap());

@@ -8,7 +8,7 @@ use twinsite_model::{RoomKey, UpstreamName};
 
 /// Reasons for closing a room's tunnels so that its clients reconnect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Leave {
+pub(crate) enum CloseReason {
     /// The room was assigned to another upstream.
     RoomMoved,
     /// The instance announces a new media address, and connected clients would keep the old one.
@@ -17,22 +17,22 @@ pub(crate) enum Leave {
 
 /// A one-shot signal that closes one tunnel.
 #[derive(Debug, Default)]
-pub(crate) struct Farewell {
-    why: OnceLock<Leave>,
+pub(crate) struct CloseSignal {
+    why: OnceLock<CloseReason>,
     told: Notify,
     /// Whether the client has closed its side. A hung upstream never closes the other one.
     pub(crate) client_left: AtomicBool,
 }
 
-impl Farewell {
-    fn say(&self, why: Leave) {
+impl CloseSignal {
+    fn send(&self, why: CloseReason) {
         if self.why.set(why).is_ok() {
             self.told.notify_one();
         }
     }
 
     /// Waits for the signal. Only the tunnel itself may call this.
-    pub(crate) async fn heard(&self) -> Leave {
+    pub(crate) async fn wait(&self) -> CloseReason {
         loop {
             if let Some(why) = self.why.get() {
                 return *why;
@@ -44,13 +44,13 @@ impl Farewell {
 
 /// A snapshot of a room's tunnels. It excludes tunnels that open later.
 #[derive(Debug)]
-pub struct RoomTunnels(Vec<Arc<Farewell>>);
+pub struct RoomTunnels(Vec<Arc<CloseSignal>>);
 
 impl RoomTunnels {
     /// Closes the tunnels at the transport level. Clients treat that as a network failure and reconnect.
     pub fn end(self) {
         for tunnel in self.0 {
-            tunnel.say(Leave::AnnouncedChanged);
+            tunnel.send(CloseReason::AnnouncedChanged);
         }
     }
 }
@@ -58,14 +58,14 @@ impl RoomTunnels {
 /// Tunnels by room, so that a change to a room visits only its own tunnels.
 #[derive(Debug, Default)]
 pub(crate) struct LiveRooms {
-    rooms: Mutex<BTreeMap<RoomKey, BTreeMap<u64, InRoom>>>,
+    rooms: Mutex<BTreeMap<RoomKey, BTreeMap<u64, TunnelEntry>>>,
     next: AtomicU64,
 }
 
 #[derive(Debug)]
-struct InRoom {
+struct TunnelEntry {
     upstream: UpstreamName,
-    farewell: Arc<Farewell>,
+    close_signal: Arc<CloseSignal>,
 }
 
 /// Registers a tunnel in its room until dropped.
@@ -74,16 +74,16 @@ pub(crate) struct LiveRoom {
     room: RoomKey,
     number: u64,
     /// The signal that closes the tunnel.
-    pub(crate) farewell: Arc<Farewell>,
+    pub(crate) close_signal: Arc<CloseSignal>,
 }
 
 impl LiveRooms {
-    pub(crate) fn note(self: &Arc<Self>, room: RoomKey, upstream: &UpstreamName) -> LiveRoom {
+    pub(crate) fn register(self: &Arc<Self>, room: RoomKey, upstream: &UpstreamName) -> LiveRoom {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let farewell = Arc::<Farewell>::default();
-        let tunnel = InRoom { upstream: upstream.clone(), farewell: Arc::clone(&farewell) };
+        let close_signal = Arc::<CloseSignal>::default();
+        let tunnel = TunnelEntry { upstream: upstream.clone(), close_signal: Arc::clone(&close_signal) };
         self.rooms().entry(room).or_default().insert(number, tunnel);
-        LiveRoom { all: Arc::clone(self), room, number, farewell }
+        LiveRoom { all: Arc::clone(self), room, number, close_signal }
     }
 
     /// Every tunnel's room and upstream.
@@ -95,8 +95,9 @@ impl LiveRooms {
 
     /// The upstream of the room's newest tunnel that still has a client.
     pub(crate) fn upstream_of(&self, room: RoomKey) -> Option<UpstreamName> {
-        let in_use = |tunnel: &&InRoom| {
-            tunnel.farewell.why.get().is_none() && !tunnel.farewell.client_left.load(Ordering::Relaxed)
+        let in_use = |tunnel: &&TunnelEntry| {
+            tunnel.close_signal.why.get().is_none()
+                && !tunnel.close_signal.client_left.load(Ordering::Relaxed)
         };
         Some(self.rooms().get(&room)?.values().rfind(in_use)?.upstream.clone())
     }
@@ -106,7 +107,7 @@ impl LiveRooms {
         let rooms = self.rooms();
         let tunnels = rooms.get(&room).into_iter().flat_map(BTreeMap::values);
         for tunnel in tunnels.filter(|tunnel| tunnel.upstream != *to) {
-            tunnel.farewell.say(Leave::RoomMoved);
+            tunnel.close_signal.send(CloseReason::RoomMoved);
         }
     }
 
@@ -115,12 +116,12 @@ impl LiveRooms {
         let rooms = self.rooms();
         let there = rooms.values().map(|tunnels| {
             let there = tunnels.values().filter(|tunnel| tunnel.upstream == *upstream);
-            there.map(|tunnel| Arc::clone(&tunnel.farewell)).collect::<Vec<_>>()
+            there.map(|tunnel| Arc::clone(&tunnel.close_signal)).collect::<Vec<_>>()
         });
         there.filter(|tunnels| !tunnels.is_empty()).map(RoomTunnels).collect()
     }
 
-    fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, InRoom>>> {
+    fn rooms(&self) -> MutexGuard<'_, BTreeMap<RoomKey, BTreeMap<u64, TunnelEntry>>> {
         self.rooms.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -142,16 +143,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_room_that_moves_ends_its_own_tunnels_to_elsewhere_and_no_others() {
+    fn a_move_closes_only_that_rooms_misplaced_tunnels() {
         let name = |name: &str| UpstreamName::new(name).unwrap();
         let (here, there) = (name("here"), name("there"));
         let (room, other) = (RoomKey([1; 16]), RoomKey([2; 16]));
         let rooms = Arc::new(LiveRooms::default());
         let (left, met, apart) =
-            (rooms.note(room, &here), rooms.note(room, &there), rooms.note(other, &here));
+            (rooms.register(room, &here), rooms.register(room, &there), rooms.register(other, &here));
         rooms.moved(room, &there);
-        let told = |tunnel: &LiveRoom| tunnel.farewell.why.get().copied();
-        assert_eq!([&left, &met, &apart].map(told), [Some(Leave::RoomMoved), None, None]);
+        let told = |tunnel: &LiveRoom| tunnel.close_signal.why.get().copied();
+        assert_eq!([&left, &met, &apart].map(told), [Some(CloseReason::RoomMoved), None, None]);
         drop(left);
         assert_eq!(rooms.all(), [(room, there), (other, here)]);
         drop((met, apart));
@@ -159,20 +160,21 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_comes_after_a_change_of_address_stays() {
+    async fn tunnels_opened_after_an_address_change_stay() {
         let name = |name: &str| UpstreamName::new(name).unwrap();
         let (changed, other) = (name("changed"), name("other"));
         let (one, two) = (RoomKey([1; 16]), RoomKey([2; 16]));
         let rooms = Arc::new(LiveRooms::default());
-        let before = [rooms.note(one, &changed), rooms.note(one, &changed), rooms.note(two, &changed)];
-        let elsewhere = rooms.note(two, &other);
+        let before =
+            [rooms.register(one, &changed), rooms.register(one, &changed), rooms.register(two, &changed)];
+        let elsewhere = rooms.register(two, &other);
         let concerned = rooms.at(&changed);
         assert_eq!(concerned.len(), 2, "room by room");
-        let after = rooms.note(one, &changed);
+        let after = rooms.register(one, &changed);
         concerned.into_iter().for_each(RoomTunnels::end);
         for tunnel in &before {
-            assert_eq!(tunnel.farewell.heard().await, Leave::AnnouncedChanged);
+            assert_eq!(tunnel.close_signal.wait().await, CloseReason::AnnouncedChanged);
         }
-        assert!([&elsewhere, &after].iter().all(|tunnel| tunnel.farewell.why.get().is_none()));
+        assert!([&elsewhere, &after].iter().all(|tunnel| tunnel.close_signal.why.get().is_none()));
     }
 }

@@ -1,6 +1,6 @@
 //! Decides whether an unhealthy upstream is lost. Only the tunnels to a lost upstream are closed.
 
-use crate::patience::coarse_now;
+use crate::timers::coarse_now;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 

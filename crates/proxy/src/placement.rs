@@ -1,9 +1,9 @@
 //! Finds the upstream of a room. A room leaves an unhealthy upstream only if it has no tunnels there, or the upstream is given up.
 
-use crate::balance::place_of_room;
+use crate::balance::upstream_for_room;
 use crate::context::Core;
-use crate::local::Problem;
-use crate::rooms::RoomRefused;
+use crate::direct_response::RequestError;
+use crate::rooms::RoomPlacementError;
 use crate::table::{Route, RoutingTable, Upstream};
 use twinsite_model::{FloatingIpName, RoomKey, UpstreamName};
 
@@ -18,7 +18,7 @@ pub(crate) struct RoomLookup<'a, 't> {
 
 impl<'t> RoomLookup<'_, 't> {
     /// The room's upstream. Places a new room, and moves one that cannot stay.
-    pub(crate) async fn upstream(&self) -> Result<&'t Upstream, Problem> {
+    pub(crate) async fn upstream(&self) -> Result<&'t Upstream, RequestError> {
         let current = match self.core.rooms.remembered(self.room) {
             Some(name) => name,
             // A store that has lost the room must not place it away from its tunnels.
@@ -30,7 +30,7 @@ impl<'t> RoomLookup<'_, 't> {
             return Ok(upstream);
         }
         let moved = self.place(None, Some(current)).await?;
-        self.table.of_route(self.route, &moved).ok_or(Problem::RoomUnavailable)
+        self.table.of_route(self.route, &moved).ok_or(RequestError::RoomUnavailable)
     }
 
     async fn stays_at(&self, upstream: &Upstream) -> bool {
@@ -49,12 +49,12 @@ impl<'t> RoomLookup<'_, 't> {
         &self,
         proposal: Option<UpstreamName>,
         replace: Option<UpstreamName>,
-    ) -> Result<UpstreamName, Problem> {
-        let by_hash = || Some(place_of_room(self.table, self.route, self.ip, self.room)?.name.clone());
-        let proposal = proposal.or_else(by_hash).ok_or(Problem::NoUpstream)?;
+    ) -> Result<UpstreamName, RequestError> {
+        let by_hash = || Some(upstream_for_room(self.table, self.route, self.ip, self.room)?.name.clone());
+        let proposal = proposal.or_else(by_hash).ok_or(RequestError::NoUpstream)?;
         self.core.rooms.place(self.room, proposal, replace).await.map_err(|refused| match refused {
-            RoomRefused::QuorumUnknown => Problem::RoomRefused,
-            RoomRefused::TooManyNew => Problem::TooManyNewRooms,
+            RoomPlacementError::QuorumUnknown => RequestError::RoomRefused,
+            RoomPlacementError::TooManyNew => RequestError::TooManyNewRooms,
         })
     }
 }

@@ -1,7 +1,7 @@
 //! One core's pool of upstream connections.
 
-use crate::http1::Http1;
-use crate::http2::OnThisCore;
+use crate::http1::Http1Connection;
+use crate::http2::LocalExecutor;
 use crate::upload::RequestBody;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -11,8 +11,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::time::{Instant, timeout};
-use twinsite_connector::{ConnectError as NotConnected, Connector, Purpose, Spoken, Target};
+use tokio::time::Instant;
+use twinsite_connector::{ConnectError as NotConnected, ConnectTarget, Connector, HttpVersion, Purpose};
 use twinsite_model::dial::DialMap;
 
 /// Idle connections older than this are not reused. Most servers close after five seconds (Node's default) or
@@ -30,19 +30,19 @@ const PONG_WITHIN: Duration = Duration::from_secs(5);
 /// The pool of one core.
 pub(crate) struct Pool {
     connector: Connector,
-    idle: RefCell<BTreeMap<Arc<Target>, Vec<Idle>>>,
-    lines: RefCell<BTreeMap<Arc<Target>, Vec<Line>>>,
+    idle: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<IdleConnection>>>,
+    lines: RefCell<BTreeMap<Arc<ConnectTarget>, Vec<Http2Connection>>>,
     /// Held while an HTTP/2 connection is being opened.
-    making: RefCell<BTreeMap<Arc<Target>, Rc<Mutex<()>>>>,
+    making: RefCell<BTreeMap<Arc<ConnectTarget>, Rc<Mutex<()>>>>,
 }
 
-struct Idle {
-    connection: Box<Http1>,
+struct IdleConnection {
+    connection: Box<Http1Connection>,
     since: Instant,
 }
 
 /// An HTTP/2 connection, which many requests share.
-struct Line {
+struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
     streams: Rc<Streams>,
 }
@@ -54,16 +54,16 @@ struct Streams {
 }
 
 /// Counts a request on an HTTP/2 connection until dropped.
-pub(crate) struct Stream(Rc<Streams>);
+pub(crate) struct StreamGuard(Rc<Streams>);
 
-impl Stream {
+impl StreamGuard {
     fn on(streams: &Rc<Streams>) -> Self {
         streams.open.set(streams.open.get() + 1);
         Self(Rc::clone(streams))
     }
 }
 
-impl Drop for Stream {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         self.0.open.set(self.0.open.get() - 1);
         self.0.idle_since.set(Some(Instant::now()));
@@ -73,20 +73,20 @@ impl Drop for Stream {
 /// The connection on which a request is sent.
 pub(crate) enum Sender {
     /// Exclusive to this request until its response has been read.
-    Http1(Box<Http1>),
+    Http1(Box<Http1Connection>),
     /// Shared with other requests.
-    Http2(Shared),
+    Http2(Http2Sender),
 }
 
 /// One request's share of an HTTP/2 connection.
-pub(crate) struct Shared {
+pub(crate) struct Http2Sender {
     pub(crate) sender: http2::SendRequest<RequestBody>,
-    pub(crate) stream: Stream,
+    pub(crate) stream: StreamGuard,
 }
 
-impl Shared {
-    fn of(line: &Line) -> Self {
-        Self { sender: line.sender.clone(), stream: Stream::on(&line.streams) }
+impl Http2Sender {
+    fn of(line: &Http2Connection) -> Self {
+        Self { sender: line.sender.clone(), stream: StreamGuard::on(&line.streams) }
     }
 }
 
@@ -98,9 +98,9 @@ pub(crate) struct Connection {
 }
 
 /// Returns a connection to the pool once its response has been read.
-pub(crate) struct Returning {
+pub(crate) struct PoolReturn {
     pool: Rc<Pool>,
-    target: Arc<Target>,
+    target: Arc<ConnectTarget>,
     max: usize,
 }
 
@@ -123,55 +123,55 @@ impl Pool {
     /// Returns a pooled connection, or opens a new one.
     pub(crate) async fn connection(
         &self,
-        target: &Arc<Target>,
-        within: Duration,
+        target: &Arc<ConnectTarget>,
+        timeout: Duration,
         now: Instant,
     ) -> Result<Connection, ConnectError> {
-        if let Some(sender) = self.kept(target, now) {
+        if let Some(sender) = self.take_pooled(target, now) {
             return Ok(Connection { sender, reused: true });
         }
         // Boxed only when needed. Inline, this state would be moved with every request.
-        Box::pin(self.make(target, within)).await
+        Box::pin(self.make(target, timeout)).await
     }
 
-    async fn make(&self, target: &Arc<Target>, within: Duration) -> Result<Connection, ConnectError> {
+    async fn make(&self, target: &Arc<ConnectTarget>, timeout: Duration) -> Result<Connection, ConnectError> {
         if self.connector.may_speak_http2(target) {
             // One connection is opened for all waiting requests.
             let making = Rc::clone(self.making.borrow_mut().entry(Arc::clone(target)).or_default());
             let begun = Instant::now();
-            let late = |_| NotConnected::Late(within);
+            let late = |_| NotConnected::Late(timeout);
             // Without this timeout, each request would wait for all earlier attempts to an unresponsive upstream.
-            let _turn = timeout(within, making.lock()).await.map_err(late)?;
-            if let Some(sender) = self.kept(target, Instant::now()) {
+            let _turn = tokio::time::timeout(timeout, making.lock()).await.map_err(late)?;
+            if let Some(sender) = self.take_pooled(target, Instant::now()) {
                 return Ok(Connection { sender, reused: true });
             }
-            let left = within.saturating_sub(begun.elapsed());
+            let left = timeout.saturating_sub(begun.elapsed());
             return self.fresh(target, Purpose::Requests, left).await;
         }
-        self.fresh(target, Purpose::Requests, within).await
+        self.fresh(target, Purpose::Requests, timeout).await
     }
 
     /// Opens a new connection.
     pub(crate) async fn fresh(
         &self,
-        target: &Arc<Target>,
+        target: &Arc<ConnectTarget>,
         purpose: Purpose,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Connection, ConnectError> {
-        let (stream, spoken) = self.connector.connect(target, purpose, within).await?;
+        let (stream, spoken) = self.connector.connect(target, purpose, timeout).await?;
         let sender = match spoken {
-            Spoken::Http1 => Sender::Http1(Http1::new(stream)),
-            Spoken::Http2 => {
-                let mut builder = http2::Builder::new(OnThisCore);
+            HttpVersion::Http1 => Sender::Http1(Http1Connection::new(stream)),
+            HttpVersion::Http2 => {
+                let mut builder = http2::Builder::new(LocalExecutor);
                 builder
                     .timer(TokioTimer::new())
                     .keep_alive_interval(PING_EVERY)
                     .keep_alive_timeout(PONG_WITHIN);
                 let shaken = builder.handshake(TokioIo::new(stream)).await;
-                let (sender, connection) = shaken.inspect_err(|_| self.connector.doubt(target))?;
+                let (sender, connection) = shaken.inspect_err(|_| self.connector.invalidate(target))?;
                 tokio::task::spawn_local(async move { drop(connection.await) });
-                let line = Line { sender, streams: Rc::default() };
-                let shared = Shared::of(&line);
+                let line = Http2Connection { sender, streams: Rc::default() };
+                let shared = Http2Sender::of(&line);
                 self.lines.borrow_mut().entry(Arc::clone(target)).or_default().push(line);
                 Sender::Http2(shared)
             }
@@ -180,19 +180,20 @@ impl Pool {
     }
 
     /// Invalidates the cached protocol of a target after a failed request.
-    pub(crate) fn failed(&self, target: &Target) {
+    pub(crate) fn failed(&self, target: &ConnectTarget) {
         if !target.protocol.is_default() {
-            self.connector.doubt(target);
+            self.connector.invalidate(target);
         }
     }
 
-    fn kept(&self, target: &Arc<Target>, now: Instant) -> Option<Sender> {
+    fn take_pooled(&self, target: &Arc<ConnectTarget>, now: Instant) -> Option<Sender> {
         if !target.protocol.is_default()
             && let Some(lines) = self.lines.borrow().get(target)
         {
-            let usable = |line: &&Line| !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX;
+            let usable =
+                |line: &&Http2Connection| !line.sender.is_closed() && line.streams.open.get() < STREAMS_MAX;
             if let Some(line) = lines.iter().find(usable) {
-                return Some(Sender::Http2(Shared::of(line)));
+                return Some(Sender::Http2(Http2Sender::of(line)));
             }
         }
         let mut idle = self.idle.borrow_mut();
@@ -205,8 +206,8 @@ impl Pool {
         None
     }
 
-    pub(crate) fn returning(self: &Rc<Self>, target: Arc<Target>, max: u32) -> Returning {
-        Returning { pool: Rc::clone(self), target, max: max as usize }
+    pub(crate) fn returning(self: &Rc<Self>, target: Arc<ConnectTarget>, max: u32) -> PoolReturn {
+        PoolReturn { pool: Rc::clone(self), target, max: max as usize }
     }
 
     /// Closes connections that have been idle for too long.
@@ -227,9 +228,9 @@ impl Pool {
     }
 }
 
-impl Returning {
+impl PoolReturn {
     /// Returns the connection to the pool if it is reusable.
-    pub(crate) fn give_back(self, connection: Box<Http1>) {
+    pub(crate) fn give_back(self, connection: Box<Http1Connection>) {
         if connection.is_sending() {
             tokio::task::spawn_local(connection.finish_sending());
             return;
@@ -240,7 +241,7 @@ impl Returning {
         let mut idle = self.pool.idle.borrow_mut();
         let kept = idle.entry(self.target).or_default();
         if kept.len() < self.max {
-            kept.push(Idle { connection, since: Instant::now() });
+            kept.push(IdleConnection { connection, since: Instant::now() });
         }
     }
 }
@@ -254,17 +255,17 @@ mod tests {
 
     const SOON: Duration = Duration::from_secs(10);
 
-    fn give_back(pool: &Rc<Pool>, target: &Arc<Target>, sender: Sender) {
+    fn give_back(pool: &Rc<Pool>, target: &Arc<ConnectTarget>, sender: Sender) {
         let Sender::Http1(connection) = sender else { unreachable!("in clear, and no HTTP/2") };
         pool.returning(Arc::clone(target), 1).give_back(connection);
     }
 
     #[tokio::test]
-    async fn a_connection_is_kept_for_its_own_upstream_and_not_for_long() {
+    async fn pooled_connections_are_per_upstream_and_expire() {
         let pooling = async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            let target = Arc::new(Target::in_clear(listener.local_addr().unwrap().to_string()));
-            let other = Arc::new(Target::in_clear("127.0.0.1:1"));
+            let target = Arc::new(ConnectTarget::cleartext(listener.local_addr().unwrap().to_string()));
+            let other = Arc::new(ConnectTarget::cleartext("127.0.0.1:1"));
             tokio::task::spawn_local(async move {
                 loop {
                     let (mut stream, _) = listener.accept().await.unwrap();
@@ -275,14 +276,17 @@ mod tests {
             let made = pool.connection(&target, SOON, Instant::now()).await.unwrap();
             assert!(!made.reused);
             give_back(&pool, &target, made.sender);
-            assert!(pool.kept(&other, Instant::now()).is_none());
+            assert!(pool.take_pooled(&other, Instant::now()).is_none());
             let kept = pool.connection(&target, SOON, Instant::now()).await.unwrap();
             assert!(kept.reused && pool.idle.borrow()[&target].is_empty());
             give_back(&pool, &target, kept.sender);
             for entry in pool.idle.borrow_mut().values_mut().flatten() {
                 entry.since = Instant::now().checked_sub(IDLE_MAX).unwrap();
             }
-            assert!(pool.kept(&target, Instant::now()).is_none(), "its server may be about to close it");
+            assert!(
+                pool.take_pooled(&target, Instant::now()).is_none(),
+                "its server may be about to close it"
+            );
         };
         LocalSet::new().run_until(pooling).await;
     }

@@ -6,6 +6,7 @@ mod statistics;
 
 use crate::access_log::AccessLog;
 use crate::admission::Admission;
+use crate::connection_tracker::{ConnectionChanges, ConnectionTracker};
 use crate::cores::Cores;
 use crate::descriptors::Descriptors;
 use crate::error::ProxyError;
@@ -14,14 +15,13 @@ use crate::last_clients::LastClients;
 use crate::listeners::listeners;
 use crate::live_rooms::{LiveRooms, RoomTunnels};
 use crate::loss::Reachability;
-use crate::open::{Changed, OpenConnections};
 use crate::options::ProxyOptions;
-use crate::rooms::Rooms;
+use crate::request_stats::StatsRegistry;
+use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
-use crate::table::{Published, RoutingTable};
-use crate::tally::Tallies;
+use crate::table::{RoutingTable, SharedTable};
 use crate::tls::{CertificatesState, Tls};
-use crate::worker::{self, Start};
+use crate::worker::{self, WorkerConfig};
 use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, TcpListener};
@@ -44,21 +44,21 @@ pub struct Proxy {
 }
 
 struct Inner {
-    table: Arc<Published>,
+    table: Arc<SharedTable>,
     cores: Cores,
     own: Arc<Group>,
-    floating: Mutex<Floating>,
+    floating: Mutex<FloatingGroups>,
     admission: Arc<Admission>,
     failures: broadcast::Sender<UpstreamName>,
     live: Arc<LiveRooms>,
     sids: Arc<SidTable>,
     tls: Arc<Tls>,
-    routes: Tallies,
-    upstreams: Tallies,
-    connections: Arc<OpenConnections>,
+    routes: StatsRegistry,
+    upstreams: StatsRegistry,
+    connections: Arc<ConnectionTracker>,
     clients: LastClients,
     /// Handles to all cores' listeners at the node's own addresses, kept until shutdown.
-    doors: Mutex<Vec<TcpListener>>,
+    address_listeners: Mutex<Vec<TcpListener>>,
     no_more: CancellationToken,
     /// The listeners at the node's own addresses that are still open.
     open: TaskTracker,
@@ -67,7 +67,7 @@ struct Inner {
 
 /// Connection state of the floating IPs.
 #[derive(Default)]
-struct Floating {
+struct FloatingGroups {
     /// Connections by their address; the group of an earlier token is replaced.
     groups: BTreeMap<FloatingIpName, Arc<Group>>,
     /// The draining addresses, with the time within which their tunnels close. Includes addresses without connections.
@@ -76,22 +76,22 @@ struct Floating {
 
 impl Proxy {
     /// Starts the threads and listeners. No request is routed until a table is published.
-    pub fn start(options: ProxyOptions, rooms: Arc<dyn Rooms>) -> Result<Self, ProxyError> {
+    pub fn start(options: ProxyOptions, rooms: Arc<dyn RoomDirectory>) -> Result<Self, ProxyError> {
         let count = options.cores.max(1);
         let of = |addresses: &[SocketAddr], scheme| {
             addresses.iter().map(move |at| (scheme, *at)).collect::<Vec<_>>()
         };
         let own = [of(&options.own, Scheme::Http), of(&options.own_tls, Scheme::Https)].concat();
         let mut listeners = listeners(&own, count)?;
-        let doors = listeners.iter().flatten().map(|(_, listener)| listener.try_clone());
-        let doors = doors.collect::<Result<Vec<_>, _>>()?;
+        let address_listeners = listeners.iter().flatten().map(|(_, listener)| listener.try_clone());
+        let address_listeners = address_listeners.collect::<Result<Vec<_>, _>>()?;
         let tls = Arc::new(Tls::start()?);
         let open = |path: &PathBuf| {
             AccessLog::start(path).map_err(|source| ProxyError::AccessLog { path: path.clone(), source })
         };
         let access_log = options.access_log.as_ref().map(open).transpose()?;
         let options = Arc::new(options);
-        let table = Arc::new(Published {
+        let table = Arc::new(SharedTable {
             table: Arc::new(ArcSwap::from_pointee(RoutingTable::empty())),
             loads: Mutex::default(),
         });
@@ -102,7 +102,7 @@ impl Proxy {
         let (no_more, open, stop) = (CancellationToken::new(), TaskTracker::new(), CancellationToken::new());
         let (cores, receivers) = Cores::new(count);
         for (number, given) in receivers.into_iter().enumerate() {
-            let start = Start {
+            let start = WorkerConfig {
                 options: Arc::clone(&options),
                 rooms: Arc::clone(&rooms),
                 table: Arc::clone(&table),
@@ -128,7 +128,7 @@ impl Proxy {
             })?;
         }
         let floating = Mutex::default();
-        let (doors, connections) = (Mutex::new(doors), Arc::default());
+        let (address_listeners, connections) = (Mutex::new(address_listeners), Arc::default());
         let inner = Inner {
             table,
             cores,
@@ -139,11 +139,11 @@ impl Proxy {
             live,
             sids,
             tls,
-            routes: Tallies::default(),
-            upstreams: Tallies::default(),
+            routes: StatsRegistry::default(),
+            upstreams: StatsRegistry::default(),
             connections,
             clients: LastClients::default(),
-            doors,
+            address_listeners,
             no_more,
             open,
             stop,
@@ -159,7 +159,7 @@ impl Proxy {
         for upstream in &mut table.upstreams {
             upstream.load = Arc::clone(loads.entry(upstream.name.clone()).or_default());
             upstream.tally = self.inner.upstreams.of(upstream.name.as_str(), self.inner.cores.count());
-            upstream.load.judged(upstream.verdict, table.health.slow_start.0);
+            upstream.load.apply_verdict(upstream.verdict, table.health.slow_start.0);
         }
         for route in &mut table.routes {
             route.tally = self.inner.routes.of(route.name.as_str(), self.inner.cores.count());
@@ -203,7 +203,7 @@ impl Proxy {
         self.inner.live.upstream_of(key).or_else(|| self.inner.sids.get(key))
     }
 
-    fn floating(&self) -> MutexGuard<'_, Floating> {
+    fn floating(&self) -> MutexGuard<'_, FloatingGroups> {
         self.inner.floating.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -226,7 +226,7 @@ impl Proxy {
     ///
     /// A closed connection stays listed as open if its client may not have been notified, because the next
     /// owner may have to notify it.
-    pub fn changed_connections(&self) -> Vec<Changed> {
+    pub fn changed_connections(&self) -> Vec<ConnectionChanges> {
         self.inner.connections.take()
     }
 

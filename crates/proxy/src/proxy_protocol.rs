@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_say_whose_connection_it_is_and_nothing_more_is_read() {
+    fn both_versions_yield_the_client_and_read_no_further() {
         let ipv4 =
             [&[192, 0, 2, 7, 192, 0, 2, 1][..], &4_711_u16.to_be_bytes(), &443_u16.to_be_bytes()].concat();
         for (header, source) in [
@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn anything_may_come(bytes in prop::collection::vec(any::<u8>(), 0..300), begin in 0_usize..3) {
+        fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..300), begin in 0_usize..3) {
             let begins: [&[u8]; 3] = [b"", b"PROXY ", V2_SIGNATURE];
             // Any result is fine, as long as there is no panic.
             drop(run(&[begins[begin], &bytes].concat()));

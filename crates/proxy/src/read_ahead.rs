@@ -57,7 +57,7 @@ mod tests {
     use std::future::poll_fn;
 
     #[tokio::test]
-    async fn what_comes_is_put_behind_what_came() {
+    async fn reads_append_to_the_buffer() {
         let sent = vec![7; 3 * READ_BYTES];
         for expected in [None, Some(10), Some(sent.len() as u64)] {
             let (mut reader, mut read, mut all) = (&sent[..], Bytes::new(), Vec::new());

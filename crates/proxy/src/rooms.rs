@@ -5,7 +5,7 @@ use twinsite_model::{RoomKey, UpstreamName};
 
 /// Reasons for which a new room cannot be placed now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum RoomRefused {
+pub enum RoomPlacementError {
     /// It is unknown whether a quorum exists.
     #[error("no new rooms while it is unknown whether a quorum exists")]
     QuorumUnknown,
@@ -15,7 +15,7 @@ pub enum RoomRefused {
 }
 
 /// The store of room assignments.
-pub trait Rooms: Send + Sync + 'static {
+pub trait RoomDirectory: Send + Sync + 'static {
     /// Returns the upstream of a room, if it is known without waiting.
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName>;
 
@@ -32,5 +32,5 @@ pub trait Rooms: Send + Sync + 'static {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
-    ) -> Pin<Box<dyn Future<Output = Result<UpstreamName, RoomRefused>> + Send + 'a>>;
+    ) -> Pin<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>>;
 }

@@ -1,18 +1,18 @@
 //! The routing table: all data that requests need, computed once per change of the replicated state.
 
 use crate::edits::Edits;
-use crate::facts::Facts;
 use crate::loss::LossDetector;
+use crate::match_input::MatchInput;
+use crate::outlier_detection::{OutlierDetector, SlowStart};
+use crate::request_stats::RequestStats;
 use crate::room_name::RoomSelector;
-use crate::standing::{Strikes, Warmth};
-use crate::tally::Tally;
 use arc_swap::ArcSwap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_connector::Target;
+use twinsite_connector::ConnectTarget;
 use twinsite_model::spec::{
     Balance, CertificateSpec, Compression, HeaderEdits, HealthSpec, MatchSpec, ProxySpec, RedirectSpec,
     RespondSpec, RouteSpec, Scheme, Sticky,
@@ -50,11 +50,11 @@ pub(crate) struct Upstream {
     pub(crate) name: UpstreamName,
     /// Hash of the name, for cookies. It is the same on all nodes.
     pub(crate) id: u64,
-    pub(crate) target: Arc<Target>,
+    pub(crate) target: Arc<ConnectTarget>,
     pub(crate) weight: u32,
     pub(crate) verdict: Verdict,
     pub(crate) load: Arc<UpstreamLoad>,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) tally: Arc<RequestStats>,
 }
 
 /// This node's counters and state for an upstream. They outlive tables.
@@ -68,9 +68,9 @@ pub(crate) struct UpstreamLoad {
     pub(crate) given_up: watch::Sender<bool>,
     pub(crate) loss: LossDetector,
     /// Ejection state on this node.
-    pub(crate) strikes: Strikes,
+    pub(crate) outlier_detector: OutlierDetector,
     /// Slow start state.
-    pub(crate) warmth: Warmth,
+    pub(crate) slow_start_state: SlowStart,
     /// Whether the upstream was unhealthy in the previous table.
     pub(crate) was_unhealthy: AtomicBool,
 }
@@ -82,8 +82,8 @@ impl Default for UpstreamLoad {
             tunnels: AtomicU32::new(0),
             given_up: watch::Sender::new(false),
             loss: LossDetector::default(),
-            strikes: Strikes::default(),
-            warmth: Warmth::default(),
+            outlier_detector: OutlierDetector::default(),
+            slow_start_state: SlowStart::default(),
             was_unhealthy: AtomicBool::new(false),
         }
     }
@@ -91,17 +91,17 @@ impl Default for UpstreamLoad {
 
 /// Counts one request or tunnel until dropped.
 #[derive(Debug)]
-pub(crate) struct Opened {
+pub(crate) struct UpstreamGuard {
     pub(crate) load: Arc<UpstreamLoad>,
     tunnel: bool,
 }
 
 impl UpstreamLoad {
     /// Applies the verdict from a new table. A recovered upstream begins its slow start.
-    pub(crate) fn judged(&self, verdict: Verdict, slow_start: Duration) {
+    pub(crate) fn apply_verdict(&self, verdict: Verdict, slow_start: Duration) {
         let was_unhealthy = self.was_unhealthy.swap(verdict == Verdict::Unhealthy, Ordering::Relaxed);
         if was_unhealthy && verdict != Verdict::Unhealthy {
-            self.warmth.begin(slow_start);
+            self.slow_start_state.begin(slow_start);
             self.loss.review(None);
         }
     }
@@ -115,16 +115,16 @@ impl UpstreamLoad {
         self.given_up.send_if_modified(|known| std::mem::replace(known, given_up) != given_up);
     }
 
-    pub(crate) fn open(self: &Arc<Self>, tunnel: bool) -> Opened {
+    pub(crate) fn open(self: &Arc<Self>, tunnel: bool) -> UpstreamGuard {
         self.open.fetch_add(1, Ordering::Relaxed);
         if tunnel {
             self.tunnels.fetch_add(1, Ordering::Relaxed);
         }
-        Opened { load: Arc::clone(self), tunnel }
+        UpstreamGuard { load: Arc::clone(self), tunnel }
     }
 }
 
-impl Drop for Opened {
+impl Drop for UpstreamGuard {
     fn drop(&mut self) {
         self.load.open.fetch_sub(1, Ordering::Relaxed);
         if self.tunnel {
@@ -137,13 +137,13 @@ impl Drop for Opened {
 #[derive(Debug)]
 pub(crate) struct Route {
     pub(crate) name: RouteName,
-    pub(crate) tally: Arc<Tally>,
+    pub(crate) tally: Arc<RequestStats>,
     hosts: Vec<HostPattern>,
     path: PathPattern,
     /// Conditions other than host and path, if there are any.
     matches: Option<MatchSpec>,
     /// The direct response, if the route has one.
-    pub(crate) own_answer: Option<OwnAnswer>,
+    pub(crate) own_answer: Option<DirectResponse>,
     /// Header edits for requests and for responses.
     pub(crate) request_edits: Option<Edits>,
     pub(crate) response_edits: Option<Edits>,
@@ -165,7 +165,7 @@ pub(crate) struct Route {
 
 /// A response that a route produces without an upstream.
 #[derive(Debug)]
-pub(crate) enum OwnAnswer {
+pub(crate) enum DirectResponse {
     Redirect(RedirectSpec),
     Respond(RespondSpec),
 }
@@ -194,11 +194,11 @@ impl RoutingTable {
             .map(|upstream| Upstream {
                 name: upstream.name.clone(),
                 id: rendezvous::score(upstream.name.as_str(), spec.cluster.as_str().as_bytes()),
-                target: Arc::new(Target::of(upstream)),
+                target: Arc::new(ConnectTarget::of(upstream)),
                 weight: upstream.weight,
                 verdict: state.verdict(&upstream.name),
                 load: Arc::default(),
-                tally: Arc::new(Tally::new(0)), // replaced on publication
+                tally: Arc::new(RequestStats::new(0)), // replaced on publication
             })
             .collect();
         let index: BTreeMap<UpstreamName, usize> =
@@ -263,10 +263,10 @@ impl RoutingTable {
     }
 
     /// Returns the index of the first route that matches a request.
-    pub(crate) fn route(&self, facts: &Facts<'_>) -> Option<usize> {
+    pub(crate) fn route(&self, facts: &MatchInput<'_>) -> Option<usize> {
         let (host, path) = (facts.host.name(), facts.uri.path());
         self.routes.iter().position(|route| {
-            route.is_for(host, path) && route.matches.as_ref().is_none_or(|wanted| facts.suit(wanted))
+            route.is_for(host, path) && route.matches.as_ref().is_none_or(|wanted| facts.matches(wanted))
         })
     }
 
@@ -344,11 +344,11 @@ impl Route {
         }
         Self {
             name: spec.name.clone(),
-            tally: Arc::new(Tally::new(0)), // replaced on publication
+            tally: Arc::new(RequestStats::new(0)), // replaced on publication
             hosts: spec.hosts.iter().map(|host| HostPattern::new(host)).collect(),
             path: PathPattern::new(&spec.path),
             matches: (!spec.matches.is_any()).then(|| spec.matches.clone()),
-            own_answer: OwnAnswer::new(spec),
+            own_answer: DirectResponse::new(spec),
             request_edits: edits(&spec.request_headers),
             response_edits: edits(&spec.response_headers),
             compress: spec.compress.clone(),
@@ -379,7 +379,7 @@ fn edits(spec: &HeaderEdits) -> Option<Edits> {
     (!spec.is_empty()).then(|| Edits::new(spec))
 }
 
-impl OwnAnswer {
+impl DirectResponse {
     fn new(spec: &RouteSpec) -> Option<Self> {
         let redirect = spec.redirect.clone().map(Self::Redirect);
         redirect.or_else(|| spec.respond.clone().map(Self::Respond))
@@ -425,7 +425,7 @@ impl PathPattern {
 }
 
 /// The current routing table, and the upstream state that outlives it.
-pub(crate) struct Published {
+pub(crate) struct SharedTable {
     pub(crate) table: Arc<ArcSwap<RoutingTable>>,
     pub(crate) loads: Mutex<BTreeMap<UpstreamName, Arc<UpstreamLoad>>>,
 }

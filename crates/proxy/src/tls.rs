@@ -1,17 +1,17 @@
 //! TLS towards clients: certificates by name, and session tickets that every node of the cluster accepts.
 
 mod certificates;
-mod examine;
-mod keeper;
+mod preflight;
 mod tickets;
+mod watcher;
 
-pub use examine::{CertificateFinding, examine_certificates};
-pub use keeper::{CertificateState, CertificatesState};
+pub use preflight::{CertificateFinding, check_certificates};
+pub use watcher::{CertificateState, CertificatesState};
 
 use crate::table::RoutingTable;
 use crate::tls::certificates::Resolver;
-use crate::tls::keeper::Keeper;
 use crate::tls::tickets::Tickets;
+use crate::tls::watcher::CertificateWatcher;
 use rustls::ServerConfig;
 use rustls::server::NoServerSessionStorage;
 use std::io;
@@ -27,7 +27,7 @@ const PROTOCOLS: [&[u8]; 2] = [HTTP_2, b"http/1.1"];
 pub(crate) struct Tls {
     acceptor: TlsAcceptor,
     tickets: Tickets,
-    keeper: Keeper,
+    keeper: CertificateWatcher,
 }
 
 impl Tls {
@@ -42,7 +42,7 @@ impl Tls {
         // Resume only by tickets, because other nodes cannot read this node's session cache.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = Arc::new(tickets.clone());
-        let keeper = Keeper::start(resolver, provider)?;
+        let keeper = CertificateWatcher::start(resolver, provider)?;
         Ok(Self { acceptor: TlsAcceptor::from(Arc::new(config)), tickets, keeper })
     }
 

@@ -1,15 +1,15 @@
 //! WebSocket tunnels. A tunnel copies bytes in both directions until one side closes, both are idle, or this
 //! node must close it.
 
-use crate::context::{Context, Core, Place};
-use crate::edge::Edge;
+use crate::client_stream::ClientStream;
+use crate::context::{ConnectionGuard, Context, Core};
 use crate::frames::{FrameBoundary, GOING_AWAY, SERVICE_RESTART};
-use crate::group::{Closing, Counted, Phase, What, cut_off};
-use crate::live_rooms::{Farewell, Leave, LiveRoom};
-use crate::patience::coarse_now;
+use crate::group::{CloseMode, CountGuard, CounterKind, Phase, cut_off};
+use crate::live_rooms::{CloseReason, CloseSignal, LiveRoom};
+use crate::poll_on_wake::poll_on_wake;
 use crate::read_ahead::read_and;
-use crate::seldom::seldom;
-use crate::table::{Opened, Upstream, UpstreamLoad};
+use crate::table::{Upstream, UpstreamGuard, UpstreamLoad};
+use crate::timers::coarse_now;
 use bytes::Bytes;
 use hyper::upgrade::{OnUpgrade, Parts};
 use hyper_util::rt::TokioIo;
@@ -37,7 +37,7 @@ const GOODBYE: Duration = Duration::from_millis(50);
 
 /// Why a tunnel ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum EndReason {
     /// Both sides closed in order.
     Closed,
     /// One side failed.
@@ -51,12 +51,12 @@ enum Ended {
     /// The upstream is given up.
     UpstreamLost,
     /// The room's clients must reconnect.
-    Left(Leave),
+    Left(CloseReason),
 }
 
-impl Ended {
+impl EndReason {
     /// Returns the close frame to send for this reason, if any.
-    const fn goodbye(self) -> Option<[u8; 4]> {
+    const fn close_frame(self) -> Option<[u8; 4]> {
         match self {
             Self::Moved => Some(SERVICE_RESTART),
             Self::UpstreamLost | Self::Left(_) => Some(GOING_AWAY),
@@ -72,8 +72,8 @@ impl Ended {
             Self::Moved => "moved",
             Self::Lost => "lost",
             Self::UpstreamLost => "upstream_lost",
-            Self::Left(Leave::RoomMoved) => "room_moved",
-            Self::Left(Leave::AnnouncedChanged) => "announced_changed",
+            Self::Left(CloseReason::RoomMoved) => "room_moved",
+            Self::Left(CloseReason::AnnouncedChanged) => "announced_changed",
         }
     }
 }
@@ -81,7 +81,7 @@ impl Ended {
 /// An event other than traffic on the tunnel.
 enum Event {
     Phase,
-    Ended(Ended),
+    Ended(EndReason),
     /// A deadline may have passed.
     Look,
 }
@@ -91,11 +91,11 @@ pub(crate) struct Tunnel {
     idle: Duration,
     phases: watch::Receiver<Phase>,
     given_up: watch::Receiver<bool>,
-    _place: Rc<Place>,
-    _as_open: Counted,
+    _place: Rc<ConnectionGuard>,
+    _as_open: CountGuard,
     /// Set if the tunnel opened during a drain.
-    as_late: Option<Counted>,
-    opened: Opened,
+    as_late: Option<CountGuard>,
+    opened: UpstreamGuard,
     live: Option<LiveRoom>,
 }
 
@@ -112,10 +112,10 @@ impl Tunnel {
             phases: context.group.phases(),
             given_up: upstream.load.given_up.subscribe(),
             _place: Rc::clone(&context.place),
-            as_late: context.group.is_leaving().then(|| context.group.count(What::LateTunnel)),
-            _as_open: context.group.count(What::Tunnel),
+            as_late: context.group.is_leaving().then(|| context.group.count(CounterKind::LateTunnel)),
+            _as_open: context.group.count(CounterKind::Tunnel),
             opened: upstream.load.open(true),
-            live: room.map(|room| core.live.note(room, &upstream.name)),
+            live: room.map(|room| core.live.register(room, &upstream.name)),
         }
     }
 
@@ -127,11 +127,11 @@ impl Tunnel {
             () = cut_off(&mut self.phases) => return,
         };
         let Ok(client) = client else { return };
-        let Ok(Parts { io, read_buf: from_client, .. }) = client.downcast::<TokioIo<Edge>>() else {
+        let Ok(Parts { io, read_buf: from_client, .. }) = client.downcast::<TokioIo<ClientStream>>() else {
             tracing::error!("WebSocket upgrade on an unknown connection type");
             return;
         };
-        let mut copy = Copy {
+        let mut copy = Relay {
             client: io.into_inner(),
             upstream,
             to_upstream: Direction::new(from_client),
@@ -141,21 +141,21 @@ impl Tunnel {
             holding_back: false,
             upwards_first: true,
             load: Arc::clone(&self.opened.load),
-            in_room: self.live.as_ref().map(|live| Arc::clone(&live.farewell)),
+            in_room: self.live.as_ref().map(|live| Arc::clone(&live.close_signal)),
         };
         let ended = self.carry(&mut copy).await;
-        if let Some(goodbye) = ended.goodbye() {
+        if let Some(goodbye) = ended.close_frame() {
             tokio::select! {
                 biased;
                 () = cut_off(&mut self.phases) => {}
-                () = copy.say_goodbye(goodbye) => {}
+                () = copy.send_close_frame(goodbye) => {}
             }
         }
         drop(copy); // close both sockets before they stop counting
         metrics::counter!("twinsite_tunnels_ended_total", "why" => ended.as_str()).increment(1);
     }
 
-    async fn carry(&mut self, copy: &mut Copy) -> Ended {
+    async fn carry(&mut self, copy: &mut Relay) -> EndReason {
         let mut leave_at = None;
         if let Some(ended) = self.phase_now(&mut leave_at) {
             return ended;
@@ -164,7 +164,7 @@ impl Tunnel {
             leave_at = None; // this client has just been disconnected; it stays until the group closes
         }
         if *self.given_up.borrow_and_update() {
-            return Ended::UpstreamLost; // given up during the handshake
+            return EndReason::UpstreamLost; // given up during the handshake
         }
         loop {
             let idle_at = Instant::now() + self.idle.saturating_sub(coarse_now().saturating_sub(copy.active));
@@ -174,17 +174,17 @@ impl Tunnel {
                     tokio::select! {
                         biased;
                         Ok(()) = self.phases.changed() => Event::Phase,
-                        Ok(()) = self.given_up.changed() => Event::Ended(Ended::UpstreamLost),
-                        why = sent_away(self.live.as_ref()) => Event::Ended(Ended::Left(why)),
+                        Ok(()) = self.given_up.changed() => Event::Ended(EndReason::UpstreamLost),
+                        why = close_requested(self.live.as_ref()) => Event::Ended(EndReason::Left(why)),
                         () = sleep_until(wake_at) => Event::Look,
                     }
                 });
                 tokio::select! {
                     biased;
                     done = poll_fn(|cx| copy.poll(cx)) => {
-                        return if done.is_ok() { Ended::Closed } else { Ended::Broken };
+                        return if done.is_ok() { EndReason::Closed } else { EndReason::Broken };
                     }
-                    event = seldom(event) => event,
+                    event = poll_on_wake(event) => event,
                 }
             };
             match event {
@@ -196,10 +196,10 @@ impl Tunnel {
                 Event::Ended(ended) => return ended,
                 Event::Look => {
                     if leave_at.is_some_and(|leave_at| Instant::now() >= leave_at) {
-                        return Ended::Moved;
+                        return EndReason::Moved;
                     }
                     if coarse_now() >= copy.active + self.idle {
-                        return Ended::Idle;
+                        return EndReason::Idle;
                     }
                 }
             }
@@ -208,27 +208,27 @@ impl Tunnel {
 
     /// Applies the group's phase to this tunnel. During a drain, tunnels close at random times, because each
     /// causes a handshake at the new owner.
-    fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<Ended> {
+    fn phase_now(&mut self, leave_at: &mut Option<Instant>) -> Option<EndReason> {
         match *self.phases.borrow_and_update() {
             Phase::Open => *leave_at = None,
             Phase::Draining(within) => *leave_at = Some(Instant::now() + within.mul_f64(fastrand::f64())),
-            Phase::Closed(Closing::Planned) => return Some(Ended::Moved),
-            Phase::Closed(Closing::Involuntary) => return Some(Ended::Lost),
+            Phase::Closed(CloseMode::Planned) => return Some(EndReason::Moved),
+            Phase::Closed(CloseMode::Involuntary) => return Some(EndReason::Lost),
         }
         None
     }
 }
 
-async fn sent_away(live: Option<&LiveRoom>) -> Leave {
+async fn close_requested(live: Option<&LiveRoom>) -> CloseReason {
     match live {
-        Some(live) => live.farewell.heard().await,
+        Some(live) => live.close_signal.wait().await,
         None => std::future::pending().await,
     }
 }
 
 /// The two connections of a tunnel and the data in transit between them.
-struct Copy {
-    client: Edge,
+struct Relay {
+    client: ClientStream,
     upstream: Stream,
     to_upstream: Direction,
     to_client: Direction,
@@ -241,10 +241,10 @@ struct Copy {
     /// Which direction has the first turn.
     upwards_first: bool,
     load: Arc<UpstreamLoad>,
-    in_room: Option<Arc<Farewell>>,
+    in_room: Option<Arc<CloseSignal>>,
 }
 
-impl Copy {
+impl Relay {
     /// Copies as much as possible. Ready when both directions are done.
     fn poll(&mut self, cx: &mut Waker<'_>) -> Poll<io::Result<()>> {
         let (mut sent, mut received) = (false, false);
@@ -286,7 +286,7 @@ impl Copy {
 
     /// Sends this close frame at a frame boundary, so that the client reconnects. Then waits briefly for the
     /// client to close, because a reset would overtake the frame.
-    async fn say_goodbye(&mut self, close: [u8; 4]) {
+    async fn send_close_frame(&mut self, close: [u8; 4]) {
         self.holding_back = true;
         let between = poll_fn(|cx| {
             if self.boundary.is_between_frames() && self.to_client.is_empty() {
@@ -422,9 +422,9 @@ mod tests {
     use tokio::io::ReadBuf;
 
     /// A stream that is always readable and always writable.
-    struct Endless;
+    struct EndlessStream;
 
-    impl AsyncRead for Endless {
+    impl AsyncRead for EndlessStream {
         fn poll_read(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
             let room = buf.remaining();
             buf.initialize_unfilled().fill(0x5a);
@@ -433,7 +433,7 @@ mod tests {
         }
     }
 
-    impl AsyncWrite for Endless {
+    impl AsyncWrite for EndlessStream {
         fn poll_write(self: Pin<&mut Self>, _: &mut Waker<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
             Poll::Ready(Ok(buf.len()))
         }
@@ -447,25 +447,30 @@ mod tests {
         }
     }
 
-    struct Woken(std::sync::atomic::AtomicBool);
+    struct WakeRecorder(std::sync::atomic::AtomicBool);
 
-    impl std::task::Wake for Woken {
+    impl std::task::Wake for WakeRecorder {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::Relaxed);
         }
     }
 
     #[test]
-    fn a_stream_without_a_pause_lets_others_have_a_turn() {
-        let woken = Arc::new(Woken(false.into()));
+    fn a_busy_stream_yields_to_other_tasks() {
+        let woken = Arc::new(WakeRecorder(false.into()));
         let waker = Arc::clone(&woken).into();
         let mut direction = Direction::new(Bytes::from_static(b"read ahead"));
         let (mut moved, mut written) = (false, 0);
-        let turn =
-            direction.poll(&mut Waker::from_waker(&waker), &mut Endless, &mut Endless, &mut moved, |bytes| {
+        let turn = direction.poll(
+            &mut Waker::from_waker(&waker),
+            &mut EndlessStream,
+            &mut EndlessStream,
+            &mut moved,
+            |bytes| {
                 written += bytes.len();
                 true
-            });
+            },
+        );
         assert!(turn.is_pending() && moved);
         assert!(written > READ_BYTES && written < STEPS_MAX * READ_BYTES, "{written}");
         assert!(woken.0.load(Ordering::Relaxed), "there is more to do");

@@ -1,6 +1,6 @@
 //! The request body that is sent to an upstream, with a size limit and an idle timeout.
 
-use crate::patience::Silence;
+use crate::timers::IdleTimeout;
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
@@ -24,7 +24,7 @@ pub(crate) enum BodyError {
 
 /// The side that a request in flight is waiting for.
 #[derive(Debug, Clone, Copy)]
-enum Turn {
+enum UploadState {
     /// Waiting for more of the body from the client.
     Clients,
     /// Waiting for the upstream, which has had all available data since this time.
@@ -39,14 +39,14 @@ pub(crate) struct Upload(Rc<Progress>);
 
 #[derive(Debug)]
 struct Progress {
-    turn: Cell<Turn>,
+    turn: Cell<UploadState>,
     bytes: Cell<u64>,
 }
 
 impl Upload {
     /// Whether the request failed because of its own body.
     pub(crate) fn is_at_fault(&self) -> bool {
-        matches!(self.0.turn.get(), Turn::Fault)
+        matches!(self.0.turn.get(), UploadState::Fault)
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -58,14 +58,14 @@ impl Upload {
     pub(crate) fn upstreams_turn_since(&self, begun: Instant) -> Instant {
         match self.0.turn.get() {
             // The upstream's wait cannot start before now. A failed body ends the request anyway.
-            Turn::Clients | Turn::Fault => Instant::now(),
-            Turn::Upstreams(since) => since.max(begun),
+            UploadState::Clients | UploadState::Fault => Instant::now(),
+            UploadState::Upstreams(since) => since.max(begun),
         }
     }
 
     /// Completes once the request has waited `limit` for the upstream. An upload may take longer as long as
     /// it makes progress.
-    pub(crate) async fn unanswered(&self, limit: Duration) {
+    pub(crate) async fn response_timeout(&self, limit: Duration) {
         let begun = Instant::now();
         loop {
             let since = self.upstreams_turn_since(begun);
@@ -86,7 +86,7 @@ pub(crate) struct RequestBody {
     returned: Bytes,
     left: u64,
     max: u64,
-    silence: Silence,
+    silence: IdleTimeout,
     upload: Upload,
 }
 
@@ -94,13 +94,14 @@ impl RequestBody {
     /// A `max` of zero means no limit.
     pub(crate) fn new(inner: Incoming, max: u64, silence: Duration) -> Self {
         let left = if max == 0 { u64::MAX } else { max };
-        Self { inner: Some(inner), left, max, silence: Silence::new(silence), ..Self::none() }
+        Self { inner: Some(inner), left, max, silence: IdleTimeout::new(silence), ..Self::none() }
     }
 
     /// Creates an empty body.
     pub(crate) fn none() -> Self {
-        let progress = Progress { turn: Cell::new(Turn::Upstreams(Instant::now())), bytes: Cell::new(0) };
-        let silence = Silence::new(Duration::ZERO);
+        let progress =
+            Progress { turn: Cell::new(UploadState::Upstreams(Instant::now())), bytes: Cell::new(0) };
+        let silence = IdleTimeout::new(Duration::ZERO);
         Self {
             inner: None,
             returned: Bytes::new(),
@@ -120,7 +121,7 @@ impl RequestBody {
         self.upload.clone()
     }
 
-    fn turn(&self, turn: Turn) {
+    fn turn(&self, turn: UploadState) {
         self.upload.0.turn.set(turn);
     }
 }
@@ -139,14 +140,14 @@ impl Body for RequestBody {
         }
         let Some(inner) = &mut this.inner else { return Poll::Ready(None) };
         let Poll::Ready(frame) = Pin::new(inner).poll_frame(cx) else {
-            this.turn(Turn::Clients);
-            ready!(this.silence.poll_over(cx));
-            this.turn(Turn::Fault);
+            this.turn(UploadState::Clients);
+            ready!(this.silence.poll_expired(cx));
+            this.turn(UploadState::Fault);
             return Poll::Ready(Some(Err(BodyError::Silent(this.silence.limit()))));
         };
-        this.turn(Turn::Upstreams(Instant::now()));
-        this.silence.broken();
-        let frame = frame.transpose().inspect_err(|_| this.turn(Turn::Fault))?;
+        this.turn(UploadState::Upstreams(Instant::now()));
+        this.silence.reset();
+        let frame = frame.transpose().inspect_err(|_| this.turn(UploadState::Fault))?;
         let Some(frame) = frame else {
             this.inner = None;
             return Poll::Ready(None);
@@ -156,7 +157,7 @@ impl Body for RequestBody {
         match this.left.checked_sub(size) {
             Some(left) => this.left = left,
             None => {
-                this.turn(Turn::Fault);
+                this.turn(UploadState::Fault);
                 return Poll::Ready(Some(Err(BodyError::TooLarge(this.max))));
             }
         }

@@ -2,19 +2,19 @@
 
 use crate::access_log::AccessLog;
 use crate::admission::Admission;
-use crate::balance::Turns;
+use crate::balance::RoundRobin;
 use crate::connection::serve;
-use crate::context::{Core, Place};
-use crate::cores::{Cores, Given};
-use crate::group::{Group, What};
+use crate::context::{ConnectionGuard, Core};
+use crate::cores::{AcceptedConnection, Cores};
+use crate::group::{CounterKind, Group};
 use crate::listeners::BACKLOG;
 use crate::live_rooms::LiveRooms;
 use crate::options::ProxyOptions;
 use crate::pool::Pool;
 use crate::retries::RetryBudget;
-use crate::rooms::Rooms;
+use crate::rooms::RoomDirectory;
 use crate::sticky::SidTable;
-use crate::table::Published;
+use crate::table::SharedTable;
 use crate::tls::Tls;
 use arc_swap::cache::Cache;
 use http::HeaderValue;
@@ -40,17 +40,17 @@ const SWEEP_EVERY: Duration = Duration::from_secs(1);
 const EXHAUSTED_PAUSE: Duration = Duration::from_millis(20);
 
 /// The configuration and shared state of a worker.
-pub(crate) struct Start {
+pub(crate) struct WorkerConfig {
     pub(crate) options: Arc<ProxyOptions>,
-    pub(crate) rooms: Arc<dyn Rooms>,
-    pub(crate) table: Arc<Published>,
+    pub(crate) rooms: Arc<dyn RoomDirectory>,
+    pub(crate) table: Arc<SharedTable>,
     pub(crate) failures: broadcast::Sender<UpstreamName>,
     pub(crate) live: Arc<LiveRooms>,
     pub(crate) sids: Arc<SidTable>,
     pub(crate) tls: Arc<Tls>,
     pub(crate) listeners: Vec<(Scheme, std::net::TcpListener)>,
     pub(crate) own: Arc<Group>,
-    pub(crate) given: mpsc::UnboundedReceiver<Given>,
+    pub(crate) given: mpsc::UnboundedReceiver<AcceptedConnection>,
     pub(crate) cores: Cores,
     pub(crate) admission: Arc<Admission>,
     /// Index of the core.
@@ -72,22 +72,22 @@ const NICER: i32 = 5;
 /// Without the lease, no client is served.
 ///
 /// On Linux, the process priority calls apply to single threads (`setpriority(2)`).
-fn give_way() {
+fn lower_priority() {
     let core = Some(gettid());
     // If this is not permitted, the worker keeps its normal priority.
     getpriority_process(core).and_then(|nice| setpriority_process(core, nice + NICER)).ok();
 }
 
 /// Runs a core until it is stopped.
-pub(crate) fn run(start: Start) -> io::Result<()> {
-    give_way();
+pub(crate) fn run(start: WorkerConfig) -> io::Result<()> {
+    lower_priority();
     // With a `LocalSet`, waking one task would wake the whole set, which costs a system call.
     let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default())?;
     runtime.block_on(work(start))
 }
 
-async fn work(start: Start) -> io::Result<()> {
-    let Start {
+async fn work(start: WorkerConfig) -> io::Result<()> {
+    let WorkerConfig {
         options,
         rooms,
         table,
@@ -115,7 +115,7 @@ async fn work(start: Start) -> io::Result<()> {
         name_header,
         rooms,
         pool: Pool::new(options.dial.clone()),
-        turns: Turns::default(),
+        turns: RoundRobin::default(),
         retries: RetryBudget::default(),
         live,
         sids,
@@ -127,7 +127,7 @@ async fn work(start: Start) -> io::Result<()> {
         options,
     });
     for (scheme, listener) in listeners {
-        let door = Door {
+        let door = CoreListener {
             listener: TcpListener::from_std(listener)?,
             scheme,
             core: Rc::clone(&core),
@@ -146,9 +146,9 @@ async fn work(start: Start) -> io::Result<()> {
     loop {
         tokio::select! {
             () = stop.cancelled() => return Ok(()),
-            Some(Given { stream, scheme, group, counted, seat, open }) = given.recv() => {
+            Some(AcceptedConnection { stream, scheme, group, counted, seat, open }) = given.recv() => {
                 let core = Rc::clone(&core);
-                let place = Place { _counted: counted, seat, _open: open };
+                let place = ConnectionGuard { _counted: counted, seat, _open: open };
                 tokio::task::spawn_local(async move {
                     match stream.set_nonblocking(true).and_then(|()| tokio::net::TcpStream::from_std(stream)) {
                         Ok(stream) => serve(core, stream, scheme, group, place).await,
@@ -162,7 +162,7 @@ async fn work(start: Start) -> io::Result<()> {
 }
 
 /// A listener of one core, at one of the node's own addresses.
-struct Door {
+struct CoreListener {
     listener: TcpListener,
     scheme: Scheme,
     core: Rc<Core>,
@@ -171,12 +171,12 @@ struct Door {
     _open: TaskTrackerToken,
 }
 
-impl Door {
+impl CoreListener {
     async fn listen(&self) {
         loop {
             match self.listener.accept().await {
-                Ok((stream, _)) => self.let_in(stream),
-                Err(error) if is_the_clients(&error) => {}
+                Ok((stream, _)) => self.admit(stream),
+                Err(error) if is_client_error(&error) => {}
                 Err(error) => {
                     self.core.admission.cannot_accept(&error);
                     tokio::time::sleep(EXHAUSTED_PAUSE).await;
@@ -185,20 +185,20 @@ impl Door {
         }
     }
 
-    fn let_in(&self, stream: tokio::net::TcpStream) {
+    fn admit(&self, stream: tokio::net::TcpStream) {
         let max = self.core.table().limits.connections_max;
         let is_clear = self.scheme == Scheme::Http;
-        let Some(core) = self.cores.for_newcomer_at(self.core.number) else { return };
-        let Some(seat) = self.core.admission.seat(&core.taken, &stream, max, is_clear) else { return };
+        let Some(core) = self.cores.for_new_connection(self.core.number) else { return };
+        let Some(seat) = self.core.admission.acquire(&core.taken, &stream, max, is_clear) else { return };
         let (scheme, group) = (self.scheme, Arc::clone(&self.own));
-        let counted = group.count(What::Connection);
+        let counted = group.count(CounterKind::Connection);
         if core.number == self.core.number {
-            let place = Place { _counted: counted, seat, _open: None };
+            let place = ConnectionGuard { _counted: counted, seat, _open: None };
             tokio::task::spawn_local(serve(Rc::clone(&self.core), stream, scheme, group, place));
             return;
         }
         match stream.into_std() {
-            Ok(stream) => core.give(Given { stream, scheme, group, counted, seat, open: None }),
+            Ok(stream) => core.give(AcceptedConnection { stream, scheme, group, counted, seat, open: None }),
             Err(error) => tracing::warn!(%error, "connection lost on its way to a worker"),
         }
     }
@@ -213,8 +213,8 @@ impl Door {
                 tokio::net::TcpStream::from_std(socket.into())
             });
             match accepted {
-                Ok(stream) => self.let_in(stream),
-                Err(error) if is_the_clients(&error) => {}
+                Ok(stream) => self.admit(stream),
+                Err(error) if is_client_error(&error) => {}
                 Err(_) => return,
             }
         }
@@ -222,6 +222,6 @@ impl Door {
 }
 
 /// Whether the client closed the connection while it was queued. Such an error is harmless.
-fn is_the_clients(error: &io::Error) -> bool {
+fn is_client_error(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset)
 }

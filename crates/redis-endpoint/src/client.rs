@@ -1,14 +1,14 @@
 //! Serves one client, usually a meeting server. A Redis failure never closes its connection. A Node process
 //! without an error listener on its Redis client would exit, and end all its meetings.
 
-use crate::Lanes;
-use crate::commands::{Way, way};
-use crate::frame::{Arguments, Malformed, Scanner, command, line};
-use crate::here::Guest;
-use crate::lane::Lane;
-use crate::listener::{FromClient, ToClient};
+use crate::ServerConnections;
+use crate::commands::{CommandClass, classify};
+use crate::connection_commands::ClientSession;
+use crate::frame::{CommandArguments, RespError, Scanner, command, line};
+use crate::listener::{ClientReader, ClientWriter};
 use crate::outbox::Outbox;
 use crate::queue::Request;
+use crate::server_connection::ServerConnection;
 use bytes::{Buf, Bytes, BytesMut};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -28,13 +28,13 @@ const READ_BYTES: usize = 16 * 1024;
 const TOGETHER_BYTES: usize = 16 * 1024;
 
 /// Serves a client until it disconnects.
-pub(crate) async fn serve((from, to): (FromClient, ToClient), lanes: Rc<Lanes>, id: u64) {
+pub(crate) async fn serve((from, to): (ClientReader, ClientWriter), lanes: Rc<ServerConnections>, id: u64) {
     let mut client = Client {
         from,
         lane: lanes.of(0),
         lanes,
         outbox: Rc::new(Outbox::new(to)),
-        guest: Guest::new(id),
+        guest: ClientSession::new(id),
         input: BytesMut::new(),
         scanner: Scanner::of_commands(),
         too_large: false,
@@ -45,19 +45,19 @@ pub(crate) async fn serve((from, to): (FromClient, ToClient), lanes: Rc<Lanes>, 
 }
 
 /// Commands at the start of the input buffer that can be forwarded as one batch.
-struct Together {
+struct CommandBatch {
     came: Instant,
     bytes: usize,
     commands: usize,
 }
 
 struct Client {
-    from: FromClient,
-    lanes: Rc<Lanes>,
+    from: ClientReader,
+    lanes: Rc<ServerConnections>,
     /// Server connection of the selected database.
-    lane: Rc<Lane>,
+    lane: Rc<ServerConnection>,
     outbox: Rc<Outbox>,
-    guest: Guest,
+    guest: ClientSession,
     input: BytesMut,
     scanner: Scanner,
     /// The input belongs to an oversized command, which is discarded and answered with an error.
@@ -72,7 +72,7 @@ impl Client {
             if self.outbox.poll_write(cx).is_err() {
                 return Poll::Ready(());
             }
-            self.outbox.wakes(cx.waker(), self.ended || !self.has_room());
+            self.outbox.register_waker(cx.waker(), self.ended || !self.has_room());
             if self.ended {
                 let is_done = self.outbox.open() == 0 && self.outbox.waiting() == 0;
                 return if is_done { Poll::Ready(()) } else { Poll::Pending };
@@ -98,34 +98,34 @@ impl Client {
 
     /// Processes all buffered commands. One read may slightly exceed the limit of unanswered commands.
     fn take_all(&mut self) {
-        let mut together = Together { came: Instant::now(), bytes: 0, commands: 0 };
+        let mut together = CommandBatch { came: Instant::now(), bytes: 0, commands: 0 };
         while !self.ended {
             match self.take_next(&mut together) {
                 Ok(true) => {}
                 Ok(false) => break,
-                Err(Malformed(problem)) => {
-                    self.hand_on(&mut together);
+                Err(RespError(problem)) => {
+                    self.submit_batch(&mut together);
                     self.answer(format!("-ERR Protocol error: {problem}\r\n").as_bytes());
                     self.ended = true;
                 }
             }
         }
-        self.hand_on(&mut together);
+        self.submit_batch(&mut together);
     }
 
     /// Processes the next command, if it is complete.
-    fn take_next(&mut self, together: &mut Together) -> Result<bool, Malformed> {
+    fn take_next(&mut self, together: &mut CommandBatch) -> Result<bool, RespError> {
         let rest = &self.input[together.bytes..];
         if !self.too_large && self.scanner.is_new() && rest.first().is_some_and(|first| *first != b'*') {
-            self.hand_on(together);
+            self.submit_batch(together);
             let Some(message) = self.next_line()? else { return Ok(false) };
-            let way = way(Arguments::of(&message));
+            let way = classify(CommandArguments::of(&message));
             self.take(message, way, together.came);
             return Ok(true);
         }
         let Some(length) = self.scanner.scan(rest)? else {
             if self.too_large || rest.len() > COMMAND_BYTES_MAX {
-                self.hand_on(together);
+                self.submit_batch(together);
                 self.too_large = true;
                 self.input.advance(self.scanner.forget());
             }
@@ -136,15 +136,15 @@ impl Client {
             self.answer(b"-ERR twinsite: the command is too large\r\n");
             return Ok(true);
         }
-        let way = way(Arguments::of(&rest[..length]));
-        if way == Way::Repeatable {
+        let way = classify(CommandArguments::of(&rest[..length]));
+        if way == CommandClass::Repeatable {
             together.bytes += length;
             together.commands += 1;
-            if self.lane.remembers() || together.bytes >= TOGETHER_BYTES {
-                self.hand_on(together);
+            if self.lane.has_stale_cache() || together.bytes >= TOGETHER_BYTES {
+                self.submit_batch(together);
             }
         } else {
-            self.hand_on(together);
+            self.submit_batch(together);
             let message = self.input.split_to(length).freeze();
             self.take(message, way, together.came);
         }
@@ -152,7 +152,7 @@ impl Client {
     }
 
     /// Forwards the collected batch.
-    fn hand_on(&mut self, together: &mut Together) {
+    fn submit_batch(&mut self, together: &mut CommandBatch) {
         let commands = std::mem::take(&mut together.commands);
         if commands > 0 {
             let message = self.input.split_to(std::mem::take(&mut together.bytes)).freeze();
@@ -165,14 +165,14 @@ impl Client {
     }
 
     /// Parses an inline command, as written by users and simple health checks.
-    fn next_line(&mut self) -> Result<Option<Bytes>, Malformed> {
+    fn next_line(&mut self) -> Result<Option<Bytes>, RespError> {
         let Some(end) = self.input.iter().position(|byte| *byte == b'\n') else {
             // Fails if the line is too long.
             return line(&self.input).map(|_| None);
         };
         let text = self.input.split_to(end + 1);
         if text.contains(&b'"') || text.contains(&b'\'') {
-            return Err(Malformed("quotes on a line are not understood here; send an array"));
+            return Err(RespError("quotes on a line are not understood here; send an array"));
         }
         let words: Vec<_> = text[..].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty()).collect();
         // Reject cross-protocol requests from a browser, as Redis does.
@@ -183,20 +183,20 @@ impl Client {
             tracing::warn!(
                 "connection closed: it sent HTTP, possibly a cross-protocol attack through a browser"
             );
-            return Err(Malformed("this is not HTTP"));
+            return Err(RespError("this is not HTTP"));
         }
         Ok(Some(command(words.into_iter()).into()))
     }
 
     /// Handles one command that is not part of a batch.
-    fn take(&mut self, message: Bytes, way: Way, came: Instant) {
-        let mut arguments = Arguments::of(&message);
+    fn take(&mut self, message: Bytes, way: CommandClass, came: Instant) {
+        let mut arguments = CommandArguments::of(&message);
         match way {
-            Way::Repeatable | Way::Once => {
-                let once = way == Way::Once;
+            CommandClass::Repeatable | CommandClass::Once => {
+                let once = way == CommandClass::Once;
                 self.lane.submit(Request::new(message, 1, once, came, &self.outbox));
             }
-            Way::Here(here) => {
+            CommandClass::Here(here) => {
                 let database = self.guest.database;
                 let answer = self.guest.answer(here, arguments);
                 self.answer(&answer);
@@ -205,21 +205,21 @@ impl Client {
                     self.lane = self.lanes.of(self.guest.database);
                 }
             }
-            Way::Refused(why) => {
-                let name = shown(arguments.next().unwrap_or_default());
+            CommandClass::Refused(why) => {
+                let name = printable_name(arguments.next().unwrap_or_default());
                 let refusal = format!("-ERR twinsite: '{name}' does not go through this endpoint: {why}\r\n");
                 self.answer(refusal.as_bytes());
             }
-            Way::Unknown => {
-                let name = shown(arguments.next().unwrap_or_default());
+            CommandClass::Unknown => {
+                let name = printable_name(arguments.next().unwrap_or_default());
                 self.answer(format!("-ERR unknown command '{name}'\r\n").as_bytes());
             }
-            Way::Nothing => {}
+            CommandClass::Nothing => {}
         }
     }
 }
 
 /// Truncates and sanitises a command name for use in a reply.
-fn shown(name: &[u8]) -> String {
+fn printable_name(name: &[u8]) -> String {
     name.iter().take(32).map(|byte| if byte.is_ascii_graphic() { char::from(*byte) } else { '?' }).collect()
 }

@@ -1,12 +1,12 @@
 //! Classifies commands. All clients share one connection, and a command may reach a server twice after a reconnect.
 
-use crate::frame::Arguments;
+use crate::frame::CommandArguments;
 
 /// How the endpoint handles a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Way {
+pub(crate) enum CommandClass {
     /// Concerns the client's own connection, so the endpoint answers it.
-    Here(Here),
+    Here(LocalCommand),
     /// Idempotent: forwarded, and sent again if no reply arrived.
     Repeatable,
     /// Not idempotent: forwarded at most once.
@@ -21,7 +21,7 @@ pub(crate) enum Way {
 
 /// A command that the endpoint answers itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Here {
+pub(crate) enum LocalCommand {
     Auth,
     Client,
     Command,
@@ -38,11 +38,11 @@ const NAME_LENGTH_MAX: usize = 20;
 
 /// Classifies a command from its arguments, the first of which is its name.
 #[allow(clippy::match_same_arms, reason = "questions and changes are listed apart")]
-pub(crate) fn way(mut arguments: Arguments<'_>) -> Way {
+pub(crate) fn classify(mut arguments: CommandArguments<'_>) -> CommandClass {
     let mut upper = [0; NAME_LENGTH_MAX];
-    let Some(name) = arguments.next() else { return Way::Nothing };
+    let Some(name) = arguments.next() else { return CommandClass::Nothing };
     if name.len() > NAME_LENGTH_MAX {
-        return Way::Unknown;
+        return CommandClass::Unknown;
     }
     let upper = &mut upper[..name.len()];
     upper.copy_from_slice(name);
@@ -54,51 +54,53 @@ pub(crate) fn way(mut arguments: Arguments<'_>) -> Way {
         | b"SISMEMBER" | b"SMISMEMBER" | b"SCARD" | b"SSCAN" | b"ZSCORE" | b"ZMSCORE" | b"ZCARD"
         | b"ZCOUNT" | b"ZRANGE" | b"ZRANGEBYSCORE" | b"ZREVRANGE" | b"ZRANK" | b"ZREVRANK" | b"ZSCAN"
         | b"LLEN" | b"LRANGE" | b"LINDEX" | b"GETBIT" | b"BITCOUNT" | b"INFO" | b"TIME" | b"MEMORY"
-        | b"OBJECT" | b"LASTSAVE" => Way::Repeatable,
+        | b"OBJECT" | b"LASTSAVE" => CommandClass::Repeatable,
         // Some options change the reply or the effect of a repetition.
-        b"SET" => set(arguments),
-        b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => Way::Once,
+        b"SET" => classify_set(arguments),
+        b"EXPIRE" | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" if arguments.clone().count() > 2 => {
+            CommandClass::Once
+        }
         b"SETEX" | b"PSETEX" | b"MSET" | b"DEL" | b"UNLINK" | b"TOUCH" | b"PERSIST" | b"EXPIRE"
         | b"PEXPIRE" | b"EXPIREAT" | b"PEXPIREAT" | b"HSET" | b"HMSET" | b"HDEL" | b"SADD" | b"SREM"
-        | b"ZREM" | b"SETBIT" | b"SETRANGE" => Way::Repeatable,
+        | b"ZREM" | b"SETBIT" | b"SETRANGE" => CommandClass::Repeatable,
         b"SETNX" | b"MSETNX" | b"GETSET" | b"GETDEL" | b"GETEX" | b"APPEND" | b"INCR" | b"INCRBY"
         | b"INCRBYFLOAT" | b"DECR" | b"DECRBY" | b"HSETNX" | b"HINCRBY" | b"HINCRBYFLOAT" | b"SPOP"
         | b"SMOVE" | b"ZADD" | b"ZINCRBY" | b"ZPOPMIN" | b"ZPOPMAX" | b"LPUSH" | b"RPUSH" | b"LPUSHX"
         | b"RPUSHX" | b"LPOP" | b"RPOP" | b"LSET" | b"LREM" | b"LTRIM" | b"LINSERT" | b"LMOVE"
         | b"RENAME" | b"RENAMENX" | b"COPY" | b"PUBLISH" | b"EVAL" | b"EVALSHA" | b"EVAL_RO"
-        | b"EVALSHA_RO" => Way::Once,
-        b"AUTH" => Way::Here(Here::Auth),
-        b"CLIENT" => Way::Here(Here::Client),
-        b"COMMAND" => Way::Here(Here::Command),
-        b"ECHO" => Way::Here(Here::Echo),
-        b"HELLO" => Way::Here(Here::Hello),
-        b"PING" => Way::Here(Here::Ping),
-        b"QUIT" => Way::Here(Here::Quit),
-        b"RESET" => Way::Here(Here::Reset),
-        b"SELECT" => Way::Here(Here::Select),
+        | b"EVALSHA_RO" => CommandClass::Once,
+        b"AUTH" => CommandClass::Here(LocalCommand::Auth),
+        b"CLIENT" => CommandClass::Here(LocalCommand::Client),
+        b"COMMAND" => CommandClass::Here(LocalCommand::Command),
+        b"ECHO" => CommandClass::Here(LocalCommand::Echo),
+        b"HELLO" => CommandClass::Here(LocalCommand::Hello),
+        b"PING" => CommandClass::Here(LocalCommand::Ping),
+        b"QUIT" => CommandClass::Here(LocalCommand::Quit),
+        b"RESET" => CommandClass::Here(LocalCommand::Reset),
+        b"SELECT" => CommandClass::Here(LocalCommand::Select),
         b"MULTI" | b"EXEC" | b"DISCARD" | b"WATCH" | b"UNWATCH" => {
-            Way::Refused("transactions need a connection of their own; a script does the same")
+            CommandClass::Refused("transactions need a connection of their own; a script does the same")
         }
         b"SUBSCRIBE" | b"PSUBSCRIBE" | b"SSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"SUNSUBSCRIBE"
-        | b"MONITOR" => Way::Refused("it needs a connection of its own"),
+        | b"MONITOR" => CommandClass::Refused("it needs a connection of its own"),
         b"BLPOP" | b"BRPOP" | b"BLMOVE" | b"BRPOPLPUSH" | b"BLMPOP" | b"BZPOPMIN" | b"BZPOPMAX"
         | b"BZMPOP" | b"XREAD" | b"XREADGROUP" | b"WAIT" | b"WAITAOF" => {
-            Way::Refused("it would make all others wait")
+            CommandClass::Refused("it would make all others wait")
         }
         b"ACL" | b"BGREWRITEAOF" | b"BGSAVE" | b"CLUSTER" | b"CONFIG" | b"DEBUG" | b"FAILOVER"
         | b"FLUSHALL" | b"FLUSHDB" | b"FUNCTION" | b"LATENCY" | b"MIGRATE" | b"MODULE" | b"PSYNC"
         | b"READONLY" | b"READWRITE" | b"REPLCONF" | b"REPLICAOF" | b"ROLE" | b"SAVE" | b"SCRIPT"
         | b"SHUTDOWN" | b"SLAVEOF" | b"SLOWLOG" | b"SWAPDB" | b"SYNC" => {
-            Way::Refused("say it to the server itself")
+            CommandClass::Refused("say it to the server itself")
         }
-        _ => Way::Unknown,
+        _ => CommandClass::Unknown,
     }
 }
 
 /// `SET key value [NX|XX] [GET] [EX s|PX ms|EXAT ..|PXAT ..|KEEPTTL]`.
-fn set(arguments: Arguments<'_>) -> Way {
+fn classify_set(arguments: CommandArguments<'_>) -> CommandClass {
     let is_once = |option: &[u8]| option.eq_ignore_ascii_case(b"NX") || option.eq_ignore_ascii_case(b"GET");
-    if arguments.skip(2).any(is_once) { Way::Once } else { Way::Repeatable }
+    if arguments.skip(2).any(is_once) { CommandClass::Once } else { CommandClass::Repeatable }
 }
 
 #[cfg(test)]
@@ -106,13 +108,13 @@ mod tests {
     use super::*;
     use crate::frame::command;
 
-    fn of(line: &str) -> Way {
+    fn of(line: &str) -> CommandClass {
         let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
-        way(Arguments::of(&command(words.into_iter())))
+        classify(CommandArguments::of(&command(words.into_iter())))
     }
 
     #[test]
-    fn what_the_meeting_service_says_may_be_said_twice() {
+    fn the_meeting_services_commands_are_repeatable() {
         for line in [
             "GET sess:a",
             "SET sess:a {} EX 3600",
@@ -122,26 +124,26 @@ mod tests {
             "SCAN 0 MATCH sess:* COUNT 100",
             "MGET sess:a sess:b",
         ] {
-            assert_eq!(of(line), Way::Repeatable, "{line}");
+            assert_eq!(of(line), CommandClass::Repeatable, "{line}");
         }
     }
 
     #[test]
-    fn what_would_do_something_else_the_second_time_is_said_once() {
+    fn non_idempotent_commands_are_sent_once() {
         for line in ["INCR a", "SET a b NX", "SET a b EX 5 get", "EXPIRE a 5 GT", "EVAL return{} 0"] {
-            assert_eq!(of(line), Way::Once, "{line}");
+            assert_eq!(of(line), CommandClass::Once, "{line}");
         }
         // The key and the value are not options.
-        assert_eq!(of("SET nx get"), Way::Repeatable);
+        assert_eq!(of("SET nx get"), CommandClass::Repeatable);
     }
 
     #[test]
-    fn what_changes_the_shared_connection_does_not_go_on() {
+    fn commands_that_affect_the_shared_connection_are_refused() {
         for line in ["MULTI", "SUBSCRIBE a", "BLPOP a 0", "CONFIG GET save", "SHUTDOWN", "REPLICAOF no one"] {
-            assert!(matches!(of(line), Way::Refused(_)), "{line}");
+            assert!(matches!(of(line), CommandClass::Refused(_)), "{line}");
         }
-        assert_eq!(of("NOSUCH"), Way::Unknown);
-        assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), Way::Unknown);
-        assert_eq!(way(Arguments::of(b"*0\r\n")), Way::Nothing);
+        assert_eq!(of("NOSUCH"), CommandClass::Unknown);
+        assert_eq!(of("AVERYLONGNAMETHATNOCOMMANDHAS"), CommandClass::Unknown);
+        assert_eq!(classify(CommandArguments::of(b"*0\r\n")), CommandClass::Nothing);
     }
 }

@@ -6,7 +6,7 @@ use std::cell::Cell;
 /// An endpoint's current gauges, and its counters since start-up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Counts {
+pub struct RedisEndpointStats {
     /// Connected clients.
     pub clients: u64,
     /// Commands currently waiting for a reply.
@@ -29,7 +29,7 @@ pub struct Counts {
 
 /// The running counters. They belong to one thread.
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct CommandCounters {
     pub(crate) answered: Cell<u64>,
     pub(crate) unanswered: Cell<u64>,
     pub(crate) unknown: Cell<u64>,

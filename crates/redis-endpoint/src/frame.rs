@@ -13,7 +13,7 @@ const VALUE_BYTES_MAX: u64 = 512 * 1024 * 1024;
 
 /// A protocol violation. The rest of the stream cannot be parsed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Malformed(pub(crate) &'static str);
+pub(crate) struct RespError(pub(crate) &'static str);
 
 /// Finds the end of one message in incrementally arriving bytes, reading each byte once.
 #[derive(Debug, Clone, Copy)]
@@ -49,7 +49,7 @@ impl Scanner {
     }
 
     /// Continues scanning. Once the message is complete, returns its length and resets for the next one.
-    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    pub(crate) fn scan(&mut self, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         loop {
             let there = self.value.min((bytes.len() - self.at) as u64);
             self.at += there as usize;
@@ -59,7 +59,7 @@ impl Scanner {
             }
             // The end of a value is still in the buffer, unless the message is being discarded piece by piece.
             if there > 0 && self.at >= 2 && !bytes[..self.at].ends_with(b"\r\n") {
-                return Err(Malformed("a value does not end where it should"));
+                return Err(RespError("a value does not end where it should"));
             }
             if self.left == 0 {
                 let end = self.at;
@@ -72,8 +72,8 @@ impl Scanner {
                 b'$' if self.of == Sender::Server || !self.is_new() => self.value(rest)?,
                 b'*' if self.of == Sender::Server || self.is_new() => self.array(rest)?,
                 b'+' | b'-' | b':' if self.of == Sender::Server => line(rest)?.map(|line| line.len() + 2),
-                _ if self.of == Sender::Client => return Err(Malformed("expected an array of values")),
-                _ => return Err(Malformed("expected a value")),
+                _ if self.of == Sender::Client => return Err(RespError("expected an array of values")),
+                _ => return Err(RespError("expected a value")),
             };
             let Some(length) = length else { return Ok(None) };
             self.at += length;
@@ -82,20 +82,20 @@ impl Scanner {
     }
 
     /// Parses the header line of a value and returns that line's length.
-    fn value(&mut self, rest: &[u8]) -> Result<Option<usize>, Malformed> {
+    fn value(&mut self, rest: &[u8]) -> Result<Option<usize>, RespError> {
         let Some((number, length)) = number(rest, VALUE_BYTES_MAX, "invalid bulk length")? else {
             return Ok(None);
         };
         match number {
             Some(bytes) => self.value = bytes + 2,
-            None if self.of == Sender::Client => return Err(Malformed("invalid bulk length")),
+            None if self.of == Sender::Client => return Err(RespError("invalid bulk length")),
             None => {}
         }
         Ok(Some(length))
     }
 
     /// Parses the header line of an array and returns that line's length.
-    fn array(&mut self, rest: &[u8]) -> Result<Option<usize>, Malformed> {
+    fn array(&mut self, rest: &[u8]) -> Result<Option<usize>, RespError> {
         let Some((number, length)) = number(rest, ELEMENTS_MAX, "invalid multibulk length")? else {
             return Ok(None);
         };
@@ -115,27 +115,27 @@ impl Scanner {
 }
 
 /// Returns the next line without its CR LF, or `None` if it is incomplete.
-pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Malformed> {
+pub(crate) fn line(bytes: &[u8]) -> Result<Option<&[u8]>, RespError> {
     let look = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
     match look.iter().position(|byte| *byte == b'\n') {
         Some(end) => match look[..end].strip_suffix(b"\r") {
             Some(line) if !line.contains(&b'\r') => Ok(Some(line)),
-            _ => Err(Malformed("a line does not end in CR LF")),
+            _ => Err(RespError("a line does not end in CR LF")),
         },
-        None if look.len() == LINE_BYTES_MAX => Err(Malformed("too big a line")),
+        None if look.len() == LINE_BYTES_MAX => Err(RespError("too big a line")),
         None => Ok(None),
     }
 }
 
 /// Parses the number after a line's first byte (`None` for -1), and returns it with the line's length.
 /// Returns `None` if the line is incomplete.
-fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option<u64>, usize)>, Malformed> {
+fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option<u64>, usize)>, RespError> {
     const DIGITS_MAX: usize = 10;
     let (mut number, mut end) = (0, 1);
     while let Some(digit @ b'0'..=b'9') = line.get(end) {
         // Redis writes no leading zeros.
         if end > DIGITS_MAX || (end == 2 && number == 0) {
-            return Err(Malformed(problem));
+            return Err(RespError(problem));
         }
         number = 10 * number + u64::from(digit - b'0');
         end += 1;
@@ -146,22 +146,22 @@ fn number(line: &[u8], max: u64, problem: &'static str) -> Result<Option<(Option
         [b'\r'] if end > 1 => Ok(None),
         rest if end == 1 && rest.starts_with(b"-1\r\n") => Ok(Some((None, 5))),
         rest if end == 1 && b"-1\r\n".starts_with(rest) => Ok(None),
-        _ => Err(Malformed(problem)),
+        _ => Err(RespError(problem)),
     }
 }
 
 /// The arguments of a command that a [`Scanner`] has found to be complete.
 #[derive(Debug, Clone)]
-pub(crate) struct Arguments<'a>(&'a [u8]);
+pub(crate) struct CommandArguments<'a>(&'a [u8]);
 
-impl<'a> Arguments<'a> {
+impl<'a> CommandArguments<'a> {
     pub(crate) fn of(command: &'a [u8]) -> Self {
         let first = number(command, ELEMENTS_MAX, "").ok().flatten();
         Self(first.and_then(|(_, length)| command.get(length..)).unwrap_or_default())
     }
 }
 
-impl<'a> Iterator for Arguments<'a> {
+impl<'a> Iterator for CommandArguments<'a> {
     type Item = &'a [u8];
     fn next(&mut self) -> Option<&'a [u8]> {
         let (bytes, length) = number(self.0, VALUE_BYTES_MAX, "").ok()??;
@@ -188,11 +188,11 @@ mod tests {
     use super::*;
 
     /// Scans both byte by byte and in one piece, and checks that the results agree.
-    fn ends(bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    fn ends(bytes: &[u8]) -> Result<Option<usize>, RespError> {
         ends_of(Scanner::of_answers(), bytes)
     }
 
-    fn ends_of(new: Scanner, bytes: &[u8]) -> Result<Option<usize>, Malformed> {
+    fn ends_of(new: Scanner, bytes: &[u8]) -> Result<Option<usize>, RespError> {
         let (whole, mut scanner) = (new.clone().scan(bytes), new);
         let pieces =
             (0..=bytes.len()).map(|end| scanner.scan(&bytes[..end])).find(|found| *found != Ok(None));
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_a_server_might_read_otherwise() {
+    fn rejects_input_that_a_server_might_parse_differently() {
         for bad in [
             &b"\r\n"[..],
             b"x\r\n",
@@ -248,13 +248,13 @@ mod tests {
         let words = [&b"SET"[..], b"k\r\n", b""];
         let message = command(words.into_iter());
         assert_eq!(ends_of(Scanner::of_commands(), &message), Ok(Some(message.len())));
-        assert_eq!(Arguments::of(&message).collect::<Vec<_>>(), words);
+        assert_eq!(CommandArguments::of(&message).collect::<Vec<_>>(), words);
         for bad in [&b"*1\r\n:1\r\n"[..], b"+OK\r\n", b"*1\r\n$-1\r\n", b"*1\r\n*0\r\n"] {
             assert!(ends_of(Scanner::of_commands(), bad).is_err(), "{}", bad.escape_ascii());
         }
         for empty in [&b"*0\r\n"[..], b"*-1\r\n"] {
             assert_eq!(ends_of(Scanner::of_commands(), empty), Ok(Some(empty.len())));
-            assert_eq!(Arguments::of(empty).next(), None);
+            assert_eq!(CommandArguments::of(empty).next(), None);
         }
     }
 }

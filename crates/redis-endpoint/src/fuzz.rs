@@ -1,8 +1,8 @@
 //! Fuzz tests: any input parses the same in pieces as whole. A forwarded command is encoded as Redis encodes
 //! it, so that a server reads the same command.
 
-use crate::commands::way;
-use crate::frame::{Arguments, Malformed, Scanner, command};
+use crate::commands::classify;
+use crate::frame::{CommandArguments, RespError, Scanner, command};
 use proptest::prelude::*;
 use twinsite_fuzz::{config, mutated};
 
@@ -33,7 +33,7 @@ fn answers() -> Vec<Vec<u8>> {
 }
 
 /// Returns the ends of all messages, revealing `step` more bytes for each scan.
-fn ends(mut scanner: Scanner, bytes: &[u8], step: usize) -> (Vec<usize>, Result<(), Malformed>) {
+fn ends(mut scanner: Scanner, bytes: &[u8], step: usize) -> (Vec<usize>, Result<(), RespError>) {
     let (mut ends, mut begin) = (Vec::new(), 0);
     for seen in (0..bytes.len()).step_by(step).chain([bytes.len()]) {
         loop {
@@ -61,10 +61,10 @@ proptest! {
         for end in all {
             let message = &bytes[begin..end];
             begin = end;
-            let words: Vec<_> = Arguments::of(message).collect();
+            let words: Vec<_> = CommandArguments::of(message).collect();
             if !words.is_empty() {
                 prop_assert_eq!(command(words.iter().copied()), message);
-                way(Arguments::of(message));
+                classify(CommandArguments::of(message));
             }
         }
     }

@@ -2,26 +2,26 @@
 
 mod client;
 mod commands;
+mod connection_commands;
 mod counts;
 mod frame;
 #[cfg(test)]
 mod fuzz;
-mod greeting;
-mod here;
-mod lane;
+mod handshake;
 mod listener;
-mod memory;
 mod outbox;
 mod queue;
 mod route;
+mod server_connection;
+mod stale_cache;
 
-pub use counts::Counts;
-pub use listener::Listener;
+pub use counts::RedisEndpointStats;
+pub use listener::RedisEndpointListener;
 pub use route::{Permit, Route};
 
-use counts::Tally;
+use counts::CommandCounters;
 use futures_util::future::LocalBoxFuture;
-use lane::Lane;
+use server_connection::ServerConnection;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -35,7 +35,7 @@ const CLIENTS_MAX: u32 = 10_000;
 
 /// Settings of an endpoint.
 #[derive(Debug, Clone, Copy)]
-pub struct Options {
+pub struct RedisEndpointOptions {
     /// Command timeout. A command that exceeds it gets a retryable error.
     pub patience: Duration,
     /// Time that a server may owe a reply before the connection is replaced.
@@ -48,7 +48,7 @@ pub struct Options {
     pub clock: fn() -> BootTime,
 }
 
-impl Options {
+impl RedisEndpointOptions {
     /// Returns the default settings.
     pub fn new(clock: fn() -> BootTime) -> Self {
         Self {
@@ -62,30 +62,30 @@ impl Options {
 }
 
 /// The server connections of all databases that clients have selected.
-struct Lanes {
-    options: Cell<Options>,
+struct ServerConnections {
+    options: Cell<RedisEndpointOptions>,
     route: watch::Receiver<Route>,
-    by_database: RefCell<BTreeMap<u8, Rc<Lane>>>,
-    tally: Rc<Tally>,
+    by_database: RefCell<BTreeMap<u8, Rc<ServerConnection>>>,
+    tally: Rc<CommandCounters>,
     clients: Cell<u32>,
     next_id: Cell<u64>,
 }
 
-impl Lanes {
-    fn of(&self, database: u8) -> Rc<Lane> {
-        let start = || Lane::start(database, self.options.get(), &self.tally, self.route.clone());
+impl ServerConnections {
+    fn of(&self, database: u8) -> Rc<ServerConnection> {
+        let start = || ServerConnection::start(database, self.options.get(), &self.tally, self.route.clone());
         Rc::clone(self.by_database.borrow_mut().entry(database).or_insert_with(start))
     }
 }
 
 /// A single-threaded endpoint, which must live in a [`tokio::runtime::LocalRuntime`]. Clones share it.
 #[derive(Clone)]
-pub struct Endpoint(Rc<Lanes>);
+pub struct RedisEndpoint(Rc<ServerConnections>);
 
-impl Endpoint {
+impl RedisEndpoint {
     /// Starts the endpoint and connects along the route, without waiting for the first client.
-    pub fn start(route: watch::Receiver<Route>, options: Options) -> Self {
-        let lanes = Lanes {
+    pub fn start(route: watch::Receiver<Route>, options: RedisEndpointOptions) -> Self {
+        let lanes = ServerConnections {
             options: Cell::new(options),
             route,
             by_database: RefCell::default(),
@@ -97,9 +97,9 @@ impl Endpoint {
         Self(Rc::new(lanes))
     }
 
-    /// Changes [`Options::patience`] and [`Options::serve_stale`]. No connection is closed.
+    /// Changes [`RedisEndpointOptions::patience`] and [`RedisEndpointOptions::serve_stale`]. No connection is closed.
     pub fn configure(&self, patience: Duration, serve_stale: Option<Duration>) {
-        let options = Options { patience, serve_stale, ..self.0.options.get() };
+        let options = RedisEndpointOptions { patience, serve_stale, ..self.0.options.get() };
         self.0.options.set(options);
         for lane in self.0.by_database.borrow().values() {
             lane.configure(options);
@@ -107,16 +107,16 @@ impl Endpoint {
     }
 
     /// Returns the current gauges and counters.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> RedisEndpointStats {
         let tally = &self.0.tally;
-        let mut counts = Counts {
+        let mut counts = RedisEndpointStats {
             clients: self.0.clients.get().into(),
             answered: tally.answered.get(),
             unanswered: tally.unanswered.get(),
             unknown: tally.unknown.get(),
             repeated: tally.repeated.get(),
             stale: tally.stale.get(),
-            ..Counts::default()
+            ..RedisEndpointStats::default()
         };
         for lane in self.0.by_database.borrow().values() {
             lane.count(&mut counts);
@@ -125,12 +125,12 @@ impl Endpoint {
     }
 
     /// Serves clients.
-    pub fn serve(&self, listener: Listener) -> LocalBoxFuture<'_, ()> {
+    pub fn serve(&self, listener: RedisEndpointListener) -> LocalBoxFuture<'_, ()> {
         // Boxed, so that the commands are compiled here, with the optimisation of this crate.
         Box::pin(self.accept(listener))
     }
 
-    async fn accept(&self, listener: Listener) {
+    async fn accept(&self, listener: RedisEndpointListener) {
         loop {
             let Ok(mut client) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(100)).await; // out of descriptors; clients stay queued

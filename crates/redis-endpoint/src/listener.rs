@@ -5,7 +5,7 @@ use tokio::net::{TcpListener, UnixListener, tcp, unix};
 use tokio_util::either::Either;
 
 /// A local TCP port, or a Unix socket, which costs less per command.
-pub enum Listener {
+pub enum RedisEndpointListener {
     /// A TCP port.
     Tcp(TcpListener),
     /// A Unix socket.
@@ -13,12 +13,12 @@ pub enum Listener {
 }
 
 /// Read half of a client connection.
-pub(crate) type FromClient = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
+pub(crate) type ClientReader = Either<tcp::OwnedReadHalf, unix::OwnedReadHalf>;
 /// Write half of a client connection.
-pub(crate) type ToClient = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
+pub(crate) type ClientWriter = Either<tcp::OwnedWriteHalf, unix::OwnedWriteHalf>;
 
-impl Listener {
-    pub(crate) async fn accept(&self) -> io::Result<(FromClient, ToClient)> {
+impl RedisEndpointListener {
+    pub(crate) async fn accept(&self) -> io::Result<(ClientReader, ClientWriter)> {
         Ok(match self {
             Self::Tcp(listener) => {
                 let (stream, _) = listener.accept().await?;

@@ -1,6 +1,6 @@
 //! The replies to one client, in the order of its commands.
 
-use crate::listener::ToClient;
+use crate::listener::ClientWriter;
 use bytes::{Buf, BytesMut};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ struct Inner {
     /// Replies that arrived out of order, each with the number of commands that it covers.
     early: BTreeMap<u64, (Box<[u8]>, usize)>,
     /// Write half of the connection, until the client disconnects.
-    to: Option<ToClient>,
+    to: Option<ClientWriter>,
     /// Bytes that the client has not accepted yet.
     out: BytesMut,
     /// The client's task, which writes the bytes that could not be written immediately.
@@ -63,7 +63,7 @@ impl Inner {
 }
 
 impl Outbox {
-    pub(crate) fn new(to: ToClient) -> Self {
+    pub(crate) fn new(to: ClientWriter) -> Self {
         Self(RefCell::new(Inner { to: Some(to), ..Inner::default() }))
     }
 
@@ -137,7 +137,7 @@ impl Outbox {
     }
 
     /// Registers the client's task. It is woken when there is data to write and, if `is_full`, when the backlog shrinks.
-    pub(crate) fn wakes(&self, task: &Waker, is_full: bool) {
+    pub(crate) fn register_waker(&self, task: &Waker, is_full: bool) {
         let mut inner = self.0.borrow_mut();
         inner.is_full = is_full;
         if inner.task.as_ref().is_none_or(|known| !known.will_wake(task)) {
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_kept_for_who_has_left() {
+    fn replies_to_a_disconnected_client_are_discarded() {
         let outbox = Outbox::default();
         let numbers: Vec<_> = (0..3).map(|_| outbox.number(1)).collect();
         outbox.answer(numbers[1], b"b", 1, false);

@@ -100,7 +100,7 @@ impl Queue {
     }
 
     /// Registers the writer, to be woken when a request arrives.
-    pub(crate) fn wake(&mut self, waker: &Waker) {
+    pub(crate) fn register_waker(&mut self, waker: &Waker) {
         if self.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
             self.waker = Some(waker.clone());
         }
@@ -136,7 +136,7 @@ impl Queue {
     }
 
     /// Returns the number of commands that are sent and unanswered.
-    pub(crate) fn told(&self) -> usize {
+    pub(crate) fn in_flight(&self) -> usize {
         self.requests.iter().take(self.sent).map(|request| request.commands).sum()
     }
 
@@ -160,7 +160,7 @@ impl Queue {
 
     /// Handles a lost connection. Requeues the sent requests, and returns those that must not be resent.
     /// `refused` means that the oldest was certainly not executed.
-    pub(crate) fn cut(&mut self, refused: bool) -> Vec<Request> {
+    pub(crate) fn requeue_after_disconnect(&mut self, refused: bool) -> Vec<Request> {
         if let Some((outbox, _)) = self.requests.front().and_then(|request| request.asker.as_ref()) {
             outbox.flush(); // flush the replies that were held back for later ones
         }
@@ -189,7 +189,10 @@ impl Queue {
     }
 
     /// Removes the unsent requests that `answer` can serve, and returns them with their replies.
-    pub(crate) fn recall(&mut self, answer: impl Fn(&[u8]) -> Option<Bytes>) -> Vec<(Request, Bytes)> {
+    pub(crate) fn take_answerable(
+        &mut self,
+        answer: impl Fn(&[u8]) -> Option<Bytes>,
+    ) -> Vec<(Request, Bytes)> {
         let mut recalled = Vec::new();
         for request in self.requests.split_off(self.sent) {
             match answer(&request.message) {
@@ -211,10 +214,10 @@ impl Queue {
         self.requests.iter().find(|request| request.asker.is_some()).map(|request| request.came)
     }
 
-    /// Sends `answer` to all commands that have waited for `patience`. Returns their number.
-    pub(crate) fn expire(&mut self, patience: Duration, answer: &[u8]) -> usize {
+    /// Sends `answer` to all commands that have waited for `timeout`. Returns their number.
+    pub(crate) fn expire(&mut self, timeout: Duration, answer: &[u8]) -> usize {
         let (mut expired, mut looked_at) = (0, 0);
-        for request in self.requests.iter_mut().take_while(|request| request.came.elapsed() >= patience) {
+        for request in self.requests.iter_mut().take_while(|request| request.came.elapsed() >= timeout) {
             looked_at += 1;
             if let Some((outbox, number)) = request.asker.take() {
                 outbox.answer(number, &answer.repeat(request.commands), request.commands, false);
@@ -257,27 +260,27 @@ mod tests {
     }
 
     #[test]
-    fn after_a_cut_everything_is_said_again_but_what_must_not_be() {
+    fn only_repeatable_commands_are_resent_after_a_disconnect() {
         let mut queue = queue(&[("a", false), ("b", true), ("c", false)]);
         assert_eq!(gathered(&mut queue), "abc");
         assert!(queue.push(request("d", true), 1_000).is_ok());
         assert_eq!(queue.awaited().unwrap().message, "a");
         queue.answered(b"+1", 1);
-        assert_eq!(texts(&queue.cut(false)), [b"b"]);
+        assert_eq!(texts(&queue.requeue_after_disconnect(false)), [b"b"]);
         assert_eq!(gathered(&mut queue), "cd", "what was not sent is no trouble");
         assert_eq!(queue.bytes, 2);
     }
 
     #[test]
-    fn what_was_refused_was_not_carried_out() {
+    fn a_refused_command_is_resent() {
         let mut queue = queue(&[("a", true), ("b", true)]);
         gathered(&mut queue);
-        assert_eq!(texts(&queue.cut(true)), [b"b"]);
+        assert_eq!(texts(&queue.requeue_after_disconnect(true)), [b"b"]);
         assert_eq!(gathered(&mut queue), "a");
     }
 
     #[test]
-    fn what_waited_too_long_is_told_so_and_its_answer_is_still_awaited() {
+    fn an_expired_command_fails_but_its_reply_is_still_awaited() {
         let mut queue = queue(&[("a", false), ("b", false)]);
         gathered(&mut queue);
         assert!(queue.push(request("c", false), 1_000).is_ok());
@@ -285,20 +288,20 @@ mod tests {
         assert_eq!(queue.expire(Duration::ZERO, b"-late"), 3);
         assert_eq!((queue.len(), queue.oldest()), (2, None));
         queue.answered(b"+1", 1);
-        assert_eq!(queue.cut(false).len(), 0);
+        assert_eq!(queue.requeue_after_disconnect(false).len(), 0);
         assert_eq!((queue.len(), queue.bytes), (0, 0));
     }
 
     #[test]
-    fn what_came_together_is_said_again_from_the_first_that_has_no_answer() {
+    fn a_batch_is_resent_from_its_first_unanswered_command() {
         let (mut queue, outbox) = (Queue::default(), Rc::default());
         let message = "*1\r\n$1\r\na\r\n*1\r\n$1\r\nb\r\n*1\r\n$1\r\nc\r\n";
         let request = Request::new(message.into(), 3, false, Instant::now(), &outbox);
         assert!(queue.push(request, 1_000).is_ok());
         assert_eq!(gathered(&mut queue), message);
         queue.answered(b"+1+2", 2);
-        assert_eq!((queue.len(), queue.told(), outbox.open()), (1, 1, 1));
-        assert!(queue.cut(false).is_empty());
+        assert_eq!((queue.len(), queue.in_flight(), outbox.open()), (1, 1, 1));
+        assert!(queue.requeue_after_disconnect(false).is_empty());
         assert_eq!(gathered(&mut queue), "*1\r\n$1\r\nc\r\n");
         assert_eq!(queue.bytes, 11);
         assert_eq!(queue.expire(Duration::ZERO, b"-late"), 1);
@@ -307,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_is_refused() {
+    fn a_full_queue_refuses_requests() {
         let mut queue = queue(&[("abcd", false)]);
         assert!(queue.push(request("ef", false), 5).is_err());
         assert!(queue.push(request("e", false), 5).is_ok());

@@ -35,7 +35,7 @@ pub struct Permit {
 
 impl Route {
     /// Whether both routes can share a connection, because they differ at most in the permit's expiry.
-    pub(crate) fn is_same_way(&self, other: &Self) -> bool {
+    pub(crate) fn is_same_target(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::To { server, under }, Self::To { server: other, under: right }) => {
                 Arc::ptr_eq(server, other)
@@ -46,7 +46,7 @@ impl Route {
     }
 
     /// Returns why the route cannot be used, assuming that it cannot.
-    pub(crate) fn why_not(&self) -> String {
+    pub(crate) fn unavailable_reason(&self) -> String {
         match self {
             Self::Nowhere { why } => why.clone(),
             Self::To { .. } => "no quorum has confirmed which Redis is primary for a while".to_owned(),
@@ -59,7 +59,7 @@ impl Route {
             Self::To { under, .. } => under.map(|permit| permit.until),
             Self::Nowhere { .. } => None,
         };
-        self.is_same_way(way) && until.is_none_or(|until| clock() < until)
+        self.is_same_target(way) && until.is_none_or(|until| clock() < until)
     }
 }
 

@@ -11,24 +11,25 @@
 //! Connection counts are not written, because nodes gossip them. Drains are not written, because the state
 //! already holds them.
 
-use crate::pin::{NodeConnections, Pin, PinUpdate};
+use crate::pin::{NodeConnections, PinUpdate, RoomPin};
 use crate::store::{
-    BoxFuture, LoadCursor, Loaded, PlaceRequest, Placement, Role, Store, StoreError, StoreStatus, Why,
+    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
+    StoreRole, StoreStatus,
 };
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_model::{
-    Applied, Command, Effect, Refusal, Revision, RoomKey, State, Token, UpstreamName, WallTime,
+    ApplyResult, Command, Effect, Refusal, Revision, RoomKey, State, Token, UpstreamName, WallTime,
 };
 
-/// Maximum number of pins that one [`Store::keep`] writes, each as its own command. The rest follows at the next interval.
+/// Maximum number of pins that one [`PinStore::keep`] writes, each as its own command. The rest follows at the next interval.
 const PINS_WRITTEN_MAX: usize = 64;
 
 /// Why a proposal failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum ProposeFailed {
+pub enum PinProposalError {
     /// No leader is known, or it did not answer in time.
     #[error("no leader took the proposal in time")]
     NoLeader,
@@ -37,7 +38,7 @@ pub enum ProposeFailed {
 /// Access to the replicated state. The node implements it on top of consensus and the peer channel.
 pub trait Proposer: Send + Sync + 'static {
     /// Proposes a command through the leader and returns the result.
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeFailed>>;
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>>;
 
     /// This node's copy of the state.
     fn state(&self) -> Arc<State>;
@@ -52,21 +53,25 @@ pub struct EmbeddedStore<P> {
 impl<P: Proposer> EmbeddedStore<P> {
     /// Creates a store that proposes through `proposer`.
     pub fn new(proposer: P) -> Self {
-        let status = StoreStatus::Up { role: Role::Embedded };
+        let status = StoreStatus::Up { role: StoreRole::Embedded };
         Self { proposer, status: watch::Sender::new(status) }
     }
 
-    async fn propose(&self, command: Command) -> Result<Applied, StoreError> {
+    async fn propose(&self, command: Command) -> Result<ApplyResult, StoreError> {
         match self.proposer.propose(command).await {
             Ok(applied) => Ok(applied),
             // One lost proposal does not mark the store as down; every call tries again.
-            Err(ProposeFailed::NoLeader) => Err(StoreError::Away(Why::NoLeader)),
+            Err(PinProposalError::NoLeader) => Err(StoreError::Away(StoreDownReason::NoLeader)),
         }
     }
 
-    fn known(state: &State, room: RoomKey) -> Option<Pin> {
+    fn known(state: &State, room: RoomKey) -> Option<RoomPin> {
         let pin = state.sessions.pins.get(&room)?;
-        Some(Pin { upstream: pin.upstream.clone(), version: version(pin, state.revision), token: pin.token })
+        Some(RoomPin {
+            upstream: pin.upstream.clone(),
+            version: version(pin, state.revision),
+            token: pin.token,
+        })
     }
 
     async fn pin(
@@ -81,13 +86,13 @@ impl<P: Proposer> EmbeddedStore<P> {
             Ok(Effect::Placed(pin)) => {
                 let new = !applied.events.is_empty();
                 let version = version(&pin, applied.revision);
-                Ok(Placement::At { pin: Pin { upstream: pin.upstream, version, token: pin.token }, new })
+                Ok(Placement::At { pin: RoomPin { upstream: pin.upstream, version, token: pin.token }, new })
             }
             Err(Refusal::StaleToken { seen, .. }) => {
                 Ok(Placement::Stale { seen, known: Self::known(&self.proposer.state(), room) })
             }
-            Err(Refusal::SessionsFull) => Err(StoreError::Away(Why::Full)),
-            Ok(_) | Err(_) => Err(StoreError::Away(Why::Protocol)),
+            Err(Refusal::SessionsFull) => Err(StoreError::Away(StoreDownReason::Full)),
+            Ok(_) | Err(_) => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
     }
 
@@ -119,16 +124,16 @@ fn version(pin: &twinsite_model::Pin, seen: Revision) -> u64 {
     pin.placed.unwrap_or(seen).0
 }
 
-impl<P: Proposer> Store for EmbeddedStore<P> {
+impl<P: Proposer> PinStore for EmbeddedStore<P> {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         Box::pin(self.pin(request.room, request.proposal, request.replace, request.token))
     }
 
-    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>> {
+    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
         Box::pin(async move { Ok(self.replica(room)) })
     }
 
-    fn replica(&self, room: RoomKey) -> Option<Pin> {
+    fn replica(&self, room: RoomKey) -> Option<RoomPin> {
         Self::known(&self.proposer.state(), room)
     }
 
@@ -137,7 +142,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
         pins: Vec<PinUpdate>,
         token: Token,
         ttl: Duration,
-    ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>> {
+    ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
             let state = self.proposer.state();
             let mut stored = Vec::with_capacity(pins.len());
@@ -163,7 +168,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
                 match self.pin(room, pin.upstream, replace, token).await? {
                     Placement::At { pin, .. } => stored.push(pin),
                     Placement::Stale { seen, .. } => return Err(StoreError::Stale { seen }),
-                    Placement::AskPeersFirst => return Err(StoreError::Away(Why::Protocol)),
+                    Placement::AskPeersFirst => return Err(StoreError::Away(StoreDownReason::Protocol)),
                 }
             }
             self.touch(&state, &agreed, token, ttl).await?;
@@ -172,13 +177,13 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
     }
 
     /// Loads everything in one step, because the state is local and bounded.
-    fn load(&self, _from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn load(&self, _from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>> {
         Box::pin(async move {
             let state = self.proposer.state();
             let rooms = state.sessions.pins.keys();
             let pins =
                 rooms.filter_map(|room| Some(PinUpdate { room: *room, pin: Self::known(&state, *room)? }));
-            Ok(Loaded { pins: pins.collect(), next: None })
+            Ok(PinPage { pins: pins.collect(), next: None })
         })
     }
 
@@ -207,7 +212,7 @@ impl<P: Proposer> Store for EmbeddedStore<P> {
         self.status.subscribe()
     }
 
-    fn lives(&self) -> Option<watch::Receiver<u64>> {
+    fn incarnations(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 }

@@ -1,11 +1,12 @@
 //! Room placement: pins held in every node's memory, gossiped between nodes, and persisted in a shared store.
 //!
 //! A meeting room lives in the memory of one upstream, so every participant must reach the same upstream. The
-//! handle is [`Sessions`]. It depends on two traits: a [`Store`] ([`RedisStore`] or [`EmbeddedStore`]) and a
-//! [`Spread`] to the other nodes. `OVERVIEW.md` has the rules that keep a room from splitting.
+//! handle is [`Sessions`]. It depends on two traits: a [`PinStore`] ([`RedisStore`] or [`EmbeddedStore`]) and a
+//! [`PeerGossip`] to the other nodes. `OVERVIEW.md` has the rules that keep a room from splitting.
 
+mod background;
 mod embedded;
-mod keeper;
+mod gossip;
 mod memory;
 mod new_rooms;
 mod pin;
@@ -13,19 +14,19 @@ mod placement;
 mod redis;
 mod runtime;
 mod sessions;
-mod spread;
 mod store;
 
-pub use embedded::{EmbeddedStore, ProposeFailed, Proposer};
-pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, Pin, PinEvent, PinUpdate};
-pub use placement::{Placed, PlacedBy, Refused};
+pub use embedded::{EmbeddedStore, PinProposalError, Proposer};
+pub use gossip::{PeerGossip, PeersAnswer};
+pub use pin::{Gossip, NodeConnections, PIN_BATCH_MAX, PinEvent, PinUpdate, RoomPin};
+pub use placement::{PlacementError, PlacementResult, PlacementSource};
 pub use redis::{
-    Credentials, Inspected, RedisAdmin, RedisConfig, RedisConfigError, RedisServer, RedisStore, RedisStream,
-    SecretSource, primary_by_sentinels,
+    RedisAdmin, RedisConfig, RedisConfigError, RedisCredentials, RedisServer, RedisServerInfo, RedisStore,
+    RedisStream, SecretSource, primary_by_sentinels,
 };
-pub use runtime::{Moment, Runtime};
+pub use runtime::{Runtime, RuntimeInstant};
 pub use sessions::{ClusterView, PinFeed, Quorum, Sessions, SessionsOptions};
-pub use spread::{PeersAnswer, Spread};
 pub use store::{
-    BoxFuture, LoadCursor, Loaded, PlaceRequest, Placement, Role, Store, StoreError, StoreStatus, Why,
+    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
+    StoreRole, StoreStatus,
 };

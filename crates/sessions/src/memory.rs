@@ -4,8 +4,8 @@
     reason = "looked up with every request; what is told is told in another order"
 )]
 
-use crate::pin::{Pin, PinEvent, PinUpdate, VERSION_PROVISIONAL};
-use crate::runtime::{Moment, Runtime};
+use crate::pin::{PinEvent, PinUpdate, RoomPin, VERSION_PROVISIONAL};
+use crate::runtime::{Runtime, RuntimeInstant};
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
@@ -22,15 +22,15 @@ const EVICTION_SAMPLE: usize = 16;
 const LIVE_LASTS: Duration = Duration::from_secs(30);
 
 struct Entry {
-    pin: Pin,
+    pin: RoomPin,
     /// When the store or a peer last confirmed the pin. If the upstream was lost after that, the room may have moved.
-    vouched: Moment,
+    vouched: RuntimeInstant,
     /// When it was last used, here or on a peer.
-    touched: Moment,
+    touched: RuntimeInstant,
     /// When local use was last queued for the store and the peers.
-    noted: Moment,
+    noted: RuntimeInstant,
     /// When a tunnel of this node was last seen in it.
-    live: Option<Moment>,
+    live: Option<RuntimeInstant>,
     /// Whether the room ever had a tunnel of this node. Any client can name a room, so only a tunnel proves
     /// that it is in use.
     proven: bool,
@@ -39,7 +39,7 @@ struct Entry {
 }
 
 impl Entry {
-    fn is_live(&self, now: Moment) -> bool {
+    fn is_live(&self, now: RuntimeInstant) -> bool {
         self.live.is_some_and(|seen| now < seen + LIVE_LASTS)
     }
 }
@@ -83,9 +83,9 @@ pub(crate) struct TableLimits {
 }
 
 /// The result of merging an incoming pin with the known one.
-enum Ruling {
+enum MergeOutcome {
     /// The incoming pin replaces the known one.
-    Yields { to: Pin, confirmed: bool },
+    Yields { to: RoomPin, confirmed: bool },
     /// The known pin stays.
     Stands,
     /// The known pin stays, and the source of the incoming one is out of date. The known pin must be sent to
@@ -93,9 +93,9 @@ enum Ruling {
     Insists,
 }
 
-impl Ruling {
+impl MergeOutcome {
     /// Merges by rank alone.
-    fn of(known: &Pin, heard: Pin, confirmed: bool) -> Self {
+    fn of(known: &RoomPin, heard: RoomPin, confirmed: bool) -> Self {
         if heard.outranks(known) {
             Self::Yields { to: heard, confirmed }
         } else if known.upstream == heard.upstream {
@@ -108,7 +108,7 @@ impl Ruling {
 
 /// Pins that must be refreshed in the store.
 #[derive(Debug, Default)]
-pub(crate) struct Dirty {
+pub(crate) struct DirtyPins {
     /// Pins of rooms that had a tunnel.
     pub proven: Vec<PinUpdate>,
     /// Pins of rooms that never had a tunnel.
@@ -120,7 +120,7 @@ pub(crate) struct PinTable {
     shard_max: usize,
     limits: TableLimits,
     runtime: Arc<dyn Runtime>,
-    lost: RwLock<HashMap<UpstreamName, Moment>>,
+    lost: RwLock<HashMap<UpstreamName, RuntimeInstant>>,
     events: broadcast::Sender<PinEvent>,
 }
 
@@ -150,12 +150,12 @@ impl PinTable {
         lock(&self.shards[usize::from(room.0[0]) % SHARDS])
     }
 
-    fn tell(&self, event: PinEvent) {
+    fn emit(&self, event: PinEvent) {
         // Having no subscriber is not an error.
         let _ = self.events.send(event);
     }
 
-    fn alive(&self, entry: &Entry, now: Moment) -> bool {
+    fn alive(&self, entry: &Entry, now: RuntimeInstant) -> bool {
         let ttl = if entry.proven { self.limits.ttl } else { self.limits.unproven_ttl };
         now < entry.touched + ttl
     }
@@ -168,7 +168,7 @@ impl PinTable {
     }
 
     /// Returns the room's pin if memory alone can be trusted. Counts as use of the room.
-    pub(crate) fn find(&self, room: RoomKey, replace: Option<&UpstreamName>) -> Option<Pin> {
+    pub(crate) fn find(&self, room: RoomKey, replace: Option<&UpstreamName>) -> Option<RoomPin> {
         let now = self.runtime.now();
         let mut shard = self.shard(room);
         let entry = shard.rooms.get_mut(&room)?;
@@ -177,14 +177,14 @@ impl PinTable {
         }
         entry.touched = now;
         let pin = entry.pin.clone();
-        if self.is_to_note(entry, now) {
+        if self.should_report_use(entry, now) {
             shard.note_use(room);
         }
         Some(pin)
     }
 
     /// Throttles reports of use, so that not every request causes a store write.
-    fn is_to_note(&self, entry: &mut Entry, now: Moment) -> bool {
+    fn should_report_use(&self, entry: &mut Entry, now: RuntimeInstant) -> bool {
         let due = now >= entry.noted + self.limits.note_interval;
         if due {
             entry.noted = now;
@@ -193,7 +193,7 @@ impl PinTable {
     }
 
     /// Returns the pin in memory, trusted or not, for peer queries and operators.
-    pub(crate) fn peek(&self, room: RoomKey) -> Option<Pin> {
+    pub(crate) fn peek(&self, room: RoomKey) -> Option<RoomPin> {
         let now = self.runtime.now();
         let shard = self.shard(room);
         shard.rooms.get(&room).filter(|entry| self.alive(entry, now)).map(|entry| entry.pin.clone())
@@ -208,22 +208,27 @@ impl PinTable {
     ///
     /// The pin in memory stays only if it is newer. A store that lost data may respond with a pin older than
     /// the one being replaced; that pin is then adopted with a higher version.
-    pub(crate) fn adopt_placement(&self, room: RoomKey, answer: Pin, replace: Option<&UpstreamName>) -> Pin {
+    pub(crate) fn adopt_placement(
+        &self,
+        room: RoomKey,
+        answer: RoomPin,
+        replace: Option<&UpstreamName>,
+    ) -> RoomPin {
         self.update(room, answer, true, |known, answer| {
             if known.upstream == answer.upstream {
                 let version = answer.version.max(known.version);
-                Ruling::Yields { to: Pin { version, ..answer }, confirmed: true }
+                MergeOutcome::Yields { to: RoomPin { version, ..answer }, confirmed: true }
             } else if Some(&known.upstream) == replace && !answer.outranks(known) {
                 let version = known.version.saturating_add(1);
-                Ruling::Yields { to: Pin { version, ..answer }, confirmed: false }
+                MergeOutcome::Yields { to: RoomPin { version, ..answer }, confirmed: false }
             } else {
-                Ruling::of(known, answer, true)
+                MergeOutcome::of(known, answer, true)
             }
         })
     }
 
     /// Adopts the store's response to a refresh, unless the pin in memory has changed since.
-    pub(crate) fn adopt_kept(&self, sent: &PinUpdate, answer: Pin) {
+    pub(crate) fn adopt_kept(&self, sent: &PinUpdate, answer: RoomPin) {
         let mut shard = self.shard(sent.room);
         let Some(entry) = shard.rooms.get_mut(&sent.room) else { return };
         if entry.pin != sent.pin && !answer.outranks(&entry.pin) {
@@ -232,7 +237,7 @@ impl PinTable {
         let moved = entry.pin.upstream != answer.upstream;
         if moved {
             metrics::counter!("twinsite_sessions_contested_pins_total").increment(1);
-            self.tell(PinEvent::Changed { room: sent.room, upstream: answer.upstream.clone() });
+            self.emit(PinEvent::Changed { room: sent.room, upstream: answer.upstream.clone() });
         }
         entry.pin = answer;
         entry.vouched = self.runtime.now();
@@ -241,12 +246,12 @@ impl PinTable {
 
     /// Adopts a peer's pin if it outranks the known one, and returns the winning pin. With `to_keep`, this
     /// node also writes it to the store.
-    pub(crate) fn adopt_heard(&self, room: RoomKey, heard: Pin, to_keep: bool) -> Pin {
+    pub(crate) fn adopt_from_peer(&self, room: RoomKey, heard: RoomPin, to_keep: bool) -> RoomPin {
         self.update(room, heard, !to_keep, |known, heard| {
             if *known == heard {
-                Ruling::Yields { to: heard, confirmed: !to_keep }
+                MergeOutcome::Yields { to: heard, confirmed: !to_keep }
             } else {
-                Ruling::of(known, heard, !to_keep)
+                MergeOutcome::of(known, heard, !to_keep)
             }
         })
     }
@@ -259,16 +264,16 @@ impl PinTable {
         proposal: UpstreamName,
         replace: Option<&UpstreamName>,
         token: Token,
-    ) -> (Pin, bool) {
+    ) -> (RoomPin, bool) {
         let mut decided = true;
-        let fresh = Pin { upstream: proposal, version: VERSION_PROVISIONAL, token };
+        let fresh = RoomPin { upstream: proposal, version: VERSION_PROVISIONAL, token };
         let pin = self.update(room, fresh, false, |known, fresh| {
             decided = Some(&known.upstream) == replace;
             let version = known.version.saturating_add(1);
             if decided {
-                Ruling::Yields { to: Pin { version, ..fresh }, confirmed: false }
+                MergeOutcome::Yields { to: RoomPin { version, ..fresh }, confirmed: false }
             } else {
-                Ruling::Stands
+                MergeOutcome::Stands
             }
         });
         (pin, decided)
@@ -280,7 +285,7 @@ impl PinTable {
         let (pin, _) = self.decide(room, upstream.clone(), None, token);
         let stray = pin.upstream != *upstream;
         if stray {
-            self.tell(PinEvent::Changed { room, upstream: pin.upstream });
+            self.emit(PinEvent::Changed { room, upstream: pin.upstream });
             return stray;
         }
         let now = self.runtime.now();
@@ -290,7 +295,7 @@ impl PinTable {
             entry.live = Some(now);
             let first = !std::mem::replace(&mut entry.proven, true);
             // Write the first proof immediately, because the room still has the short TTL in the store.
-            if self.is_to_note(entry, now) || first {
+            if self.should_report_use(entry, now) || first {
                 shard.note_use(room);
             }
         }
@@ -305,26 +310,26 @@ impl PinTable {
     fn update(
         &self,
         room: RoomKey,
-        candidate: Pin,
+        candidate: RoomPin,
         confirmed: bool,
-        against: impl FnOnce(&Pin, Pin) -> Ruling,
-    ) -> Pin {
+        against: impl FnOnce(&RoomPin, RoomPin) -> MergeOutcome,
+    ) -> RoomPin {
         let now = self.runtime.now();
         let mut shard = self.shard(room);
         if let Some(known) = shard.rooms.get_mut(&room) {
             if self.alive(known, now) {
                 known.touched = now;
                 let (pin, confirmed) = match against(&known.pin, candidate) {
-                    Ruling::Yields { to, confirmed } => (to, confirmed),
-                    Ruling::Stands => return known.pin.clone(),
-                    Ruling::Insists => {
+                    MergeOutcome::Yields { to, confirmed } => (to, confirmed),
+                    MergeOutcome::Stands => return known.pin.clone(),
+                    MergeOutcome::Insists => {
                         let pin = known.pin.clone();
                         shard.note_use(room);
                         return pin;
                     }
                 };
                 if known.pin.upstream != pin.upstream {
-                    self.tell(PinEvent::Changed { room, upstream: pin.upstream.clone() });
+                    self.emit(PinEvent::Changed { room, upstream: pin.upstream.clone() });
                 }
                 (known.pin, known.vouched, known.confirmed) = (pin.clone(), now, confirmed);
                 if !confirmed {
@@ -355,13 +360,13 @@ impl PinTable {
     /// Evicts one room from a sample. Prefers unproven rooms, then rooms that the store has (they only cost a
     /// lookup), then the least recently used. Rooms with a live tunnel of this node are never evicted; the
     /// number of tunnels bounds them.
-    fn evict(&self, shard: &mut Shard, now: Moment) {
+    fn evict(&self, shard: &mut Shard, now: RuntimeInstant) {
         let idle = shard.rooms.iter().filter(|(_, entry)| !entry.is_live(now)).take(EVICTION_SAMPLE);
         let first = idle.min_by_key(|(_, entry)| (entry.proven, !entry.confirmed, entry.touched));
         if let Some(room) = first.map(|(room, _)| *room) {
             shard.remove(&room);
             metrics::counter!("twinsite_sessions_evicted_pins_total").increment(1);
-            self.tell(PinEvent::Removed { room });
+            self.emit(PinEvent::Removed { room });
         }
     }
 
@@ -375,9 +380,9 @@ impl PinTable {
     }
 
     /// Takes all pins that were used since the last call.
-    pub(crate) fn take_dirty(&self) -> Dirty {
+    pub(crate) fn take_dirty(&self) -> DirtyPins {
         let now = self.runtime.now();
-        let mut taken = Dirty::default();
+        let mut taken = DirtyPins::default();
         for shard in &self.shards {
             let mut shard = lock(shard);
             for room in std::mem::take(&mut shard.dirty) {
@@ -391,7 +396,7 @@ impl PinTable {
     }
 
     /// Takes the pins used here since the last call, for gossip.
-    pub(crate) fn take_unspread(&self) -> Vec<PinUpdate> {
+    pub(crate) fn take_for_gossip(&self) -> Vec<PinUpdate> {
         let now = self.runtime.now();
         let mut taken = Vec::new();
         for shard in &self.shards {
@@ -434,7 +439,7 @@ impl PinTable {
                 rooms.remove(&room);
                 dirty.remove(&room);
                 unspread.remove(&room);
-                self.tell(PinEvent::Removed { room });
+                self.emit(PinEvent::Removed { room });
             }
         }
     }

@@ -4,29 +4,29 @@
 //! fsynced command of the whole cluster) and an entry in every node's memory. Each node therefore limits the
 //! rate of new rooms. Existing rooms are never delayed.
 
-use crate::runtime::Moment;
+use crate::runtime::RuntimeInstant;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 /// One node's rate limiter for new rooms: a burst, then a steady rate.
 #[derive(Debug)]
-pub(crate) struct NewRooms {
+pub(crate) struct RoomRateLimiter {
     /// The budget that one room consumes.
     each: Duration,
     /// How far `used_until` may run ahead of the clock.
     ahead_max: Duration,
     /// The budget is consumed up to this instant. A past instant means a full budget.
-    used_until: Mutex<Moment>,
+    used_until: Mutex<RuntimeInstant>,
 }
 
-impl NewRooms {
+impl RoomRateLimiter {
     pub(crate) fn new(burst: u32, per_second: u32) -> Self {
         let each = Duration::from_secs(1) / per_second.max(1);
         Self { each, ahead_max: each * burst.max(1), used_until: Mutex::default() }
     }
 
     /// Acquires a permit to create one room. Returns `None` if the limit is exceeded.
-    pub(crate) fn admit(&self, now: Moment) -> Option<Admitted<'_>> {
+    pub(crate) fn admit(&self, now: RuntimeInstant) -> Option<RoomPermit<'_>> {
         let mut used_until = self.used_until.lock().unwrap_or_else(PoisonError::into_inner);
         let next = (*used_until).max(now) + self.each;
         if next > now + self.ahead_max {
@@ -34,17 +34,17 @@ impl NewRooms {
             return None;
         }
         *used_until = next;
-        Some(Admitted { counted_in: Some(self) })
+        Some(RoomPermit { counted_in: Some(self) })
     }
 }
 
 /// A permit to place a room. A counted permit is refunded if it is dropped unused.
 #[derive(Debug)]
-pub(crate) struct Admitted<'a> {
-    counted_in: Option<&'a NewRooms>,
+pub(crate) struct RoomPermit<'a> {
+    counted_in: Option<&'a RoomRateLimiter>,
 }
 
-impl Admitted<'_> {
+impl RoomPermit<'_> {
     /// Returns a free permit, for an existing room.
     pub(crate) const fn uncounted() -> Self {
         Self { counted_in: None }
@@ -56,7 +56,7 @@ impl Admitted<'_> {
     }
 }
 
-impl Drop for Admitted<'_> {
+impl Drop for RoomPermit<'_> {
     fn drop(&mut self) {
         if let Some(all) = self.counted_in {
             let mut used_until = all.used_until.lock().unwrap_or_else(PoisonError::into_inner);
@@ -69,11 +69,11 @@ impl Drop for Admitted<'_> {
 mod tests {
     use super::*;
 
-    const BEGUN: Moment = Moment(Duration::from_secs(100));
+    const BEGUN: RuntimeInstant = RuntimeInstant(Duration::from_secs(100));
 
     #[test]
-    fn a_burst_passes_and_what_is_not_used_is_given_back() {
-        let rooms = NewRooms::new(3, 1);
+    fn a_burst_passes_and_unused_permits_are_refunded() {
+        let rooms = RoomRateLimiter::new(3, 1);
         for _ in 0..10 {
             assert!(rooms.admit(BEGUN).is_some(), "given back each time");
         }
@@ -84,8 +84,8 @@ mod tests {
     }
 
     #[test]
-    fn the_right_comes_back_with_time() {
-        let rooms = NewRooms::new(1, 50);
+    fn permits_refill_over_time() {
+        let rooms = RoomRateLimiter::new(1, 50);
         rooms.admit(BEGUN).unwrap().spend();
         assert!(rooms.admit(BEGUN + Duration::from_millis(19)).is_none());
         rooms.admit(BEGUN + Duration::from_millis(20)).unwrap().spend();

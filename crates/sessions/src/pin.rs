@@ -1,6 +1,6 @@
 //! Pins, and the gossip messages that carry them.
 
-use crate::runtime::Moment;
+use crate::runtime::RuntimeInstant;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
@@ -21,7 +21,7 @@ pub(crate) const VERSION_PROVISIONAL: u64 = 1;
 /// Pins of one room are ordered by `version`, then by `token`, then by upstream (the smaller name wins).
 /// Nodes that exchange pins therefore converge in any delivery order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Pin {
+pub struct RoomPin {
     /// The upstream.
     pub upstream: UpstreamName,
     /// Increases whenever the room moves. Redis uses its clock in milliseconds, and at least the previous
@@ -31,7 +31,7 @@ pub struct Pin {
     pub token: Token,
 }
 
-impl Pin {
+impl RoomPin {
     /// Whether this pin supersedes `other`, a pin of the same room.
     pub fn outranks(&self, other: &Self) -> bool {
         let ours = (self.version, self.token);
@@ -41,13 +41,13 @@ impl Pin {
 }
 
 /// The format of a pin in Redis: `VERSION TOKEN UPSTREAM`.
-impl fmt::Display for Pin {
+impl fmt::Display for RoomPin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} {} {}", self.version, sortable(self.token), self.upstream)
     }
 }
 
-impl FromStr for Pin {
+impl FromStr for RoomPin {
     type Err = ();
     fn from_str(s: &str) -> Result<Self, ()> {
         let mut parts = s.splitn(3, ' ');
@@ -70,7 +70,7 @@ pub struct PinUpdate {
     /// The room.
     pub room: RoomKey,
     /// The room's pin.
-    pub pin: Pin,
+    pub pin: RoomPin,
 }
 
 /// A node's connection counts. They are sent in full and often, and expire if the node goes silent.
@@ -115,17 +115,17 @@ pub enum PinEvent {
 
 /// A peer's connection counts, with their expiry.
 #[derive(Debug, Clone)]
-pub(crate) struct HeardConnections {
+pub(crate) struct PeerConnectionCounts {
     pub counts: NodeConnections,
-    pub expires: Moment,
+    pub expires: RuntimeInstant,
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn pin(upstream: &str, version: u64, epoch: u64) -> Pin {
-        Pin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, epoch) }
+    fn pin(upstream: &str, version: u64, epoch: u64) -> RoomPin {
+        RoomPin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, epoch) }
     }
 
     #[test]
@@ -140,11 +140,11 @@ mod tests {
     }
 
     #[test]
-    fn reads_back_what_it_writes_and_refuses_the_rest() {
+    fn pins_round_trip_and_malformed_text_is_rejected() {
         let one = pin("gra-meet-1", 1_790_000_000_000, 12);
         assert_eq!(one.to_string().parse(), Ok(one));
         for bad in ["", "1", "1 1.1", "x 1.1 a", "1 1.1 A b", "1 11 a"] {
-            assert!(bad.parse::<Pin>().is_err(), "{bad:?}");
+            assert!(bad.parse::<RoomPin>().is_err(), "{bad:?}");
         }
     }
 
@@ -168,7 +168,7 @@ mod tests {
         /// Redis may contain arbitrary data. Parsing either fails or gives a pin that round-trips.
         #[test]
         fn fuzz_pin(bytes in twinsite_fuzz::mutated(vec![b"7 1.9 gra-meet-1".to_vec(), format!("3 {} a", sortable(Token::new(2, 5))).into()])) {
-            if let Ok(pin) = String::from_utf8_lossy(&bytes).parse::<Pin>() {
+            if let Ok(pin) = String::from_utf8_lossy(&bytes).parse::<RoomPin>() {
                 proptest::prop_assert_eq!(pin.to_string().parse(), Ok(pin));
             }
         }

@@ -1,14 +1,14 @@
 //! The placement algorithm, bounded by the time that a request may wait.
 
-use crate::new_rooms::Admitted;
-use crate::pin::{Pin, PinUpdate};
-use crate::runtime::Moment;
+use crate::gossip::PeersAnswer;
+use crate::new_rooms::RoomPermit;
+use crate::pin::{PinUpdate, RoomPin};
+use crate::runtime::RuntimeInstant;
 use crate::sessions::{Inner, Quorum};
-use crate::spread::PeersAnswer;
 use crate::store::{PlaceRequest, Placement};
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{Fault, Faults, RoomKey, Token, UpstreamName};
+use twinsite_model::{DisabledRule, DisabledRules, RoomKey, Token, UpstreamName};
 
 /// Total placement timeout, as a multiple of the store timeout. The extra time is for asking the peers when
 /// the store does not respond. Placing a room that they know elsewhere would split it until the nodes
@@ -24,16 +24,16 @@ const ASK_MARGIN: Duration = Duration::from_millis(4);
 
 /// The result of a placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Placed {
+pub struct PlacementResult {
     /// The upstream.
     pub upstream: UpstreamName,
     /// The source of the placement.
-    pub by: PlacedBy,
+    pub by: PlacementSource,
 }
 
 /// The source that knew or chose a room's upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum PlacedBy {
+pub enum PlacementSource {
     /// This node's memory.
     Memory,
     /// The store had it, or accepted the proposal.
@@ -44,7 +44,7 @@ pub enum PlacedBy {
     Proposal,
 }
 
-impl PlacedBy {
+impl PlacementSource {
     /// Returns the label for metrics and logs.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -58,7 +58,7 @@ impl PlacedBy {
 
 /// Why a room was not placed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Refused {
+pub enum PlacementError {
     /// The room is new or must move, and this node does not know whether a quorum exists. Placing rooms
     /// requires a known quorum (see `docs/how-it-works.md`).
     #[error("a new room cannot be placed while it is unknown whether a quorum exists")]
@@ -69,9 +69,9 @@ pub enum Refused {
 }
 
 /// The result of a peer query.
-enum Asked {
+enum PeerLookup {
     /// A peer knows the room.
-    Found(Placed),
+    Found(PlacementResult),
     /// No responding peer knows the room.
     Unknown {
         /// Whether all peers responded.
@@ -81,13 +81,13 @@ enum Asked {
 
 /// A placement query. Concurrent callers with an equal query share one decision.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(crate) struct Wish {
+pub(crate) struct PlacementQuery {
     pub room: RoomKey,
     pub replace: Option<UpstreamName>,
 }
 
-impl Wish {
-    fn is_met_by(&self, pin: &Pin) -> bool {
+impl PlacementQuery {
+    fn is_met_by(&self, pin: &RoomPin) -> bool {
         self.replace.as_ref() != Some(&pin.upstream)
     }
 }
@@ -98,17 +98,17 @@ fn share(of: Duration, hundredths: u32) -> Duration {
 
 impl Inner {
     /// Answers the query from memory, if possible.
-    pub(crate) fn remembered(&self, wish: &Wish) -> Option<Placed> {
+    pub(crate) fn remembered(&self, wish: &PlacementQuery) -> Option<PlacementResult> {
         let pin = self.table.find(wish.room, wish.replace.as_ref())?;
-        Some(placed(pin, PlacedBy::Memory))
+        Some(placed(pin, PlacementSource::Memory))
     }
 
     /// Waits for the shared decision, and decides locally if that times out.
     pub(crate) async fn decide_in_time(
         self: &Arc<Self>,
-        wish: Wish,
+        wish: PlacementQuery,
         proposal: UpstreamName,
-    ) -> Result<Placed, Refused> {
+    ) -> Result<PlacementResult, PlacementError> {
         let limit = self.options.store_timeout * WHOLE_TIMES;
         if let Some(mut decision) = self.join(&wish, &proposal)
             && let Some(Ok(decision)) = self.timeout(limit, decision.wait_for(Option::is_some)).await
@@ -120,28 +120,32 @@ impl Inner {
     }
 
     /// Runs the full algorithm: the local replica, then the store, the peers and finally the proposal.
-    pub(crate) async fn decide(&self, wish: &Wish, proposal: UpstreamName) -> Result<Placed, Refused> {
+    pub(crate) async fn decide(
+        &self,
+        wish: &PlacementQuery,
+        proposal: UpstreamName,
+    ) -> Result<PlacementResult, PlacementError> {
         let begun = self.now();
         let deadline = begun + share(self.options.store_timeout * WHOLE_TIMES, DECISION_SHARE);
         let store_deadline = begun + self.options.store_timeout;
         if let Some(pin) = self.store.replica(wish.room) {
             let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
             if wish.is_met_by(&pin) {
-                return Ok(placed(pin, PlacedBy::Store));
+                return Ok(placed(pin, PlacementSource::Store));
             }
         }
         if self.knows_no_quorum() {
-            return self.find_existing(wish, store_deadline, deadline, Refused::QuorumUnknown).await;
+            return self.find_existing(wish, store_deadline, deadline, PlacementError::QuorumUnknown).await;
         }
         let mut asked = None;
         if self.store_may_have_forgotten() {
             match self.ask_peers(wish, deadline.min(begun + ASK_FIRST_MAX)).await {
-                Asked::Found(found) => return Ok(found),
-                Asked::Unknown { complete } => asked = Some(complete),
+                PeerLookup::Found(found) => return Ok(found),
+                PeerLookup::Unknown { complete } => asked = Some(complete),
             }
         }
         let Ok(admitted) = self.admit(wish) else {
-            return self.find_existing(wish, store_deadline, deadline, Refused::TooManyNewRooms).await;
+            return self.find_existing(wish, store_deadline, deadline, PlacementError::TooManyNewRooms).await;
         };
         // Check the deadline, because after a process pause the peers' earlier answers are stale.
         while self.store_answers() && self.now() < store_deadline {
@@ -154,29 +158,29 @@ impl Inner {
                 peers_asked: asked == Some(true),
             };
             let Some(answer) = self.timeout_at(store_deadline, self.store.place(request)).await else {
-                self.slowness.note_timeout(self.now());
+                self.store_breaker.note_timeout(self.now());
                 break;
             };
-            self.slowness.note_answer();
+            self.store_breaker.note_answer();
             match answer {
                 Ok(Placement::At { pin, new }) => {
                     let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
                     if new {
                         admitted.spend();
-                        self.spread_soon(PinUpdate { room: wish.room, pin: pin.clone() });
+                        self.queue_gossip(PinUpdate { room: wish.room, pin: pin.clone() });
                     }
-                    return Ok(placed(pin, PlacedBy::Store));
+                    return Ok(placed(pin, PlacementSource::Store));
                 }
                 Ok(Placement::AskPeersFirst) if asked.is_none() => {
                     let until = store_deadline.min(self.now() + ASK_FIRST_MAX);
                     match self.ask_peers(wish, until).await {
-                        Asked::Found(found) => return Ok(found),
-                        Asked::Unknown { complete } => asked = Some(complete),
+                        PeerLookup::Found(found) => return Ok(found),
+                        PeerLookup::Unknown { complete } => asked = Some(complete),
                     }
                 }
                 Ok(Placement::Stale { known: Some(pin), .. }) if wish.is_met_by(&pin) => {
                     let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
-                    return Ok(placed(pin, PlacedBy::Store));
+                    return Ok(placed(pin, PlacementSource::Store));
                 }
                 Ok(Placement::Stale { seen, .. }) => {
                     // Other nodes are slightly ahead; wait for this node's state to catch up.
@@ -191,7 +195,7 @@ impl Inner {
         }
         // A peer that missed the short first query may respond in the remaining time.
         if asked != Some(true)
-            && let Asked::Found(found) = self.ask_peers(wish, deadline).await
+            && let PeerLookup::Found(found) = self.ask_peers(wish, deadline).await
         {
             return Ok(found);
         }
@@ -199,19 +203,20 @@ impl Inner {
     }
 
     fn knows_no_quorum(&self) -> bool {
-        self.view.borrow().quorum == Quorum::Unknown && !Faults::here().has(Fault::RoomsWithoutQuorum)
+        self.view.borrow().quorum == Quorum::Unknown
+            && !DisabledRules::for_thread().has(DisabledRule::RoomsWithoutQuorum)
     }
 
     /// Applies the rate limit only to rooms that this node believes to be new.
-    fn admit(&self, wish: &Wish) -> Result<Admitted<'_>, Refused> {
+    fn admit(&self, wish: &PlacementQuery) -> Result<RoomPermit<'_>, PlacementError> {
         if wish.replace.is_some() || self.table.peek(wish.room).is_some() {
-            return Ok(Admitted::uncounted());
+            return Ok(RoomPermit::uncounted());
         }
-        self.new_rooms.admit(self.now()).ok_or(Refused::TooManyNewRooms)
+        self.new_rooms.admit(self.now()).ok_or(PlacementError::TooManyNewRooms)
     }
 
     /// Returns the full TTL for a proven or moving room, and the short TTL for a new one.
-    fn ttl_of(&self, wish: &Wish) -> Duration {
+    fn ttl_of(&self, wish: &PlacementQuery) -> Duration {
         let known = wish.replace.is_some() || self.table.is_proven(wish.room);
         if known { self.options.room_ttl } else { self.options.unproven_ttl() }
     }
@@ -219,11 +224,11 @@ impl Inner {
     /// Looks up an existing room without placing a new one.
     async fn find_existing(
         &self,
-        wish: &Wish,
-        store_deadline: Moment,
-        deadline: Moment,
-        otherwise: Refused,
-    ) -> Result<Placed, Refused> {
+        wish: &PlacementQuery,
+        store_deadline: RuntimeInstant,
+        deadline: RuntimeInstant,
+        otherwise: PlacementError,
+    ) -> Result<PlacementResult, PlacementError> {
         let mut certainly_new = false;
         if self.store_answers()
             && let Some(Ok(known)) = self.timeout_at(store_deadline, self.store.get(wish.room)).await
@@ -231,71 +236,77 @@ impl Inner {
             certainly_new = known.is_none() && !self.store_may_have_forgotten();
             if let Some(pin) = known.filter(|pin| wish.is_met_by(pin)) {
                 let pin = self.table.adopt_placement(wish.room, pin, wish.replace.as_ref());
-                return Ok(placed(pin, PlacedBy::Store));
+                return Ok(placed(pin, PlacementSource::Store));
             }
         }
         // A flood of new room names must not become a flood of queries to every node.
-        if !(certainly_new && otherwise == Refused::TooManyNewRooms)
-            && let Asked::Found(found) = self.ask_peers(wish, deadline).await
+        if !(certainly_new && otherwise == PlacementError::TooManyNewRooms)
+            && let PeerLookup::Found(found) = self.ask_peers(wish, deadline).await
         {
             return Ok(found);
         }
         // An untrusted pin from memory is better than making the room unreachable.
         let known = self.table.peek(wish.room).filter(|pin| wish.is_met_by(pin));
-        known.map(|pin| placed(pin, PlacedBy::Memory)).ok_or(otherwise)
+        known.map(|pin| placed(pin, PlacementSource::Memory)).ok_or(otherwise)
     }
 
-    async fn ask_peers(&self, wish: &Wish, until: Moment) -> Asked {
+    async fn ask_peers(&self, wish: &PlacementQuery, until: RuntimeInstant) -> PeerLookup {
         let within = until.since(self.now()).saturating_sub(ASK_MARGIN);
         if within.is_zero() {
-            return Asked::Unknown { complete: false };
+            return PeerLookup::Unknown { complete: false };
         }
         let asked = self.timeout_at(until, self.spread.ask_peers(wish.room, within)).await;
         let PeersAnswer { pin, complete } = asked.unwrap_or_default();
-        let Some(heard) = pin else { return Asked::Unknown { complete } };
+        let Some(heard) = pin else { return PeerLookup::Unknown { complete } };
         // Adopt the pin even if it names the upstream being replaced, because the replacement must exceed its version.
-        let pin = self.table.adopt_heard(wish.room, heard, true);
+        let pin = self.table.adopt_from_peer(wish.room, heard, true);
         if wish.is_met_by(&pin) {
-            Asked::Found(placed(pin, PlacedBy::Peer))
+            PeerLookup::Found(placed(pin, PlacementSource::Peer))
         } else {
-            Asked::Unknown { complete }
+            PeerLookup::Unknown { complete }
         }
     }
 
     /// Decides locally: uses the remembered pin, or else the proposal. All nodes use the same hash, so their
     /// proposals agree.
-    pub(crate) fn decide_alone(&self, wish: &Wish, proposal: UpstreamName) -> Result<Placed, Refused> {
+    pub(crate) fn decide_alone(
+        &self,
+        wish: &PlacementQuery,
+        proposal: UpstreamName,
+    ) -> Result<PlacementResult, PlacementError> {
         let admitted = self.admit(wish)?;
         self.decide_admitted(wish, proposal, admitted)
     }
 
     fn decide_admitted(
         &self,
-        wish: &Wish,
+        wish: &PlacementQuery,
         proposal: UpstreamName,
-        admitted: Admitted<'_>,
-    ) -> Result<Placed, Refused> {
+        admitted: RoomPermit<'_>,
+    ) -> Result<PlacementResult, PlacementError> {
         if self.knows_no_quorum() {
             let known = self.table.peek(wish.room).filter(|pin| wish.is_met_by(pin));
-            return known.map(|pin| placed(pin, PlacedBy::Memory)).ok_or(Refused::QuorumUnknown);
+            return known
+                .map(|pin| placed(pin, PlacementSource::Memory))
+                .ok_or(PlacementError::QuorumUnknown);
         }
         let (pin, new) = self.table.decide(wish.room, proposal, wish.replace.as_ref(), self.token());
         if !new {
-            return Ok(placed(pin, PlacedBy::Memory));
+            return Ok(placed(pin, PlacementSource::Memory));
         }
         admitted.spend();
-        self.spread_soon(PinUpdate { room: wish.room, pin: pin.clone() });
+        self.queue_gossip(PinUpdate { room: wish.room, pin: pin.clone() });
         self.keep_soon.notify_one();
-        Ok(placed(pin, PlacedBy::Proposal))
+        Ok(placed(pin, PlacementSource::Proposal))
     }
 
-    async fn token_reaches(&self, seen: Token, until: Moment) -> bool {
+    async fn token_reaches(&self, seen: Token, until: RuntimeInstant) -> bool {
         let mut view = self.view.clone();
         matches!(self.timeout_at(until, view.wait_for(|view| view.token >= seen)).await, Some(Ok(_)))
     }
 }
 
-fn placed(pin: Pin, by: PlacedBy) -> Placed {
+fn placed(pin: RoomPin, by: PlacementSource) -> PlacementResult {
     metrics::counter!("twinsite_sessions_placements_total", "by" => by.as_str()).increment(1);
-    Placed { upstream: pin.upstream, by }
+    PlacementResult { upstream: pin.upstream, by }
 }

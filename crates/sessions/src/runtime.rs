@@ -10,16 +10,16 @@ use tokio::time::Instant;
 
 /// An instant on the clock of one [`Runtime`], as the time since its start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
-pub struct Moment(pub Duration);
+pub struct RuntimeInstant(pub Duration);
 
-impl Moment {
+impl RuntimeInstant {
     /// Returns the time since `earlier`, or zero if `earlier` is in the future.
     pub const fn since(self, earlier: Self) -> Duration {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-impl Add<Duration> for Moment {
+impl Add<Duration> for RuntimeInstant {
     type Output = Self;
 
     fn add(self, later: Duration) -> Self {
@@ -30,7 +30,7 @@ impl Add<Duration> for Moment {
 /// A clock and an executor. Every request reads the clock, so reading must be cheap.
 pub trait Runtime: Send + Sync + 'static {
     /// Returns the current time. The clock is monotonic.
-    fn now(&self) -> Moment;
+    fn now(&self) -> RuntimeInstant;
 
     /// Returns a timer that the caller polls on its own runtime.
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()>;
@@ -40,20 +40,20 @@ pub trait Runtime: Send + Sync + 'static {
 }
 
 /// The tokio runtime that was current when the service started.
-pub(crate) struct OnTokio {
+pub(crate) struct TokioAdapter {
     begun: Instant,
     handle: tokio::runtime::Handle,
 }
 
-impl OnTokio {
+impl TokioAdapter {
     pub(crate) fn current() -> Self {
         Self { begun: Instant::now(), handle: tokio::runtime::Handle::current() }
     }
 }
 
-impl Runtime for OnTokio {
-    fn now(&self) -> Moment {
-        Moment(self.begun.elapsed())
+impl Runtime for TokioAdapter {
+    fn now(&self) -> RuntimeInstant {
+        RuntimeInstant(self.begun.elapsed())
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -81,12 +81,12 @@ pub(crate) async fn timeout<T>(
 }
 
 /// An interval timer whose first tick is immediate. A late tick delays the following ones.
-pub(crate) struct Turns {
+pub(crate) struct IntervalTimer {
     every: Duration,
     next: BoxFuture<'static, ()>,
 }
 
-impl Turns {
+impl IntervalTimer {
     pub(crate) fn new(runtime: &dyn Runtime, every: Duration) -> Self {
         Self { every, next: runtime.sleep(Duration::ZERO) }
     }

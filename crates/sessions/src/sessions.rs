@@ -1,15 +1,16 @@
 //! The handle that the proxy and the node use.
 
-use crate::keeper::Keeper;
+use crate::background::BackgroundTasks;
+use crate::gossip::PeerGossip;
 use crate::memory::{PinTable, TableLimits};
-use crate::new_rooms::NewRooms;
+use crate::new_rooms::RoomRateLimiter;
 use crate::pin::{
-    CONNECTION_ROOMS_MAX, Gossip, HeardConnections, NodeConnections, PIN_BATCH_MAX, Pin, PinEvent, PinUpdate,
+    CONNECTION_ROOMS_MAX, Gossip, NodeConnections, PIN_BATCH_MAX, PeerConnectionCounts, PinEvent, PinUpdate,
+    RoomPin,
 };
-use crate::placement::{Placed, Refused, Wish};
-use crate::runtime::{Moment, OnTokio, Runtime, timeout};
-use crate::spread::Spread;
-use crate::store::{Store, StoreStatus};
+use crate::placement::{PlacementError, PlacementQuery, PlacementResult};
+use crate::runtime::{Runtime, RuntimeInstant, TokioAdapter, timeout};
+use crate::store::{PinStore, StoreStatus};
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -108,30 +109,30 @@ impl SessionsOptions {
 /// Maximum number of pins queued for gossip. The overflow is gossiped at the next refresh interval.
 const NEWS_MAX: usize = 8_192;
 
-type Decision = Option<Result<Placed, Refused>>;
+type Decision = Option<Result<PlacementResult, PlacementError>>;
 
 /// State that the handle and the background tasks share.
 pub(crate) struct Inner {
     pub options: SessionsOptions,
     pub runtime: Arc<dyn Runtime>,
     pub table: PinTable,
-    pub store: Arc<dyn Store>,
-    pub spread: Arc<dyn Spread>,
+    pub store: Arc<dyn PinStore>,
+    pub spread: Arc<dyn PeerGossip>,
     pub view: watch::Receiver<ClusterView>,
-    pub slowness: Slowness,
-    pub new_rooms: NewRooms,
+    pub store_breaker: StoreBreaker,
+    pub new_rooms: RoomRateLimiter,
     pub keep_soon: Notify,
     /// The store incarnation in which all of this node's pins were last written, and the time of that write.
     pub kept_life: AtomicU64,
-    pub kept_since: Mutex<Moment>,
+    pub kept_since: Mutex<RuntimeInstant>,
     pub own_connections: Mutex<NodeConnections>,
     pub drains: Mutex<BTreeMap<UpstreamName, WallTime>>,
     asserted: Mutex<Token>,
-    heard: Mutex<BTreeMap<NodeId, HeardConnections>>,
+    heard: Mutex<BTreeMap<NodeId, PeerConnectionCounts>>,
     status: watch::Receiver<StoreStatus>,
     lives: Option<watch::Receiver<u64>>,
     news: mpsc::Sender<PinUpdate>,
-    deciding: Mutex<BTreeMap<Wish, watch::Receiver<Decision>>>,
+    deciding: Mutex<BTreeMap<PlacementQuery, watch::Receiver<Decision>>>,
 }
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -143,7 +144,7 @@ impl Inner {
         self.view.borrow().token.max(*lock(&self.asserted))
     }
 
-    pub(crate) fn now(&self) -> Moment {
+    pub(crate) fn now(&self) -> RuntimeInstant {
         self.runtime.now()
     }
 
@@ -151,12 +152,16 @@ impl Inner {
         timeout(&*self.runtime, within, work).await
     }
 
-    pub(crate) async fn timeout_at<T>(&self, until: Moment, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn timeout_at<T>(
+        &self,
+        until: RuntimeInstant,
+        work: impl Future<Output = T>,
+    ) -> Option<T> {
         self.timeout(until.since(self.now()), work).await
     }
 
     pub(crate) fn store_answers(&self) -> bool {
-        self.status.borrow().is_up() && !self.slowness.is_slow(self.now())
+        self.status.borrow().is_up() && !self.store_breaker.is_slow(self.now())
     }
 
     pub(crate) fn store_may_have_forgotten(&self) -> bool {
@@ -165,7 +170,7 @@ impl Inner {
             || self.now().since(*lock(&self.kept_since)) < self.options.settle
     }
 
-    pub(crate) fn spread_soon(&self, update: PinUpdate) {
+    pub(crate) fn queue_gossip(&self, update: PinUpdate) {
         if self.news.try_send(update).is_err() {
             metrics::counter!("twinsite_sessions_spread_dropped_total").increment(1);
         }
@@ -176,7 +181,7 @@ impl Inner {
     /// `None` if too many are pending.
     pub(crate) fn join(
         self: &Arc<Self>,
-        wish: &Wish,
+        wish: &PlacementQuery,
         proposal: &UpstreamName,
     ) -> Option<watch::Receiver<Decision>> {
         let mut deciding = lock(&self.deciding);
@@ -209,38 +214,38 @@ impl Inner {
 #[derive(Clone)]
 pub struct Sessions {
     inner: Arc<Inner>,
-    _keeper: Arc<Keeper>,
+    _keeper: Arc<BackgroundTasks>,
 }
 
 impl Sessions {
     /// Starts the service on the current tokio runtime.
     pub fn start(
         options: SessionsOptions,
-        store: Arc<dyn Store>,
-        spread: Arc<dyn Spread>,
+        store: Arc<dyn PinStore>,
+        spread: Arc<dyn PeerGossip>,
         view: watch::Receiver<ClusterView>,
     ) -> Self {
-        Self::start_on(Arc::new(OnTokio::current()), options, store, spread, view)
+        Self::start_on(Arc::new(TokioAdapter::current()), options, store, spread, view)
     }
 
     /// Starts the service on another runtime.
     pub fn start_on(
         runtime: Arc<dyn Runtime>,
         options: SessionsOptions,
-        store: Arc<dyn Store>,
-        spread: Arc<dyn Spread>,
+        store: Arc<dyn PinStore>,
+        spread: Arc<dyn PeerGossip>,
         view: watch::Receiver<ClusterView>,
     ) -> Self {
         let (news, news_queue) = mpsc::channel(NEWS_MAX);
         let inner = Arc::new(Inner {
             table: PinTable::new(options.table_limits(), Arc::clone(&runtime)),
             status: store.status(),
-            lives: store.lives(),
+            lives: store.incarnations(),
             store,
             spread,
             view,
-            slowness: Slowness::default(),
-            new_rooms: NewRooms::new(options.new_rooms_burst, options.new_rooms_per_second),
+            store_breaker: StoreBreaker::default(),
+            new_rooms: RoomRateLimiter::new(options.new_rooms_burst, options.new_rooms_per_second),
             keep_soon: Notify::new(),
             kept_life: AtomicU64::new(u64::MAX),
             kept_since: Mutex::new(runtime.now()),
@@ -253,7 +258,7 @@ impl Sessions {
             runtime,
             options,
         });
-        let keeper = Arc::new(Keeper::start(&inner, news_queue, inner.lives.clone()));
+        let keeper = Arc::new(BackgroundTasks::start(&inner, news_queue, inner.lives.clone()));
         Self { inner, _keeper: keeper }
     }
 
@@ -274,8 +279,8 @@ impl Sessions {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
-    ) -> Result<Placed, Refused> {
-        let wish = Wish { room, replace };
+    ) -> Result<PlacementResult, PlacementError> {
+        let wish = PlacementQuery { room, replace };
         if let Some(placed) = self.inner.remembered(&wish) {
             return Ok(placed);
         }
@@ -312,18 +317,18 @@ impl Sessions {
     /// Handles a gossip message from a peer. Pins beyond [`PIN_BATCH_MAX`] are ignored.
     pub fn receive(&self, gossip: Gossip) {
         for update in gossip.pins.into_iter().take(PIN_BATCH_MAX) {
-            self.inner.table.adopt_heard(update.room, update.pin, false);
+            self.inner.table.adopt_from_peer(update.room, update.pin, false);
         }
         if let Some(mut counts) = gossip.connections {
             bound_rooms(&mut counts);
             let expires = self.inner.now() + self.inner.connections_ttl();
-            let heard = HeardConnections { counts, expires };
+            let heard = PeerConnectionCounts { counts, expires };
             lock(&self.inner.heard).insert(gossip.from, heard);
         }
     }
 
-    /// Answers a peer's query; see [`Spread::ask_peers`].
-    pub fn answer(&self, room: RoomKey) -> Option<Pin> {
+    /// Answers a peer's query; see [`PeerGossip::ask_peers`].
+    pub fn answer(&self, room: RoomKey) -> Option<RoomPin> {
         self.inner.table.peek(room)
     }
 
@@ -404,8 +409,8 @@ impl PinFeed {
 
 /// A circuit breaker that keeps requests from waiting for a store that hangs but is not yet marked as down.
 #[derive(Debug, Default)]
-pub(crate) struct Slowness {
-    state: Mutex<(u32, Option<Moment>)>,
+pub(crate) struct StoreBreaker {
+    state: Mutex<(u32, Option<RuntimeInstant>)>,
 }
 
 /// Number of consecutive timeouts that opens the breaker.
@@ -413,8 +418,8 @@ const SLOW_AFTER: u32 = 2;
 /// Time for which the breaker stays open.
 const SLOW_PAUSE: Duration = Duration::from_millis(250);
 
-impl Slowness {
-    pub(crate) fn note_timeout(&self, now: Moment) {
+impl StoreBreaker {
+    pub(crate) fn note_timeout(&self, now: RuntimeInstant) {
         let mut state = lock(&self.state);
         state.0 += 1;
         if state.0 >= SLOW_AFTER {
@@ -426,7 +431,7 @@ impl Slowness {
         *lock(&self.state) = (0, None);
     }
 
-    fn is_slow(&self, now: Moment) -> bool {
+    fn is_slow(&self, now: RuntimeInstant) -> bool {
         lock(&self.state).1.is_some_and(|until| now < until)
     }
 }

@@ -1,6 +1,6 @@
 //! The durable copy of the pins, behind one trait: Redis, or a table in the replicated state.
 
-use crate::pin::{NodeConnections, Pin, PinUpdate};
+use crate::pin::{NodeConnections, PinUpdate, RoomPin};
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub enum Placement {
     /// The room's current placement, new or existing.
     At {
         /// The room's pin.
-        pin: Pin,
+        pin: RoomPin,
         /// Whether this request created the pin.
         new: bool,
     },
@@ -45,7 +45,7 @@ pub enum Placement {
         /// The newest token that the store has seen.
         seen: Token,
         /// The room's pin in the store. Reading needs no token.
-        known: Option<Pin>,
+        known: Option<RoomPin>,
     },
 }
 
@@ -55,7 +55,7 @@ pub struct LoadCursor(pub u64);
 
 /// One page of a scan over all pins.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Loaded {
+pub struct PinPage {
     /// The pins found. Often empty if the store is shared with other applications.
     pub pins: Vec<PinUpdate>,
     /// The cursor of the next page; `None` at the end.
@@ -67,7 +67,7 @@ pub struct Loaded {
 pub enum StoreError {
     /// The store is unavailable.
     #[error("the session store is unavailable: {0}")]
-    Away(Why),
+    Away(StoreDownReason),
     /// The writer missed a change of owner. The write was rejected.
     #[error("the writer's token is older than {seen}, which the session store has seen")]
     Stale {
@@ -88,7 +88,7 @@ impl StoreError {
 
 /// Why the store is unavailable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Why {
+pub enum StoreDownReason {
     /// The first connection attempt has not finished.
     #[error("not connected yet")]
     Starting,
@@ -138,7 +138,7 @@ pub enum Why {
 
 /// The kind of an available store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub enum StoreRole {
     /// A Redis that accepted a write.
     Primary,
     /// The replicated state.
@@ -151,12 +151,12 @@ pub enum StoreStatus {
     /// The store accepts writes.
     Up {
         /// The kind of store.
-        role: Role,
+        role: StoreRole,
     },
     /// The store is unavailable.
     Down {
         /// The reason.
-        why: Why,
+        why: StoreDownReason,
     },
 }
 
@@ -169,15 +169,15 @@ impl StoreStatus {
 
 /// Durable storage of pins. A write is rejected if its token is older than the newest that the store has
 /// seen. Otherwise the write raises the stored token.
-pub trait Store: Send + Sync + 'static {
+pub trait PinStore: Send + Sync + 'static {
     /// Places a room if it is unplaced, or is on exactly the upstream being replaced.
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>>;
 
     /// Returns the room's pin. Needs no token.
-    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>>;
+    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>>;
 
     /// Returns the room's pin from a local replica, without waiting. Stores without a replica return `None`.
-    fn replica(&self, _room: RoomKey) -> Option<Pin> {
+    fn replica(&self, _room: RoomKey) -> Option<RoomPin> {
         None
     }
 
@@ -191,10 +191,10 @@ pub trait Store: Send + Sync + 'static {
         pins: Vec<PinUpdate>,
         token: Token,
         ttl: Duration,
-    ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>>;
+    ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>>;
 
     /// Returns one page of a scan over all pins, to fill a node's memory at start-up.
-    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>>;
+    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>>;
 
     /// Raises the store's token as soon as the store is reachable. Never waits.
     fn assert_token(&self, token: Token);
@@ -221,5 +221,5 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the store's incarnation counter, which changes whenever data may have been lost: on a
     /// reconnect, or when the store is found empty. All live pins are then rewritten. `None` means that the
     /// store never loses acknowledged writes.
-    fn lives(&self) -> Option<watch::Receiver<u64>>;
+    fn incarnations(&self) -> Option<watch::Receiver<u64>>;
 }

@@ -4,7 +4,7 @@
 
 mod scripted;
 
-use scripted::{Peers, Script, ScriptedStore, eventually, name, pin, room};
+use scripted::{Script, ScriptedPeers, ScriptedStore, eventually, name, pin, room};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,15 +13,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use twinsite_model::{NodeId, RoomKey, Token, WallTime};
 use twinsite_sessions::{
-    BoxFuture, ClusterView, Gossip, Moment, PeersAnswer, PinEvent, PinUpdate, PlacedBy, Quorum, Refused,
-    Runtime, Sessions, SessionsOptions, Spread,
+    BoxFuture, ClusterView, Gossip, PeerGossip, PeersAnswer, PinEvent, PinUpdate, PlacementError,
+    PlacementSource, Quorum, Runtime, RuntimeInstant, Sessions, SessionsOptions,
 };
 
 const TOKEN: Token = Token::new(1, 1);
 
-struct Bench {
+struct Fixture {
     store: Arc<ScriptedStore>,
-    peers: Arc<Peers>,
+    peers: Arc<ScriptedPeers>,
     view: watch::Sender<ClusterView>,
     sessions: Sessions,
 }
@@ -33,53 +33,57 @@ fn options() -> SessionsOptions {
     options
 }
 
-fn bench(options: SessionsOptions, script: Script) -> Bench {
+fn fixture(options: SessionsOptions, script: Script) -> Fixture {
     let store = Arc::new(ScriptedStore::new(script));
-    let peers = Arc::new(Peers::default());
+    let peers = Arc::new(ScriptedPeers::default());
     let view = watch::Sender::new(ClusterView { token: TOKEN, quorum: Quorum::Known });
     let sessions =
         Sessions::start(options, Arc::clone(&store) as _, Arc::clone(&peers) as _, view.subscribe());
-    Bench { store, peers, view, sessions }
+    Fixture { store, peers, view, sessions }
 }
 
-impl Bench {
-    async fn place(&self, room: RoomKey, proposal: &str) -> Result<(String, PlacedBy), Refused> {
+impl Fixture {
+    async fn place(
+        &self,
+        room: RoomKey,
+        proposal: &str,
+    ) -> Result<(String, PlacementSource), PlacementError> {
         let placed = self.sessions.place(room, name(proposal), None).await?;
         Ok((placed.upstream.to_string(), placed.by))
     }
 }
 
 #[tokio::test]
-async fn one_peers_answer_counts_though_another_is_silent_until_the_end() {
-    let bench = bench(options(), Script { young: true, ..Script::default() });
-    bench.peers.say(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, true);
+async fn a_peers_answer_counts_although_another_times_out() {
+    let bench = fixture(options(), Script { young: true, ..Script::default() });
+    bench.peers.set_answer(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, true);
     // The silent peer's timeout and the wait for it end close together. The result must not depend on that race.
     for number in 0..20 {
         let placed = bench.place(room(number), "one").await;
-        assert_eq!(placed, Ok(("two".to_owned(), PlacedBy::Peer)), "room {number}");
+        assert_eq!(placed, Ok(("two".to_owned(), PlacementSource::Peer)), "room {number}");
     }
 }
 
 #[tokio::test]
 async fn a_young_store_gives_no_place_while_a_peer_is_silent() {
-    let bench = bench(options(), Script { young: true, ..Script::default() });
-    bench.peers.say(PeersAnswer { pin: None, complete: false }, false);
+    let bench = fixture(options(), Script { young: true, ..Script::default() });
+    bench.peers.set_answer(PeersAnswer { pin: None, complete: false }, false);
     let placed = bench.place(room(1), "one").await;
-    assert_eq!(placed, Ok(("one".to_owned(), PlacedBy::Proposal)));
+    assert_eq!(placed, Ok(("one".to_owned(), PlacementSource::Proposal)));
     assert!(bench.store.requests().iter().all(|request| !request.peers_asked), "not all have answered");
     let decided = bench.sessions.answer(room(1)).unwrap();
     assert!(pin("two", 2).outranks(&decided), "whatever the store had outranks the guess: {decided}");
 
-    bench.peers.say(PeersAnswer { pin: None, complete: true }, false);
-    assert_eq!(bench.place(room(2), "one").await, Ok(("one".to_owned(), PlacedBy::Store)));
+    bench.peers.set_answer(PeersAnswer { pin: None, complete: true }, false);
+    assert_eq!(bench.place(room(2), "one").await, Ok(("one".to_owned(), PlacementSource::Store)));
     assert!(bench.store.requests().last().unwrap().peers_asked);
 }
 
 #[tokio::test]
-async fn use_without_a_pause_does_not_keep_the_keeper_from_its_other_work() {
+async fn constant_use_does_not_starve_the_background_tasks() {
     let mut options = options();
     options.keep_interval = Duration::from_millis(40);
-    let bench = bench(options, Script { keep_takes: Duration::from_millis(5), ..Script::default() });
+    let bench = fixture(options, Script { keep_takes: Duration::from_millis(5), ..Script::default() });
     bench.place(room(1), "one").await.unwrap();
     let (store, sessions) = (Arc::clone(&bench.store), bench.sessions.clone());
     let busy = tokio::spawn(async move {
@@ -96,10 +100,10 @@ async fn use_without_a_pause_does_not_keep_the_keeper_from_its_other_work() {
 }
 
 #[tokio::test]
-async fn a_rooms_use_is_kept_once_in_a_while_and_not_with_every_request() {
+async fn room_use_is_not_written_on_every_request() {
     let mut options = options();
     options.keep_interval = Duration::from_mins(1);
-    let bench = bench(options, Script::default());
+    let bench = fixture(options, Script::default());
     bench.place(room(1), "one").await.unwrap();
     for number in 0..200 {
         for _ in 0..50 {
@@ -114,21 +118,21 @@ async fn a_rooms_use_is_kept_once_in_a_while_and_not_with_every_request() {
 }
 
 #[tokio::test]
-async fn new_rooms_come_at_a_bounded_rate_and_rooms_that_exist_are_never_held_up() {
+async fn only_new_rooms_are_rate_limited() {
     let mut options = options();
     (options.new_rooms_burst, options.new_rooms_per_second) = (5, 1);
     let begun = Instant::now();
-    let bench = bench(options, Script::default());
+    let bench = fixture(options, Script::default());
     bench.store.has(room(100), pin("two", 9));
     for number in 0..5 {
-        assert_eq!(bench.place(room(number), "one").await, Ok(("one".to_owned(), PlacedBy::Store)));
+        assert_eq!(bench.place(room(number), "one").await, Ok(("one".to_owned(), PlacementSource::Store)));
         // Existing rooms consume no budget.
         let found = bench.sessions.place(room(100), name("one"), None).await.unwrap();
         assert_eq!(found.upstream, name("two"));
     }
     let sixth = bench.place(room(5), "one").await;
     assert!(
-        sixth == Err(Refused::TooManyNewRooms) || begun.elapsed() > Duration::from_millis(900),
+        sixth == Err(PlacementError::TooManyNewRooms) || begun.elapsed() > Duration::from_millis(900),
         "{sixth:?}"
     );
     assert!(bench.store.requests().iter().all(|request| request.room != room(5)) || sixth.is_ok());
@@ -140,8 +144,8 @@ async fn new_rooms_come_at_a_bounded_rate_and_rooms_that_exist_are_never_held_up
 }
 
 #[tokio::test]
-async fn a_thousand_rooms_at_once_pass() {
-    let bench = bench(options(), Script::default());
+async fn a_burst_of_a_thousand_rooms_passes() {
+    let bench = fixture(options(), Script::default());
     let all = (0..1_000_u32).map(|number| {
         let mut key = [0; 16];
         key[..4].copy_from_slice(&number.to_le_bytes());
@@ -153,12 +157,12 @@ async fn a_thousand_rooms_at_once_pass() {
 }
 
 #[tokio::test]
-async fn a_room_that_nobody_was_seen_in_is_soon_forgotten_and_a_tunnel_proves_it() {
+async fn a_room_expires_early_unless_a_tunnel_proves_it() {
     let mut options = options();
     options.unproven_ttl = Duration::from_millis(300);
     options.keep_interval = Duration::from_millis(50);
     let (long, short) = (options.room_ttl, options.unproven_ttl);
-    let bench = bench(options, Script::default());
+    let bench = fixture(options, Script::default());
     bench.place(room(1), "one").await.unwrap();
     bench.place(room(2), "one").await.unwrap();
     assert!(bench.store.requests().iter().all(|request| request.ttl == short));
@@ -173,8 +177,8 @@ async fn a_room_that_nobody_was_seen_in_is_soon_forgotten_and_a_tunnel_proves_it
 }
 
 #[tokio::test]
-async fn only_a_change_of_place_is_told() {
-    let bench = bench(options(), Script::default());
+async fn only_a_changed_placement_emits_an_event() {
+    let bench = fixture(options(), Script::default());
     let mut events = bench.sessions.subscribe();
     for number in 0..10 {
         bench.place(room(number), "one").await.unwrap();
@@ -189,10 +193,10 @@ async fn only_a_change_of_place_is_told() {
 }
 
 #[tokio::test]
-async fn who_knows_better_than_the_others_says_so_though_nobody_comes() {
+async fn outdated_gossip_is_corrected_even_for_an_unused_room() {
     let mut options = options();
     options.keep_interval = Duration::from_millis(40);
-    let bench = bench(options, Script::default());
+    let bench = fixture(options, Script::default());
     // A node decided this pin and lost power before writing it. The other nodes have the store's pin.
     let tell =
         |pin| Gossip { from: NodeId(2), pins: vec![PinUpdate { room: room(1), pin }], connections: None };
@@ -204,42 +208,42 @@ async fn who_knows_better_than_the_others_says_so_though_nobody_comes() {
     eventually("the store hears of it", || !bench.store.kept().is_empty()).await;
     let ours = PinUpdate { room: room(1), pin: pin("two", 9) };
     assert_eq!(bench.store.kept()[0].0, ours);
-    eventually("the others hear of it", || bench.peers.told().contains(&ours)).await;
+    eventually("the others hear of it", || bench.peers.broadcast_pins().contains(&ours)).await;
 }
 
 #[tokio::test]
-async fn the_walk_through_a_large_store_goes_on_where_it_stopped() {
+async fn a_failed_scan_resumes_at_its_cursor() {
     let step = |number| vec![PinUpdate { room: room(number), pin: pin("two", 9) }];
     let pages = vec![Ok(step(1)), Ok(Vec::new()), Err(()), Ok(step(2)), Err(()), Err(()), Ok(step(3))];
-    let bench = bench(options(), Script { pages, ..Script::default() });
+    let bench = fixture(options(), Script { pages, ..Script::default() });
     eventually("what came before a failure is not lost", || bench.sessions.answer(room(1)).is_some()).await;
     eventually("all is there", || bench.sessions.len() == 3).await;
     assert_eq!(bench.store.cursors(), [0, 1, 2, 2, 3, 3, 3], "no step that succeeded is repeated");
 }
 
 #[tokio::test]
-async fn without_a_quorum_what_is_remembered_and_doubted_is_better_than_nothing() {
-    let bench = bench(options(), Script { away: true, ..Script::default() });
-    bench.peers.say(PeersAnswer { pin: None, complete: true }, false);
+async fn without_a_quorum_a_suspect_pin_is_still_used() {
+    let bench = fixture(options(), Script { away: true, ..Script::default() });
+    bench.peers.set_answer(PeersAnswer { pin: None, complete: true }, false);
     bench.place(room(1), "one").await.unwrap();
     bench.sessions.upstream_lost(&name("one"));
     assert_eq!(bench.sessions.remembered(room(1)), None, "it may have been moved");
     bench.view.send_modify(|view| view.quorum = Quorum::Unknown);
-    assert_eq!(bench.place(room(1), "two").await, Ok(("one".to_owned(), PlacedBy::Memory)));
-    assert_eq!(bench.place(room(2), "two").await, Err(Refused::QuorumUnknown));
-    bench.peers.say(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, false);
+    assert_eq!(bench.place(room(1), "two").await, Ok(("one".to_owned(), PlacementSource::Memory)));
+    assert_eq!(bench.place(room(2), "two").await, Err(PlacementError::QuorumUnknown));
+    bench.peers.set_answer(PeersAnswer { pin: Some(pin("two", 9)), complete: false }, false);
     assert_eq!(
         bench.place(room(1), "one").await,
-        Ok(("two".to_owned(), PlacedBy::Peer)),
+        Ok(("two".to_owned(), PlacementSource::Peer)),
         "peers know better"
     );
 }
 
 #[tokio::test]
-async fn a_room_with_a_live_tunnel_is_never_given_up_for_others() {
+async fn a_room_with_a_live_tunnel_is_never_evicted() {
     let mut options = options();
     options.pins_max = 16 * 4; // four in each shard
-    let bench = bench(options, Script::default());
+    let bench = fixture(options, Script::default());
     // All keys fall into one shard, because the first byte selects it.
     let key = |number: u8| RoomKey([0, number, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
     let live: Vec<_> = (0..3).map(|number| (key(number), name("one"))).collect();
@@ -256,14 +260,14 @@ async fn a_room_with_a_live_tunnel_is_never_given_up_for_others() {
 }
 
 /// A runtime whose clock can jump forward, as after a process pause.
-struct Standing {
+struct PausableRuntime {
     begun: Instant,
     stood: Arc<AtomicU64>,
 }
 
-impl Runtime for Standing {
-    fn now(&self) -> Moment {
-        Moment(self.begun.elapsed() + Duration::from_millis(self.stood.load(Ordering::Relaxed)))
+impl Runtime for PausableRuntime {
+    fn now(&self) -> RuntimeInstant {
+        RuntimeInstant(self.begun.elapsed() + Duration::from_millis(self.stood.load(Ordering::Relaxed)))
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
@@ -276,34 +280,34 @@ impl Runtime for Standing {
 }
 
 /// A peer that knows the room and responds after this delay.
-struct Slow(Duration);
+struct SlowPeer(Duration);
 
-impl Spread for Slow {
+impl PeerGossip for SlowPeer {
     fn broadcast(&self, _gossip: Gossip) {}
 
-    fn ask_peers(&self, _room: RoomKey, within: Duration) -> BoxFuture<'_, PeersAnswer> {
+    fn ask_peers(&self, _room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            tokio::time::sleep(self.0.min(within)).await;
-            let pin = (self.0 <= within).then(|| pin("two", 9));
+            tokio::time::sleep(self.0.min(timeout)).await;
+            let pin = (self.0 <= timeout).then(|| pin("two", 9));
             PeersAnswer { complete: pin.is_some(), pin }
         })
     }
 }
 
 #[tokio::test]
-async fn who_was_silent_before_the_store_is_asked_again_after_it() {
+async fn a_slow_peer_is_asked_again_after_the_store() {
     let store = Arc::new(ScriptedStore::new(Script { young: true, ..Script::default() }));
     let view = watch::Sender::new(ClusterView { token: TOKEN, quorum: Quorum::Known });
-    let peers = Arc::new(Slow(Duration::from_millis(100)));
+    let peers = Arc::new(SlowPeer(Duration::from_millis(100)));
     let sessions = Sessions::start(options(), store, peers, view.subscribe());
     let placed = sessions.place(room(1), name("one"), None).await.unwrap();
-    assert_eq!((placed.upstream, placed.by), (name("two"), PlacedBy::Peer));
+    assert_eq!((placed.upstream, placed.by), (name("two"), PlacementSource::Peer));
 }
 
 /// Peers that do not know the room. The querying process pauses right after their response.
-struct StandsStill(Arc<AtomicU64>);
+struct PausingPeers(Arc<AtomicU64>);
 
-impl Spread for StandsStill {
+impl PeerGossip for PausingPeers {
     fn broadcast(&self, _gossip: Gossip) {}
 
     fn ask_peers(&self, _room: RoomKey, _within: Duration) -> BoxFuture<'_, PeersAnswer> {
@@ -315,15 +319,15 @@ impl Spread for StandsStill {
 }
 
 #[tokio::test]
-async fn what_the_peers_said_before_a_stand_still_is_not_told_to_a_young_store() {
+async fn peer_answers_from_before_a_pause_are_discarded() {
     let store = Arc::new(ScriptedStore::new(Script { young: true, ..Script::default() }));
     let view = watch::Sender::new(ClusterView { token: TOKEN, quorum: Quorum::Known });
     let stood = Arc::new(AtomicU64::new(0));
-    let runtime = Arc::new(Standing { begun: Instant::now(), stood: Arc::clone(&stood) });
-    let peers = Arc::new(StandsStill(stood));
+    let runtime = Arc::new(PausableRuntime { begun: Instant::now(), stood: Arc::clone(&stood) });
+    let peers = Arc::new(PausingPeers(stood));
     let sessions = Sessions::start_on(runtime, options(), Arc::clone(&store) as _, peers, view.subscribe());
     let placed = sessions.place(room(1), name("one"), None).await.unwrap();
-    assert_eq!((placed.upstream, placed.by), (name("one"), PlacedBy::Proposal));
+    assert_eq!((placed.upstream, placed.by), (name("one"), PlacementSource::Proposal));
     let requests = store.requests();
     assert!(!requests.is_empty(), "it was asked before");
     assert!(requests.iter().all(|request| !request.peers_asked), "{requests:?}");

@@ -13,14 +13,14 @@
 mod spec;
 
 use crate::provider_plan::ProviderPlan;
-use crate::wan::{FloatingPassage, Passage};
+use crate::wan::{FloatingRelayedAddress, RelayedAddress};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use twinsite_model::dial::DialRule;
 use twinsite_model::spec::{AnnounceMode, Cidr, NodeKind, ProbeKind};
 use twinsite_model::{ClusterName, FloatingIpName, NodeId, NodeName, Profile, SiteName, UpstreamName};
-use twinsite_provider_simulator::Provider as Api;
+use twinsite_provider_simulator::SimulatedProvider as Api;
 
 /// The port of the consensus between nodes.
 pub const PEER_PORT: u16 = 7100;
@@ -66,7 +66,7 @@ pub enum Family {
 /// The size and features of a cluster. The default is two sites with two proxies and three meeting instances
 /// each, plus a witness.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Shape {
+pub struct ClusterShape {
     /// Proxy nodes at each of the two sites, 1 to 8.
     pub nodes_per_site: u8,
     /// Meeting instances at each of the two sites, up to 8.
@@ -87,7 +87,7 @@ pub struct Shape {
     pub probe: ProbeKind,
 }
 
-impl Default for Shape {
+impl Default for ClusterShape {
     fn default() -> Self {
         Self {
             nodes_per_site: 2,
@@ -105,7 +105,7 @@ impl Default for Shape {
 
 /// The kind of network that a cluster runs on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Ground {
+pub enum NetworkMode {
     /// Loopback addresses of this machine. No privileges are needed.
     #[default]
     Loopback,
@@ -115,7 +115,7 @@ pub enum Ground {
 
 /// Which store keeps session placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Store {
+pub enum StoreChoice {
     /// A Redis of the cluster's own, started and stopped with it.
     OwnRedis,
     /// An existing Redis. Faults are never injected into it.
@@ -126,7 +126,7 @@ pub enum Store {
 
 /// A node with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NodePlace {
+pub struct NodeLayout {
     /// The node's ID.
     pub id: NodeId,
     /// The node's name.
@@ -141,7 +141,7 @@ pub struct NodePlace {
 
 /// A meeting instance with its site and address.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct InstancePlace {
+pub struct InstanceLayout {
     /// The instance's name.
     pub name: UpstreamName,
     /// The instance's site.
@@ -156,7 +156,7 @@ pub struct InstancePlace {
 #[derive(Debug, Clone)]
 pub struct Layout {
     /// The kind of network.
-    pub ground: Ground,
+    pub ground: NetworkMode,
     /// The address family.
     pub family: Family,
     /// The second octet of the cluster's addresses.
@@ -168,15 +168,15 @@ pub struct Layout {
     /// The sites, in the order of preference, the witness last.
     pub sites: Vec<SiteName>,
     /// The nodes.
-    pub nodes: Vec<NodePlace>,
+    pub nodes: Vec<NodeLayout>,
     /// The meeting instances.
-    pub instances: Vec<InstancePlace>,
+    pub instances: Vec<InstanceLayout>,
     /// The name of the floating IP.
     pub floating_ip: FloatingIpName,
     /// The floating address, with the HTTP port.
     pub floating: SocketAddr,
     /// Where session placement is kept.
-    pub store: Store,
+    pub store: StoreChoice,
     /// Which address the meeting instances announce.
     pub announce: AnnounceMode,
     /// The folder with the client-facing certificate, `tls.pem` and `tls.key`. `None` without TLS.
@@ -202,18 +202,24 @@ fn name<T: std::str::FromStr<Err = twinsite_model::ids::NameError>>(text: &str) 
 
 impl Layout {
     /// The standard cluster on loopback, in a block of addresses.
-    pub fn paired(block: u8, profile: Profile, shape: &Shape, store: Store) -> Self {
-        Self::on(Ground::Loopback, block, profile, shape, store)
+    pub fn paired(block: u8, profile: Profile, shape: &ClusterShape, store: StoreChoice) -> Self {
+        Self::on(NetworkMode::Loopback, block, profile, shape, store)
     }
 
     /// Returns the standard cluster. In a lab the block only appears in the cluster's name.
-    pub fn on(ground: Ground, block: u8, profile: Profile, shape: &Shape, store: Store) -> Self {
+    pub fn on(
+        ground: NetworkMode,
+        block: u8,
+        profile: Profile,
+        shape: &ClusterShape,
+        store: StoreChoice,
+    ) -> Self {
         let family = match ground {
-            Ground::Loopback => Family::Ipv4,
-            Ground::Lab => shape.family,
+            NetworkMode::Loopback => Family::Ipv4,
+            NetworkMode::Lab => shape.family,
         };
         let address = |network, host| address(ground, family, block, network, host);
-        let provider = shape.provider.as_ref().filter(|_| ground == Ground::Lab).map(|plan| plan.api);
+        let provider = shape.provider.as_ref().filter(|_| ground == NetworkMode::Lab).map(|plan| plan.api);
         let floating = if provider.is_some() { ROUTED } else { address(FLOATING_NETWORK, 10) };
         let sites: Vec<SiteName> = SITES.iter().map(|site| name(site)).collect();
         let mut nodes = Vec::new();
@@ -222,7 +228,7 @@ impl Layout {
             let witness = usize::from(number) == sites.len();
             let count = if witness { 1 } else { shape.nodes_per_site.clamp(1, 8) };
             for n in 1..=count {
-                nodes.push(NodePlace {
+                nodes.push(NodeLayout {
                     id: NodeId(nodes.len() as u64 + 1),
                     name: name(&format!("{site}-{n}")),
                     site: site.clone(),
@@ -234,8 +240,8 @@ impl Layout {
                 let host = (n - 1) % count + 1;
                 let own = SocketAddr::new(address(number, 10 + n), MEETING_PORT);
                 let shared = SocketAddr::new(address(number, host), MEETING_PORT + u16::from(n));
-                let shares = shape.managed_redis && ground == Ground::Lab;
-                instances.push(InstancePlace {
+                let shares = shape.managed_redis && ground == NetworkMode::Lab;
+                instances.push(InstanceLayout {
                     name: name(&format!("{site}-meet-{n}")),
                     site: site.clone(),
                     address: if shares { shared } else { own },
@@ -264,17 +270,17 @@ impl Layout {
     }
 
     /// The node with this name.
-    pub fn node(&self, name: &NodeName) -> Option<&NodePlace> {
+    pub fn node(&self, name: &NodeName) -> Option<&NodeLayout> {
         self.nodes.iter().find(|node| node.name == *name)
     }
 
     /// The nodes of a site.
-    pub fn nodes_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a NodePlace> {
+    pub fn nodes_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a NodeLayout> {
         self.nodes.iter().filter(move |node| node.site == *site)
     }
 
     /// The meeting instances of a site.
-    pub fn instances_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a InstancePlace> {
+    pub fn instances_at<'a>(&'a self, site: &'a SiteName) -> impl Iterator<Item = &'a InstanceLayout> {
         self.instances.iter().filter(move |instance| instance.site == *site)
     }
 
@@ -284,12 +290,12 @@ impl Layout {
     }
 
     /// Returns the HTTP listener on a node's own address.
-    pub fn own_http(&self, node: &NodePlace) -> SocketAddr {
+    pub fn own_http(&self, node: &NodeLayout) -> SocketAddr {
         SocketAddr::new(node.ip, HTTP_PORT)
     }
 
     /// Returns the address of a node's API.
-    pub fn api(&self, node: &NodePlace) -> SocketAddr {
+    pub fn api(&self, node: &NodeLayout) -> SocketAddr {
         SocketAddr::new(node.ip, API_PORT)
     }
 
@@ -310,11 +316,11 @@ impl Layout {
     pub fn client(&self, n: usize) -> IpAddr {
         let (high, low) = ((n / 250 % 64) as u8, (n % 250) as u8 + 1);
         match (self.ground, self.family) {
-            (Ground::Loopback, _) => {
+            (NetworkMode::Loopback, _) => {
                 IpAddr::V4(Ipv4Addr::new(127, self.block + CLIENT_BLOCK_OFFSET, high, low))
             }
-            (Ground::Lab, Family::Ipv4) => self.address(LAB_CLIENTS + high, low),
-            (Ground::Lab, Family::Ipv6) => {
+            (NetworkMode::Lab, Family::Ipv4) => self.address(LAB_CLIENTS + high, low),
+            (NetworkMode::Lab, Family::Ipv6) => {
                 IpAddr::V6(Ipv6Addr::new(LAB_NETWORK_V6, 0, 0, 1, 0, 0, high.into(), low.into()))
             }
         }
@@ -351,32 +357,32 @@ impl Layout {
     }
 
     /// Returns the node and listen address of each managed Redis. It runs on the first node of each site.
-    pub fn managed_servers(&self) -> impl Iterator<Item = (&NodePlace, SocketAddr)> {
+    pub fn managed_servers(&self) -> impl Iterator<Item = (&NodeLayout, SocketAddr)> {
         let sites = self.serving_sites().filter(|_| self.managed_redis);
         let first = sites.filter_map(|site| self.nodes_at(site).next());
         first.map(|node| (node, SocketAddr::new(node.ip, MANAGED_REDIS_PORT)))
     }
 
     /// Where meeting servers on a node's host find their Redis, if the cluster manages one.
-    pub fn endpoint(&self, node: &NodePlace) -> Option<SocketAddr> {
+    pub fn endpoint(&self, node: &NodeLayout) -> Option<SocketAddr> {
         let ip = match self.ground {
-            Ground::Loopback => node.ip,
-            Ground::Lab => Ipv4Addr::LOCALHOST.into(),
+            NetworkMode::Loopback => node.ip,
+            NetworkMode::Lab => Ipv4Addr::LOCALHOST.into(),
         };
         (self.managed_redis && node.kind.serves()).then_some(SocketAddr::new(ip, REDIS_PORT))
     }
 
     /// Where this instance finds its Redis, if the cluster manages one.
-    pub fn endpoint_of(&self, instance: &InstancePlace) -> Option<SocketAddr> {
+    pub fn endpoint_of(&self, instance: &InstanceLayout) -> Option<SocketAddr> {
         self.endpoint(self.node(instance.beside.as_ref()?)?)
     }
 
     /// The URL of the session store, if it is a Redis.
     pub fn redis_url(&self) -> Option<String> {
         match &self.store {
-            Store::OwnRedis => Some(format!("redis://{}/0", self.redis())),
-            Store::OtherRedis(url) => Some(url.clone()),
-            Store::Embedded => None,
+            StoreChoice::OwnRedis => Some(format!("redis://{}/0", self.redis())),
+            StoreChoice::OtherRedis(url) => Some(url.clone()),
+            StoreChoice::Embedded => None,
         }
     }
 
@@ -387,7 +393,7 @@ impl Layout {
 
     /// The dial map of the nodes of a site.
     pub fn dial_rules(&self, from: &SiteName) -> Vec<DialRule> {
-        if self.ground == Ground::Lab {
+        if self.ground == NetworkMode::Lab {
             return Vec::new();
         }
         let others = self.sites.iter().filter(|site| *site != from);
@@ -403,12 +409,12 @@ impl Layout {
     }
 
     /// Returns the address through which each site's nodes reach the floating address, wherever it is held.
-    pub fn floating_passages(&self) -> Vec<FloatingPassage> {
-        let (Ground::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip()) else {
+    pub fn floating_relayed_addresses(&self) -> Vec<FloatingRelayedAddress> {
+        let (NetworkMode::Loopback, IpAddr::V4(floating)) = (self.ground, self.floating.ip()) else {
             return Vec::new();
         };
         let [.., host] = floating.octets();
-        let passages = self.sites.iter().map(|from| FloatingPassage {
+        let passages = self.sites.iter().map(|from| FloatingRelayedAddress {
             from: from.clone(),
             via: SocketAddr::new(self.address(10 * self.site_number(from), host), self.floating.port()),
             target: self.floating,
@@ -419,7 +425,7 @@ impl Layout {
     /// Returns the address that nodes of site `from` dial to reach `address` at site `to`.
     pub fn seen_from(&self, from: &SiteName, to: &SiteName, address: SocketAddr) -> SocketAddr {
         match address.ip() {
-            IpAddr::V4(ip) if from != to && self.ground == Ground::Loopback => {
+            IpAddr::V4(ip) if from != to && self.ground == NetworkMode::Loopback => {
                 let [first, block, _, host] = ip.octets();
                 let ip = Ipv4Addr::new(first, block, self.view(from, to), host);
                 SocketAddr::new(ip.into(), address.port())
@@ -433,9 +439,9 @@ impl Layout {
     }
 
     /// Every address that some site dials across the WAN.
-    pub fn passages(&self) -> Vec<Passage> {
+    pub fn relayed_addresses(&self) -> Vec<RelayedAddress> {
         let mut passages = Vec::new();
-        if self.ground == Ground::Lab {
+        if self.ground == NetworkMode::Lab {
             return passages;
         }
         let pairs = self.sites.iter().flat_map(|from| self.sites.iter().map(move |to| (from, to)));
@@ -449,10 +455,10 @@ impl Layout {
             targets.extend(
                 self.managed_servers().filter(|(node, _)| node.site == *to).map(|(_, address)| address),
             );
-            if self.store == Store::OwnRedis && Some(to) == self.sites.last() {
+            if self.store == StoreChoice::OwnRedis && Some(to) == self.sites.last() {
                 targets.push(self.redis());
             }
-            passages.extend(targets.into_iter().map(|target| Passage {
+            passages.extend(targets.into_iter().map(|target| RelayedAddress {
                 from: from.clone(),
                 to: to.clone(),
                 via: self.seen_from(from, to, target),
@@ -463,7 +469,7 @@ impl Layout {
     }
 
     /// The addresses at which a node is reached, from its own site and from the others.
-    pub fn addresses_of(&self, node: &NodePlace) -> Vec<IpAddr> {
+    pub fn addresses_of(&self, node: &NodeLayout) -> Vec<IpAddr> {
         let own = SocketAddr::new(node.ip, 0);
         let mut seen: Vec<_> =
             self.sites.iter().map(|from| self.seen_from(from, &node.site, own).ip()).collect();
@@ -478,15 +484,15 @@ impl Layout {
 }
 
 /// Formats an address as a host prefix for `ip`.
-pub(crate) fn alone(address: IpAddr) -> String {
+pub(crate) fn host_prefix(address: IpAddr) -> String {
     format!("{address}/{}", if address.is_ipv4() { 32 } else { 128 })
 }
 
-fn address(ground: Ground, family: Family, block: u8, network: u8, host: u8) -> IpAddr {
+fn address(ground: NetworkMode, family: Family, block: u8, network: u8, host: u8) -> IpAddr {
     let [first, second] = match (ground, family) {
-        (Ground::Loopback, _) => [127, block],
-        (Ground::Lab, Family::Ipv4) => LAB_NETWORK,
-        (Ground::Lab, Family::Ipv6) => {
+        (NetworkMode::Loopback, _) => [127, block],
+        (NetworkMode::Lab, Family::Ipv4) => LAB_NETWORK,
+        (NetworkMode::Lab, Family::Ipv6) => {
             return Ipv6Addr::new(LAB_NETWORK_V6, 0, 0, 0, 0, 0, network.into(), host.into()).into();
         }
     };

@@ -1,24 +1,26 @@
 //! A simulated provider that routes the floating address of a lab. It runs in the clients' namespace. Every
 //! host that may own the address always has it, and clients reach the host to which the provider routes it.
 
-use crate::lab::Lab;
-use crate::layout::{Layout, NodePlace};
+use crate::lab::LabNetwork;
+use crate::layout::{Layout, NodeLayout};
 use crate::measure::hosts::Period;
-use crate::provider_plan::{ProviderPlan, Trouble};
+use crate::provider_plan::{ProviderFaultSpec, ProviderPlan};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use twinsite_model::NodeName;
 use twinsite_model::spec::ServerName;
-use twinsite_provider_simulator::{Address, Config, PORT, Provider as Api, Server, Simulator, StartError};
+use twinsite_provider_simulator::{
+    Address, Config, PORT, SimulatedProvider as Api, SimulatedServer, Simulator, SimulatorStartError,
+};
 
 /// An error of the simulated provider.
 #[derive(Debug, thiserror::Error)]
-pub enum ProviderError {
+pub enum LabProviderError {
     /// The provider cannot be started.
     #[error("the simulated provider cannot start: {0}")]
-    Start(#[from] StartError),
+    Start(#[from] SimulatorStartError),
     /// A name is invalid, which is a bug in this program.
     #[error("the simulated provider cannot start: {0}")]
     Name(String),
@@ -43,23 +45,27 @@ impl Access {
 }
 
 /// The running simulated provider.
-pub struct Provider {
+pub struct LabProvider {
     simulator: Simulator,
     /// The highest number of a permanent fault. Faults with higher numbers belong to a drill.
     usual_troubles: u64,
     nodes: BTreeMap<ServerName, NodeName>,
 }
 
-impl fmt::Debug for Provider {
+impl fmt::Debug for LabProvider {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Provider").field("nodes", &self.nodes).finish_non_exhaustive()
     }
 }
 
-impl Provider {
+impl LabProvider {
     /// Starts the provider and routes the address to the first host.
-    pub async fn start(plan: &ProviderPlan, layout: &Layout, lab: &Lab) -> Result<Self, ProviderError> {
-        let wrong = |error: &dyn fmt::Display| ProviderError::Name(error.to_string());
+    pub async fn start(
+        plan: &ProviderPlan,
+        layout: &Layout,
+        lab: &LabNetwork,
+    ) -> Result<Self, LabProviderError> {
+        let wrong = |error: &dyn fmt::Display| LabProviderError::Name(error.to_string());
         let owners: Vec<_> = layout.nodes.iter().filter(|node| node.kind.may_own()).collect();
         let mut servers = Vec::new();
         let mut nodes = BTreeMap::new();
@@ -69,7 +75,7 @@ impl Provider {
             servers.push(server(name, node));
         }
         let Some(first) = servers.first().map(|server| server.name.clone()) else {
-            return Err(ProviderError::Name("nobody may own the address".to_owned()));
+            return Err(LabProviderError::Name("nobody may own the address".to_owned()));
         };
         let block = layout.floating.ip().to_string().parse().map_err(|error| wrong(&error))?;
         let config = Config {
@@ -117,8 +123,8 @@ impl Provider {
     }
 
     /// Injects a fault.
-    pub fn trouble(&self, trouble: &Trouble) -> Result<(), ProviderError> {
-        self.simulator.trouble(trouble.0.clone()).map(drop).map_err(ProviderError::Trouble)
+    pub fn trouble(&self, trouble: &ProviderFaultSpec) -> Result<(), LabProviderError> {
+        self.simulator.trouble(trouble.0.clone()).map(drop).map_err(LabProviderError::Trouble)
     }
 
     /// Clears the faults that a drill has injected.
@@ -157,7 +163,7 @@ fn covered(work: &[(std::time::Instant, Option<std::time::Instant>)], period: Pe
 
 /// Returns the provider's name for a node's server.
 #[allow(clippy::expect_used)] // built from a node's name or address
-pub(crate) fn server_name(api: Api, node: &NodePlace) -> ServerName {
+pub(crate) fn server_name(api: Api, node: &NodeLayout) -> ServerName {
     let name = match api {
         Api::Ovh => format!("{}.servers.example", node.name),
         Api::HetznerRobot => node.ip.to_string(),
@@ -165,8 +171,8 @@ pub(crate) fn server_name(api: Api, node: &NodePlace) -> ServerName {
     ServerName::new(name).expect("letters, digits, dots, dashes and colons name a server")
 }
 
-fn server(name: ServerName, node: &NodePlace) -> Server {
-    Server {
+fn server(name: ServerName, node: &NodeLayout) -> SimulatedServer {
+    SimulatedServer {
         name,
         region: format!("eu-west-{}", node.site),
         number: u32::try_from(node.id.0).ok(),
@@ -193,8 +199,8 @@ mod tests {
     }
 
     #[test]
-    fn trouble_is_said_in_the_words_of_the_simulator() {
-        let said = |text: &str| Trouble::try_from(text.to_owned());
+    fn faults_use_the_syntax_of_the_simulator() {
+        let said = |text: &str| ProviderFaultSpec::try_from(text.to_owned());
         assert_eq!(said(" down  for=10m ").unwrap().to_string(), "down for=10m");
         assert!(said("").unwrap_err().contains("as in"));
         assert!(said("rain").unwrap_err().contains("unknown variant"));

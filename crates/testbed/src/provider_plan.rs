@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use std::fmt;
-use twinsite_provider_simulator::{Provider as Api, Scheduled, TimeScale};
+use twinsite_provider_simulator::{ScheduledApiFault, SimulatedProvider as Api, TimeScale};
 
 /// The settings of the simulated provider.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
@@ -15,24 +15,24 @@ pub struct ProviderPlan {
     pub time_scale: TimeScale,
     /// Faults that are always active.
     #[serde(default)]
-    pub troubles: Vec<Trouble>,
+    pub troubles: Vec<ProviderFaultSpec>,
 }
 
 /// A provider fault, in the syntax of `twinsite simulate-provider trouble`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Trouble(pub(crate) Scheduled);
+pub struct ProviderFaultSpec(pub(crate) ScheduledApiFault);
 
-impl TryFrom<String> for Trouble {
+impl TryFrom<String> for ProviderFaultSpec {
     type Error = String;
     fn try_from(text: String) -> Result<Self, String> {
         let mut words = text.split_whitespace().map(str::to_owned);
         let kind = words.next().ok_or("say what is wrong, as in `down for=10m`")?;
-        Scheduled::from_words(&kind, &words.collect::<Vec<_>>()).map(Self)
+        ScheduledApiFault::from_words(&kind, &words.collect::<Vec<_>>()).map(Self)
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for ProviderFaultSpec {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }

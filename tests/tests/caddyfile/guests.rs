@@ -17,12 +17,12 @@ const SOON: Duration = Duration::from_secs(30);
 pub(crate) struct Guests {
     child: Child,
     orders: ChildStdin,
-    told: Receiver<Together>,
+    told: Receiver<RoomReport>,
 }
 
 /// Report that every guest has received intact messages from all others.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Together {
+pub(crate) struct RoomReport {
     /// The instance that hosts the room.
     pub(crate) instance: String,
     pub(crate) guests: Vec<Guest>,
@@ -40,7 +40,7 @@ pub(crate) struct Guest {
 
 impl Guests {
     /// Joins a room from distinct addresses, alternating between both nodes.
-    pub(crate) fn come(service: &Service, room: &str) -> Self {
+    pub(crate) fn join(service: &Service, room: &str) -> Self {
         let from: Vec<_> = (1..=GUESTS).map(|number| service.client(number).to_string()).collect();
         let mut command = Command::new("node");
         command.arg(service.programs.guests()).args(["--url", &service.url(), "--room", room]);
@@ -58,7 +58,7 @@ impl Guests {
     }
 
     /// Waits until all guests are (re)united: two per transport mode, with different addresses and nodes.
-    pub(crate) fn together(&self) -> Together {
+    pub(crate) fn together(&self) -> RoomReport {
         let told = self.told.recv_timeout(SOON);
         let together = told.unwrap_or_else(|error| panic!("the guests are not together: {error}"));
         let ways: Vec<_> = together.guests.iter().map(|guest| guest.transport.as_str()).collect();

@@ -4,14 +4,14 @@
 mod guests;
 mod service;
 
-use guests::{Guests, Together};
-use service::{Asking, Page, Service, example};
+use guests::{Guests, RoomReport};
+use service::{Page, PageRequest, Service, example};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tokio::net::{TcpSocket, TcpStream};
 use twinsite_testbed::layout::{HTTPS_PORT, METRICS_PORT};
-use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::process::ProcessName;
 use twinsite_tests::metric;
 
@@ -19,9 +19,9 @@ use twinsite_tests::metric;
 const LONG: usize = 512;
 
 /// The significant lines of a Caddyfile. The test must check every occurrence.
-struct Lines(Vec<String>);
+struct UncheckedLines(Vec<String>);
 
-impl Lines {
+impl UncheckedLines {
     fn of(file: &str) -> Self {
         let text = std::fs::read_to_string(example(file)).unwrap();
         let lines = text.lines().map(|line| line.split("# ").next().unwrap_or_default());
@@ -33,7 +33,7 @@ impl Lines {
 
     /// Marks a line as covered by the checks that follow.
     #[track_caller]
-    fn says(&mut self, line: &str) {
+    fn cover(&mut self, line: &str) {
         let at = self.0.iter().position(|other| other == line);
         self.0.remove(at.unwrap_or_else(|| panic!("`{line}` is not there (any more): {:#?}", self.0)));
     }
@@ -53,7 +53,7 @@ async fn check_compression(service: &Service) {
         ("zstd, br, gzip", "gzip", b"\x1f\x8b"),
     ] {
         let headers = format!("Accept-Encoding: {accepted}\r\n");
-        let page = service.ask(Asking { headers: &headers, ..Asking::of(&path) }).await;
+        let page = service.ask(PageRequest { headers: &headers, ..PageRequest::of(&path) }).await;
         assert_eq!(page.header("content-encoding"), Some(encoding), "{accepted}");
         assert!(page.body.starts_with(magic) && page.body.len() < plain.body.len(), "{accepted}: {page:?}");
     }
@@ -76,7 +76,7 @@ fn check_headers(seen: &dyn Fn(&str) -> Option<String>, host: &str, client: &str
 /// Checks those headers for a room's guests: two per Socket.IO transport mode, from distinct addresses and
 /// through both nodes.
 #[track_caller]
-fn check_guests(together: &Together, domain: &str) {
+fn check_guests(together: &RoomReport, domain: &str) {
     let host = format!("{domain}:{HTTPS_PORT}");
     for guest in &together.guests {
         check_headers(&|name| guest.headers.get(name).cloned(), &host, &guest.from);
@@ -87,7 +87,7 @@ fn check_guests(together: &Together, domain: &str) {
 }
 
 /// `read_timeout 600s` and `write_timeout 600s`: checks the committed specification instead of waiting ten minutes.
-fn check_silence(service: &Service) {
+fn check_idle_timeouts(service: &Service) {
     let agreed = service.agreed();
     let routes = agreed["route"].as_array().unwrap();
     let route = routes.iter().find(|route| route["name"].as_str() == Some("socket-io")).unwrap();
@@ -113,8 +113,9 @@ async fn instances(service: &Service, path: &str) -> Vec<BTreeSet<String>> {
     for from in 0..16 {
         let mut of_client = BTreeSet::new();
         for via in service.nodes() {
-            of_client
-                .insert(service.ask(Asking { from, via: Some(via), ..Asking::of(path) }).await.instance());
+            of_client.insert(
+                service.ask(PageRequest { from, via: Some(via), ..PageRequest::of(path) }).await.instance(),
+            );
         }
         instances.push(of_client);
     }
@@ -126,70 +127,71 @@ async fn every_line_of_the_meeting_service() {
     const DOMAIN: &str = "meeting.example.com";
     const UPSTREAMS: [&str; 3] = ["multiparty-1", "multiparty-2", "multiparty-3"];
     let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
-    let mut file = Lines::of("meeting.Caddyfile");
+    let mut file = UncheckedLines::of("meeting.Caddyfile");
     // The instance responds with errors.
-    service.tell("multiparty-3", Answers::Errors);
+    service.set_behaviour("multiparty-3", ResponseMode::Errors);
     let begun = Instant::now();
-    service.follow("meeting.Caddyfile", &["--site", "gra"]);
+    service.adapt_and_apply("meeting.Caddyfile", &["--site", "gra"]);
     service.wait_for_verdicts(&[("multiparty-1", "healthy"), ("multiparty-2", "healthy")]);
     let well = ["multiparty-1", "multiparty-2"].map(|name| service.place(name).name.to_string());
     let known_well = begun.elapsed();
 
-    file.says("meeting.example.com");
-    let to_https = service.ask(Asking { in_clear: true, ..Asking::of("/room?a=b") }).await;
+    file.cover("meeting.example.com");
+    let to_https = service.ask(PageRequest { in_clear: true, ..PageRequest::of("/room?a=b") }).await;
     let location = to_https.header("location");
     assert_eq!((to_https.status, location), (308, Some("https://meeting.example.com/room?a=b")));
 
-    file.says("encode gzip zstd");
+    file.cover("encode gzip zstd");
     check_compression(&service).await;
 
-    file.says("header");
+    file.cover("header");
     let page = service.get("/").await;
     for header in ["X-Forwarded-Proto {scheme}", "X-Forwarded-Host {host}", "X-Real-IP {remote_host}"] {
-        file.says(header);
+        file.cover(header);
         // These headers are meant for upstreams and useless to clients, so `adapt` warns.
         let name = header.split(' ').next().unwrap().to_lowercase();
         assert_eq!(page.header(&name), None, "{page:?}");
         assert!(service.warnings.contains(&format!("`{name}` is set on answers")), "{}", service.warnings);
     }
 
-    file.says("handle /health");
+    file.cover("handle /health");
     let health = service.get("/health").await.json();
     assert_eq!(health["status"], "ok", "{health}");
 
-    file.says("handle /socket.io/*");
-    file.says("lb_policy ip_hash");
+    file.cover("handle /socket.io/*");
+    file.cover("lb_policy ip_hash");
     // Only the instance that opened a session knows it, so the client must reach that instance through either node.
     let [one, other] = service.nodes();
     for from in 0..8 {
         let poll = "/socket.io/?EIO=4&transport=polling";
-        let opened = service.ask(Asking { from, via: Some(one), ..Asking::of(poll) }).await;
+        let opened = service.ask(PageRequest { from, via: Some(one), ..PageRequest::of(poll) }).await;
         let opened = String::from_utf8(opened.body).unwrap();
         let sid = opened.split('"').nth(3).unwrap_or_else(|| panic!("no session: {opened}"));
         let wrong = format!("/socket.io/?EIO=4&transport=websocket&sid={sid}");
-        let answer = service.ask(Asking { from, via: Some(other), ..Asking::of(&wrong) }).await.json();
+        let answer =
+            service.ask(PageRequest { from, via: Some(other), ..PageRequest::of(&wrong) }).await.json();
         assert_eq!(answer["code"], 3, "another transport of a known session: {answer}");
     }
-    let mut guests = Guests::come(&service, "board room");
+    let mut guests = Guests::join(&service, "board room");
     let together = guests.together();
     assert!(well.contains(&together.instance), "{together:?}");
     check_guests(&together, DOMAIN);
-    file.says("header_up X-Forwarded-Proto {scheme}");
-    file.says("header_up X-Forwarded-Host {host}");
-    file.says("header_up X-Real-IP {remote_host}");
+    file.cover("header_up X-Forwarded-Proto {scheme}");
+    file.cover("header_up X-Forwarded-Host {host}");
+    file.cover("header_up X-Real-IP {remote_host}");
     guests.lose_connections();
     assert_eq!(guests.together().instance, together.instance);
 
-    file.says("transport http");
-    file.says("versions h2c 1.1");
+    file.cover("transport http");
+    file.cover("versions h2c 1.1");
     // Node does not support h2c, and all of the above worked.
     assert_eq!(page.json()["request"]["httpVersion"], "1.1");
-    file.says("read_timeout 600s");
-    file.says("write_timeout 600s");
-    check_silence(&service);
+    file.cover("read_timeout 600s");
+    file.cover("write_timeout 600s");
+    check_idle_timeouts(&service);
 
-    file.says("handle /static/*");
-    file.says("lb_policy round_robin");
+    file.cover("handle /static/*");
+    file.cover("lb_policy round_robin");
     let mut seen = BTreeSet::new();
     // Each core has its own round robin, so one more request than cores reaches the second instance.
     for _ in 0..=std::thread::available_parallelism().unwrap().get() {
@@ -199,26 +201,26 @@ async fn every_line_of_the_meeting_service() {
         assert_eq!(page.seen("x-forwarded-proto").as_deref(), Some("https"));
     }
     assert!(seen.iter().eq(&well), "{seen:?}");
-    file.says("header_up X-Forwarded-Proto {scheme}");
-    file.says("header Cache-Control \"public, max-age=31536000, immutable\"");
+    file.cover("header_up X-Forwarded-Proto {scheme}");
+    file.cover("header Cache-Control \"public, max-age=31536000, immutable\"");
 
-    file.says("handle");
-    file.says("lb_policy ip_hash");
+    file.cover("handle");
+    file.cover("lb_policy ip_hash");
     let of_clients = instances(&service, "/").await;
     assert!(of_clients.iter().all(|instances| instances.len() == 1), "{of_clients:?}");
     assert!(of_clients.iter().flatten().collect::<BTreeSet<_>>().into_iter().eq(&well), "{of_clients:?}");
     assert_eq!(page.header("cache-control"), Some("no-store"), "not the one of /static/*");
     check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
-    file.says("header_up X-Forwarded-Proto {scheme}");
-    file.says("header_up X-Forwarded-Host {host}");
-    file.says("header_up X-Real-IP {remote_host}");
+    file.cover("header_up X-Forwarded-Proto {scheme}");
+    file.cover("header_up X-Forwarded-Host {host}");
+    file.cover("header_up X-Real-IP {remote_host}");
 
     for _ in 0..4 {
-        file.says("reverse_proxy multiparty-1:3443 multiparty-2:3443 multiparty-3:3443");
+        file.cover("reverse_proxy multiparty-1:3443 multiparty-2:3443 multiparty-3:3443");
     }
     for _ in 0..2 {
-        file.says("health_uri /health");
-        file.says("health_interval 30s");
+        file.cover("health_uri /health");
+        file.cover("health_interval 30s");
     }
     service.wait_for_verdicts(&[("multiparty-3", "unhealthy")]);
     assert!(probes(&page) >= 2.0);
@@ -232,15 +234,15 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     const DOMAIN: &str = "meet.example.org";
     const UPSTREAMS: [&str; 4] = ["gra-1", "gra-2", "sbg-1", "sbg-2"];
     let Some(mut service) = Service::start(DOMAIN, &UPSTREAMS).await else { return };
-    let mut file = Lines::of("meeting-ha.Caddyfile");
-    file.says("(instances)");
-    file.says("health_uri /health");
-    file.says("health_status 2xx");
-    service.tell("sbg-1", Answers::Errors);
-    file.says("health_timeout 2s");
+    let mut file = UncheckedLines::of("meeting-ha.Caddyfile");
+    file.cover("(instances)");
+    file.cover("health_uri /health");
+    file.cover("health_status 2xx");
+    service.set_behaviour("sbg-1", ResponseMode::Errors);
+    file.cover("health_timeout 2s");
     // Slower than twinsite's default timeout.
-    service.tell("sbg-2", Answers::Slow);
-    service.follow("meeting-ha.Caddyfile", &[]);
+    service.set_behaviour("sbg-2", ResponseMode::Slow);
+    service.adapt_and_apply("meeting-ha.Caddyfile", &[]);
     let verdicts = [("gra-1", "healthy"), ("gra-2", "healthy"), ("sbg-1", "unhealthy"), ("sbg-2", "healthy")];
     service.wait_for_verdicts(&verdicts);
     let [one, other] = service.nodes();
@@ -248,43 +250,43 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     let [first, second] = ["gra-1", "gra-2"].map(|name| service.place(name).clone());
     let (first_name, second_name) = (first.name.to_string(), second.name.to_string());
 
-    file.says("email {$ACME_EMAIL:admin@example.com}");
+    file.cover("email {$ACME_EMAIL:admin@example.com}");
     assert!(service.warnings.contains("`email` has no meaning here"), "{}", service.warnings);
 
-    file.says("http://{$DOMAIN:meeting.example.com}");
-    file.says("redir https://{host}{uri} permanent");
-    let to_https = service.ask(Asking { in_clear: true, ..Asking::of("/room?a=b") }).await;
+    file.cover("http://{$DOMAIN:meeting.example.com}");
+    file.cover("redir https://{host}{uri} permanent");
+    let to_https = service.ask(PageRequest { in_clear: true, ..PageRequest::of("/room?a=b") }).await;
     assert_eq!(
         (to_https.status, to_https.header("location")),
         (301, Some("https://meet.example.org/room?a=b"))
     );
 
-    file.says("{$DOMAIN:meeting.example.com}");
-    file.says("encode gzip zstd");
+    file.cover("{$DOMAIN:meeting.example.com}");
+    file.cover("encode gzip zstd");
     check_compression(&service).await;
 
-    file.says("header");
+    file.cover("header");
     let page = service.get("/").await;
-    file.says("-Server");
-    file.says("-Content-Security-Policy");
+    file.cover("-Server");
+    file.cover("-Content-Security-Policy");
     assert_eq!((page.header("server"), page.header("content-security-policy")), (None, None), "{page:?}");
-    file.says("Strict-Transport-Security \"max-age=31536000; includeSubDomains\"");
+    file.cover("Strict-Transport-Security \"max-age=31536000; includeSubDomains\"");
     let strict = page.header("strict-transport-security");
     assert_eq!(strict, Some("max-age=31536000; includeSubDomains"));
 
-    file.says("handle");
-    file.says("import instances first");
-    file.says("lb_policy {args[0]}");
+    file.cover("handle");
+    file.cover("import instances first");
+    file.cover("lb_policy {args[0]}");
     let of_clients = instances(&service, "/").await;
     assert!(of_clients.iter().flatten().all(|instance| *instance == first_name), "{of_clients:?}");
     check_headers(&|name| page.seen(name), DOMAIN, &service.client(0).to_string());
-    file.says("header_up X-Forwarded-For {remote_host}");
-    file.says("header_up X-Forwarded-Proto {scheme}");
-    file.says("header_up X-Forwarded-Host {host}");
-    file.says("header_up X-Forwarded-Port {port}");
-    file.says("header_up X-Real-IP {remote_host}");
+    file.cover("header_up X-Forwarded-For {remote_host}");
+    file.cover("header_up X-Forwarded-Proto {scheme}");
+    file.cover("header_up X-Forwarded-Host {host}");
+    file.cover("header_up X-Forwarded-Port {port}");
+    file.cover("header_up X-Real-IP {remote_host}");
 
-    file.says("max_fails 3");
+    file.cover("max_fails 3");
     for fails in [2, 3] {
         assert_eq!(
             service.through(other, "/").await.instance(),
@@ -298,12 +300,12 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     assert_eq!(service.through(other, "/").await.instance(), second_name);
     let left_out = Instant::now();
 
-    file.says("@websockets");
-    file.says("path /socket.io/*");
-    file.says("header Connection *Upgrade*");
-    file.says("header Upgrade websocket");
-    file.says("handle @websockets");
-    file.says("import instances ip_hash");
+    file.cover("@websockets");
+    file.cover("path /socket.io/*");
+    file.cover("header Connection *Upgrade*");
+    file.cover("header Upgrade websocket");
+    file.cover("handle @websockets");
+    file.cover("import instances ip_hash");
     let mut rooms = (0..).map(|number| format!("room-{number}"));
     // Find a room on the first instance, so that it is lost with that instance.
     let room = loop {
@@ -312,7 +314,7 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
             break room;
         }
     };
-    let mut guests = Guests::come(&service, &room);
+    let mut guests = Guests::join(&service, &room);
     let together = guests.together();
     assert_eq!(together.instance, first_name);
     check_guests(&together, DOMAIN);
@@ -329,27 +331,27 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
     assert_eq!(guests.together().instance, first_name);
 
     for _ in 0..2 {
-        file.says("reverse_proxy gra-1:3443 gra-2:3443 sbg-1:3443 sbg-2:3443");
-        file.says("transport http");
-        file.says("dial_timeout 2s");
+        file.cover("reverse_proxy gra-1:3443 gra-2:3443 sbg-1:3443 sbg-2:3443");
+        file.cover("transport http");
+        file.cover("dial_timeout 2s");
     }
-    file.says("read_timeout 600s");
-    file.says("write_timeout 600s");
-    check_silence(&service);
-    file.says("fail_duration 30s");
+    file.cover("read_timeout 600s");
+    file.cover("write_timeout 600s");
+    check_idle_timeouts(&service);
+    file.cover("fail_duration 30s");
     // With its default, twinsite would have readmitted the upstream by now.
     tokio::time::sleep(Duration::from_secs(6).saturating_sub(left_out.elapsed())).await;
     let now = service.through(other, "/").await.instance();
     assert!(now == second_name || left_out.elapsed() >= Duration::from_secs(30), "{:?}", left_out.elapsed());
-    file.says("health_interval 5s");
+    file.cover("health_interval 5s");
     // Two nodes probe, up to 10% early, with extra probes after failed requests.
     let elapsed = known_well.elapsed();
     let more = probes(&service.through(one, "/").await) - probes_before;
     assert!(more <= 2.0 * (elapsed.as_secs_f64() / 4.5 + 2.0), "{more} probes in {elapsed:?}");
 
-    file.says("lb_try_duration 2s");
+    file.cover("lb_try_duration 2s");
     service.lab.cluster.kill(&ProcessName::Instance(first.name.clone())).await.unwrap();
-    let silent = Silent::at(first.address).await;
+    let silent = FullListener::at(first.address).await;
     let asked = Instant::now();
     assert_eq!(service.through(one, "/").await.instance(), second_name, "another is tried");
     let waited = asked.elapsed();
@@ -360,9 +362,9 @@ async fn every_line_of_the_meeting_service_at_two_sites() {
 }
 
 /// A listener with a full queue, which accepts no connections. It behaves like a dead host.
-struct Silent(#[allow(dead_code, reason = "held")] (std::net::TcpListener, Vec<TcpStream>));
+struct FullListener(#[allow(dead_code, reason = "held")] (std::net::TcpListener, Vec<TcpStream>));
 
-impl Silent {
+impl FullListener {
     async fn at(address: SocketAddr) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_reuseaddr(true).unwrap();

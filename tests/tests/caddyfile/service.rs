@@ -14,22 +14,22 @@ use std::sync::Arc;
 use std::time::Duration;
 use twinsite_model::Profile;
 use twinsite_model::spec::CertificateSpec;
-use twinsite_testbed::layout::{HTTP_PORT, HTTPS_PORT, InstancePlace, Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, HTTP_PORT, HTTPS_PORT, InstanceLayout, StoreChoice};
 use twinsite_testbed::load::http::connect;
-use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram};
-use twinsite_tests::{Lab, Said, SocketIo, left_out, program, run_command};
+use twinsite_tests::{CommandOutput, SocketIo, TestCluster, left_out, program, run_command};
 
 /// Timeout for any response.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// The cluster, and data about its Caddyfile.
 pub(crate) struct Service {
-    pub(crate) lab: Lab,
+    pub(crate) lab: TestCluster,
     pub(crate) programs: SocketIo,
     domain: &'static str,
     /// The instance behind each host name in the file.
-    upstreams: Vec<(&'static str, InstancePlace)>,
+    upstreams: Vec<(&'static str, InstanceLayout)>,
     tls: Arc<ClientConfig>,
     /// The warnings of `adapt`.
     pub(crate) warnings: String,
@@ -52,13 +52,14 @@ impl Service {
             words: programs.meeting().parse().unwrap(),
             folder: folder.path().to_owned(),
         };
-        let shape = Shape { nodes_per_site: 1, instances_per_site: 2, https: true, ..Shape::default() };
-        let lab = Lab::start_as(ClusterOptions {
+        let shape =
+            ClusterShape { nodes_per_site: 1, instances_per_site: 2, https: true, ..ClusterShape::default() };
+        let lab = TestCluster::start_as(ClusterOptions {
             launcher: Launcher { meeting, ..Launcher::new(with_own_hosts(folder.path())) },
             directory: None,
             profile: Profile::Wan,
             shape,
-            store: Store::Embedded,
+            store: StoreChoice::Embedded,
             lab: None,
         })
         .await;
@@ -80,7 +81,7 @@ impl Service {
     }
 
     /// Runs `adapt`, with the certificate that its warnings ask for, and then `apply`, as an operator would.
-    pub(crate) fn follow(&mut self, file: &str, options: &[&str]) {
+    pub(crate) fn adapt_and_apply(&mut self, file: &str, options: &[&str]) {
         let (before, after) = (self.folder.path().join("before.toml"), self.folder.path().join("after.toml"));
         let mut spec = self.lab.cluster.layout().spec();
         let key = self.folder.path().join("key.pem");
@@ -110,14 +111,14 @@ impl Service {
     }
 
     /// Returns the location of one of the file's upstreams.
-    pub(crate) fn place(&self, upstream: &str) -> &InstancePlace {
+    pub(crate) fn place(&self, upstream: &str) -> &InstanceLayout {
         let mut upstreams = self.upstreams.iter();
         let found = upstreams.find(|(name, _)| *name == upstream);
         &found.unwrap_or_else(|| panic!("{upstream} is none of {:?}", self.upstreams)).1
     }
 
     /// Sets how an upstream responds.
-    pub(crate) fn tell(&self, upstream: &str, answers: Answers) {
+    pub(crate) fn set_behaviour(&self, upstream: &str, answers: ResponseMode) {
         self.lab.cluster.set_answers(&self.place(upstream).name, answers).unwrap();
     }
 
@@ -142,23 +143,23 @@ impl Service {
 
     /// `spec show`, as a value.
     pub(crate) fn agreed(&self) -> toml::Table {
-        let Said { out, .. } = self.lab.ask(&["spec", "show"]);
+        let CommandOutput { out, .. } = self.lab.ask(&["spec", "show"]);
         out.parse().unwrap()
     }
 
     /// Requests a page by HTTPS at the floating IP.
     pub(crate) async fn get(&self, path: &str) -> Page {
-        self.ask(Asking::of(path)).await
+        self.ask(PageRequest::of(path)).await
     }
 
     /// Requests a page by HTTPS at a node's own address.
     pub(crate) async fn through(&self, node: IpAddr, path: &str) -> Page {
-        self.ask(Asking { via: Some(node), ..Asking::of(path) }).await
+        self.ask(PageRequest { via: Some(node), ..PageRequest::of(path) }).await
     }
 
     /// Sends one request on a new connection.
-    pub(crate) async fn ask(&self, asking: Asking<'_>) -> Page {
-        let Asking { path, from, via, headers, in_clear } = asking;
+    pub(crate) async fn ask(&self, asking: PageRequest<'_>) -> Page {
+        let PageRequest { path, from, via, headers, in_clear } = asking;
         let via = via.unwrap_or(self.lab.cluster.layout().floating.ip());
         let to = SocketAddr::new(via, if in_clear { HTTP_PORT } else { HTTPS_PORT });
         let stream = connect(self.client(from), to, PATIENCE).await.unwrap().into_std().unwrap();
@@ -179,7 +180,7 @@ impl Service {
 
 /// A request to send.
 #[derive(Clone, Copy)]
-pub(crate) struct Asking<'a> {
+pub(crate) struct PageRequest<'a> {
     pub(crate) path: &'a str,
     /// The number of the client.
     pub(crate) from: usize,
@@ -190,7 +191,7 @@ pub(crate) struct Asking<'a> {
     pub(crate) in_clear: bool,
 }
 
-impl<'a> Asking<'a> {
+impl<'a> PageRequest<'a> {
     pub(crate) fn of(path: &'a str) -> Self {
         Self { path, from: 0, via: None, headers: "", in_clear: false }
     }
@@ -212,7 +213,7 @@ impl Page {
         let status = head[9..12].parse().unwrap();
         let page = Self { status, head, body: answer[end + 4..].to_vec() };
         if page.header("transfer-encoding").is_some() {
-            Self { body: whole(&page.body), ..page }
+            Self { body: dechunk(&page.body), ..page }
         } else {
             page
         }
@@ -240,7 +241,7 @@ impl Page {
 }
 
 /// Decodes a chunked body.
-fn whole(mut chunks: &[u8]) -> Vec<u8> {
+fn dechunk(mut chunks: &[u8]) -> Vec<u8> {
     let mut body = Vec::new();
     loop {
         let line = chunks.windows(2).position(|two| two == b"\r\n").unwrap();

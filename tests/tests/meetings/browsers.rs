@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 use twinsite_testbed::layout::HTTPS_PORT;
-use twinsite_tests::{Lab, SocketIo};
+use twinsite_tests::{SocketIo, TestCluster};
 
 /// Timeout of conditions that have no limit of their own.
 pub(crate) const SOON: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub(crate) struct Browsers {
 }
 
 impl Browsers {
-    pub(crate) fn start(programs: &SocketIo, lab: &Lab, versions: &str) -> Self {
+    pub(crate) fn start(programs: &SocketIo, lab: &TestCluster, versions: &str) -> Self {
         let layout = lab.cluster.layout();
         let addresses: Vec<_> = (0..64).map(|number| layout.client(number).to_string()).collect();
         let mut command = Command::new("node");
@@ -86,7 +86,7 @@ impl Browsers {
     }
 
     /// Waits until each participant is on a WebSocket and has received a message from its whole room.
-    pub(crate) fn roll_call(&mut self) -> Vec<Participant> {
+    pub(crate) fn sync_message(&mut self) -> Vec<Participant> {
         self.wait("all are in their rooms", SOON, |all| {
             are_together(all) && all.iter().all(|one| one.websocket)
         });

@@ -16,9 +16,9 @@ use tokio::sync::Mutex;
 use tokio::time::sleep;
 use twinsite_model::Profile;
 use twinsite_model::spec::ProbeKind;
-use twinsite_testbed::layout::{Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::{ClusterOptions, Launcher, MeetingProgram, ProcessName};
-use twinsite_tests::{Lab, RedisClient, SocketIo, count, left_out, owner, program, wait_until};
+use twinsite_tests::{RedisClient, SocketIo, TestCluster, count, left_out, owner, program, wait_until};
 
 const PARTICIPANTS: usize = 12;
 const ROOMS: usize = 4;
@@ -56,7 +56,7 @@ COOKIE_SECRET=tests exec "$@" --config "$root/$name/config.js"
 struct Service {
     name: &'static str,
     browsers: Browsers,
-    lab: Lab,
+    lab: TestCluster,
 }
 
 impl Service {
@@ -69,19 +69,19 @@ impl Service {
             programs.meeting()
         );
         let meeting = MeetingProgram::Other { words: line.parse().unwrap(), folder: std::env::temp_dir() };
-        let lab = Lab::start_as(ClusterOptions {
+        let lab = TestCluster::start_as(ClusterOptions {
             launcher: Launcher { meeting, ..Launcher::new(program()) },
             directory: None,
             profile: Profile::Wan,
-            shape: Shape {
+            shape: ClusterShape {
                 nodes_per_site: 1,
                 instances_per_site,
                 https: true,
                 managed_redis: true,
                 probe,
-                ..Shape::default()
+                ..ClusterShape::default()
             },
-            store: Store::Embedded,
+            store: StoreChoice::Embedded,
             lab: None,
         })
         .await;
@@ -90,7 +90,7 @@ impl Service {
         for number in 0..PARTICIPANTS {
             service.browsers.run(&format!("join room-{}", number * ROOMS / PARTICIPANTS));
         }
-        assert!(service.browsers.roll_call().iter().all(|one| one.announced.is_some()));
+        assert!(service.browsers.sync_message().iter().all(|one| one.announced.is_some()));
         service
     }
 
@@ -106,7 +106,7 @@ impl Service {
     /// The participants and the token of the address, in a healthy cluster.
     fn snapshot(&mut self) -> (Vec<Participant>, Value) {
         self.wait_until_healthy();
-        (self.browsers.roll_call(), self.status()["floating_ips"][0]["owner"]["token"].clone())
+        (self.browsers.sync_message(), self.status()["floating_ips"][0]["owner"]["token"].clone())
     }
 
     /// Asserts that a fault closes no WebSocket, loses no login and moves no address.
@@ -134,7 +134,7 @@ impl Service {
     async fn kill_redis(&mut self) {
         self.lab.cluster.kill_all(&self.redis_servers()).await.unwrap();
         sleep(Duration::from_secs(20)).await;
-        self.browsers.roll_call();
+        self.browsers.sync_message();
         self.lab.start_missing();
     }
 
@@ -143,7 +143,7 @@ impl Service {
             self.lab.cluster.freeze(&server).unwrap();
         }
         sleep(Duration::from_secs(15)).await;
-        self.browsers.roll_call();
+        self.browsers.sync_message();
         for server in self.redis_servers() {
             self.lab.cluster.thaw(&server).unwrap();
         }
@@ -167,7 +167,7 @@ impl Service {
             std::thread::sleep(Duration::from_secs(5).saturating_sub(start.elapsed()));
             self.lab.cluster.thaw(&process).unwrap();
         });
-        self.browsers.roll_call();
+        self.browsers.sync_message();
         self.browsers.run("leave");
     }
 
@@ -197,12 +197,12 @@ impl Service {
             })
             .await;
         }
-        let before = self.browsers.roll_call();
+        let before = self.browsers.sync_message();
         self.lab.ask(&["switchover", "--to", site]).assert_success();
         let token = self.status()["floating_ips"][0]["owner"]["token"].clone();
         self.restart_node(&former).await;
         // Polling the cluster starts many processes, which would slow the browsers down.
-        self.browsers.roll_call();
+        self.browsers.sync_message();
         let (after, token_after) = self.snapshot();
         assert_eq!(token_after, token);
         for (before, after) in before.iter().zip(&after) {

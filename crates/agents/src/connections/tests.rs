@@ -1,4 +1,4 @@
-use super::roll::{Limits, ROLL_MAX};
+use super::connection_log::{Limits, ROLL_MAX};
 use super::*;
 use proptest::prelude::*;
 use std::collections::BTreeMap;
@@ -9,9 +9,9 @@ use twinsite_consensus::TokioRuntime;
 const SOON: Duration = Duration::from_secs(10);
 const HOLDER: NodeId = NodeId(1);
 
-fn connection(number: u32) -> Connection {
+fn connection(number: u32) -> ConnectionTuple {
     let client = std::net::Ipv4Addr::from(0x0a00_0000 + number).into();
-    Connection { client, client_port: 40_000, port: 443 }
+    ConnectionTuple { client, client_port: 40_000, port: 443 }
 }
 
 fn public() -> FloatingIpName {
@@ -22,25 +22,25 @@ fn token(epoch: u64) -> Token {
     Token::new(1, epoch)
 }
 
-fn all(connections: impl Iterator<Item = Connection>) -> Vec<Connection> {
+fn all(connections: impl Iterator<Item = ConnectionTuple>) -> Vec<ConnectionTuple> {
     connections.collect()
 }
 
-fn changed(connections: Vec<(Connection, bool)>) -> ChangedConnections {
+fn changed(connections: Vec<(ConnectionTuple, bool)>) -> ChangedConnections {
     ChangedConnections { ip: public(), token: token(1), connections }
 }
 
 /// Returns an empty log with the given limits on retained changes and connections per message.
-fn roll_of(changes: usize, piece: usize) -> Roll {
-    let mut roll = Roll::default();
-    let limits = &mut roll.limits;
+fn log_with_limits(changes: usize, piece: usize) -> ConnectionLog {
+    let mut connection_log = ConnectionLog::default();
+    let limits = &mut connection_log.limits;
     *limits = Limits { changes, piece };
-    roll
+    connection_log
 }
 
 /// An event that affects the log, the network or the replica.
 #[derive(Debug, Clone)]
-enum Happens {
+enum SyncEvent {
     Changes(u32, bool),
     /// A message is delivered and acknowledged.
     Told,
@@ -54,15 +54,15 @@ enum Happens {
     Forgotten,
 }
 
-fn happens() -> impl Strategy<Value = Happens> {
+fn sync_event() -> impl Strategy<Value = SyncEvent> {
     prop_oneof![
-        8 => (0_u32..24, any::<bool>()).prop_map(|(number, is_open)| Happens::Changes(number, is_open)),
-        6 => Just(Happens::Told),
-        1 => Just(Happens::RequestLost),
-        1 => Just(Happens::AnswerLost),
-        1 => Just(Happens::Late),
-        1 => Just(Happens::Comes),
-        1 => Just(Happens::Forgotten),
+        8 => (0_u32..24, any::<bool>()).prop_map(|(number, is_open)| SyncEvent::Changes(number, is_open)),
+        6 => Just(SyncEvent::Told),
+        1 => Just(SyncEvent::RequestLost),
+        1 => Just(SyncEvent::AnswerLost),
+        1 => Just(SyncEvent::Late),
+        1 => Just(SyncEvent::Comes),
+        1 => Just(SyncEvent::Forgotten),
     ]
 }
 
@@ -70,155 +70,157 @@ proptest! {
     /// Under loss, delay and restarts, a replica never overstates its position. Once the network is healthy,
     /// it converges within twice as many messages as there are chunks.
     #[test]
-    fn a_copy_becomes_the_roll(history in prop::collection::vec(happens(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
-        let mut roll = roll_of(changes, piece);
-        let (mut told, mut copy) = (Told::default(), Copy::default());
+    fn a_replica_converges_to_the_log(history in prop::collection::vec(sync_event(), 0..200), changes in 1_usize..12, piece in 1_usize..5) {
+        let mut connection_log = log_with_limits(changes, piece);
+        let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
         let mut late = Vec::new();
         for event in history {
             match event {
-                Happens::Changes(number, is_open) => prop_assert!(roll.note(connection(number), is_open)),
-                Happens::Told => {
-                    let piece = told.next(&roll);
-                    let has = copy.take(piece.clone()).unwrap();
-                    told.answered(&piece, has);
-                    if told.is_up_to_date(&roll) {
-                        prop_assert_eq!(all(copy.connections()), all(roll.connections()));
+                SyncEvent::Changes(number, is_open) => prop_assert!(connection_log.record(connection(number), is_open)),
+                SyncEvent::Told => {
+                    let piece = told.next(&connection_log);
+                    let has = copy.apply(piece.clone()).unwrap();
+                    told.record_ack(&piece, has);
+                    if told.is_up_to_date(&connection_log) {
+                        prop_assert_eq!(all(copy.connections()), all(connection_log.connections()));
                     }
                 }
-                Happens::RequestLost => {
-                    told.next(&roll);
-                    told.unanswered();
+                SyncEvent::RequestLost => {
+                    told.next(&connection_log);
+                    told.record_failure();
                 }
-                Happens::AnswerLost => {
-                    copy.take(told.next(&roll)).unwrap();
-                    told.unanswered();
+                SyncEvent::AnswerLost => {
+                    copy.apply(told.next(&connection_log)).unwrap();
+                    told.record_failure();
                 }
-                Happens::Late => {
-                    late.push(told.next(&roll));
-                    told.unanswered();
+                SyncEvent::Late => {
+                    late.push(told.next(&connection_log));
+                    told.record_failure();
                 }
-                Happens::Comes => {
+                SyncEvent::Comes => {
                     for piece in late.drain(..) {
-                        copy.take(piece).unwrap();
+                        copy.apply(piece).unwrap();
                     }
                 }
-                Happens::Forgotten => copy = Copy::default(),
+                SyncEvent::Forgotten => copy = ConnectionReplica::default(),
             }
         }
         // The sender may overestimate the peer's position, or the peer may have lost earlier parts. Allow for
         // the wasted rest of that snapshot, a new snapshot, and the changes made during it.
-        let enough = 4 + 2 * (roll.len() / piece + 1) + changes;
+        let enough = 4 + 2 * (connection_log.len() / piece + 1) + changes;
         let mut messages = 0;
         loop {
-            let next = told.next(&roll);
-            let has = copy.take(next.clone()).unwrap();
-            let leads_on = told.answered(&next, has);
+            let next = told.next(&connection_log);
+            let has = copy.apply(next.clone()).unwrap();
+            let leads_on = told.record_ack(&next, has);
             messages += 1;
-            if leads_on && told.is_up_to_date(&roll) {
+            if leads_on && told.is_up_to_date(&connection_log) {
                 break;
             }
             prop_assert!(messages <= enough, "{:?} after {} messages", told, messages);
         }
-        prop_assert_eq!(all(copy.connections()), all(roll.connections()));
+        prop_assert_eq!(all(copy.connections()), all(connection_log.connections()));
     }
 }
 
 /// Changes made during a snapshot transfer are neither lost nor mistaken for corruption.
 #[test]
-fn what_changes_while_everything_is_told_is_told_too() {
-    let mut roll = roll_of(4, 2);
+fn changes_during_a_snapshot_are_replicated() {
+    let mut connection_log = log_with_limits(4, 2);
     for number in 0..8 {
-        roll.note(connection(number), true);
+        connection_log.record(connection(number), true);
     }
-    let (mut told, mut copy) = (Told::default(), Copy::default());
+    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
     let mut changes = [(7, false), (100, true), (0, false)].into_iter();
     let mut messages = 0;
-    while !told.is_up_to_date(&roll) {
-        let piece = told.next(&roll);
-        let has = copy.take(piece.clone()).unwrap();
-        assert!(told.answered(&piece, has), "{piece:?}");
+    while !told.is_up_to_date(&connection_log) {
+        let piece = told.next(&connection_log);
+        let has = copy.apply(piece.clone()).unwrap();
+        assert!(told.record_ack(&piece, has), "{piece:?}");
         if let Some((number, is_open)) = changes.next() {
-            roll.note(connection(number), is_open);
+            connection_log.record(connection(number), is_open);
         }
         messages += 1;
         assert!(messages < 20);
     }
-    assert_eq!(all(copy.connections()), all(roll.connections()));
+    assert_eq!(all(copy.connections()), all(connection_log.connections()));
 }
 
 /// The replica keeps its old contents during a snapshot transfer, because the owner may crash halfway.
 #[test]
-fn nothing_is_forgotten_while_it_is_told_anew() {
-    let mut roll = roll_of(1, 1);
-    let (mut told, mut copy) = (Told::default(), Copy::default());
-    let tell = |roll: &Roll, told: &mut Told, copy: &mut Copy| {
-        let piece = told.next(roll);
-        let has = copy.take(piece.clone()).unwrap();
-        told.answered(&piece, has);
+fn a_replica_keeps_its_contents_during_a_snapshot() {
+    let mut connection_log = log_with_limits(1, 1);
+    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let tell = |connection_log: &ConnectionLog, told: &mut PeerCursor, copy: &mut ConnectionReplica| {
+        let piece = told.next(connection_log);
+        let has = copy.apply(piece.clone()).unwrap();
+        told.record_ack(&piece, has);
         piece
     };
     for number in 0..3 {
-        roll.note(connection(number), true);
-        tell(&roll, &mut told, &mut copy);
+        connection_log.record(connection(number), true);
+        tell(&connection_log, &mut told, &mut copy);
     }
     for number in 3..6 {
-        roll.note(connection(number), true);
+        connection_log.record(connection(number), true);
     }
-    let first = tell(&roll, &mut told, &mut copy);
-    assert!(matches!(first, Piece::Part { number: 0, last: false, .. }), "{first:?}");
+    let first = tell(&connection_log, &mut told, &mut copy);
+    assert!(matches!(first, SyncChunk::Part { number: 0, last: false, .. }), "{first:?}");
     for number in 0..3 {
         assert!(copy.connections().any(|known| known == connection(number)));
     }
 }
 
 #[test]
-fn a_copy_that_cannot_be_right_begins_anew() {
-    let mut roll = Roll::default();
-    roll.note(connection(1), true);
-    let (mut told, mut copy) = (Told::default(), Copy::default());
-    let Piece::Changes { from, changes, sum } = told.next(&roll) else { panic!("one change is kept") };
-    let wrong = Piece::Changes { from, changes, sum: sum ^ 1 };
-    assert_eq!(copy.take(wrong.clone()), Ok(0));
-    assert!(!told.answered(&wrong, 0));
-    let right = told.next(&roll);
-    assert_eq!(copy.take(right), Ok(1));
+fn a_checksum_mismatch_resets_the_replica() {
+    let mut connection_log = ConnectionLog::default();
+    connection_log.record(connection(1), true);
+    let (mut told, mut copy) = (PeerCursor::default(), ConnectionReplica::default());
+    let SyncChunk::Changes { from, changes, sum } = told.next(&connection_log) else {
+        panic!("one change is kept")
+    };
+    let wrong = SyncChunk::Changes { from, changes, sum: sum ^ 1 };
+    assert_eq!(copy.apply(wrong.clone()), Ok(0));
+    assert!(!told.record_ack(&wrong, 0));
+    let right = told.next(&connection_log);
+    assert_eq!(copy.apply(right), Ok(1));
     assert_eq!(all(copy.connections()), [connection(1)]);
 }
 
 #[test]
-fn a_roll_and_its_copies_are_bounded() {
-    let mut roll = Roll::default();
+fn logs_and_replicas_are_bounded() {
+    let mut connection_log = ConnectionLog::default();
     let max = u32::try_from(ROLL_MAX).unwrap();
     for number in 0..max {
-        assert!(roll.note(connection(number), true));
+        assert!(connection_log.record(connection(number), true));
     }
-    assert!(!roll.note(connection(max), true), "those that were there first stay");
-    assert!(roll.note(connection(0), false) && roll.note(connection(max), true));
+    assert!(!connection_log.record(connection(max), true), "those that were there first stay");
+    assert!(connection_log.record(connection(0), false) && connection_log.record(connection(max), true));
 
-    let mut copy = Copy::default();
+    let mut copy = ConnectionReplica::default();
     let mut number = 0;
     let refused = loop {
         let connections = (0..2_048).map(|each| connection(number * 2_048 + each)).collect();
-        let piece = Piece::Part { at: 1, number, connections, until: 1, last: false };
-        match copy.take(piece) {
+        let piece = SyncChunk::Part { at: 1, number, connections, until: 1, last: false };
+        match copy.apply(piece) {
             Ok(_) => number += 1,
             Err(refused) => break refused,
         }
     };
-    assert_eq!((refused, copy.len()), (TooMany, 0));
+    assert_eq!((refused, copy.len()), (TooManyConnections, 0));
     assert!(number as usize * 2_048 <= ROLL_MAX);
 }
 
-fn opened(number: u32, count: u64) -> Piece {
-    Piece::Part { at: count, number: 0, connections: vec![connection(number)], until: count, last: true }
+fn opened(number: u32, count: u64) -> SyncChunk {
+    SyncChunk::Part { at: count, number: 0, connections: vec![connection(number)], until: count, last: true }
 }
 
 #[test]
-fn only_older_tokens_of_the_address_are_before_and_the_newest_are_kept() {
+fn lookup_returns_older_tokens_and_eviction_keeps_the_newest() {
     let connections = Connections::default();
     let now = BootTime(SOON);
     let receive = |epoch, number| {
-        let call = RollCall { ip: public(), token: token(epoch), piece: opened(number, 1) };
+        let call = SyncMessage { ip: public(), token: token(epoch), piece: opened(number, 1) };
         connections.receive(HOLDER, call, now)
     };
     for epoch in 2..=5 {
@@ -226,40 +228,40 @@ fn only_older_tokens_of_the_address_are_before_and_the_newest_are_kept() {
     }
     assert_eq!(connections.before(&public(), token(4)), [connection(2), connection(3)]);
     assert_eq!(receive(6, 6), Ok(1));
-    assert_eq!(receive(1, 1), Err(RollRefused::Old));
+    assert_eq!(receive(1, 1), Err(SyncError::Old));
     let all: Vec<_> = (3..=6).map(connection).collect();
     assert_eq!(connections.before(&public(), token(9)), all, "the oldest made room");
     assert_eq!(connections.before(&FloatingIpName::new("second").unwrap(), token(9)), []);
 
-    let call = RollCall { ip: public(), token: token(6), piece: opened(7, 2) };
-    assert_eq!(connections.receive(NodeId(2), call, now), Err(RollRefused::NotTheHolder));
-    connections.forget(now + KEPT / 2);
+    let call = SyncMessage { ip: public(), token: token(6), piece: opened(7, 2) };
+    assert_eq!(connections.receive(NodeId(2), call, now), Err(SyncError::NotTheHolder));
+    connections.expire(now + KEPT / 2);
     assert_eq!(connections.before(&public(), token(9)), all);
-    connections.forget(now + KEPT);
+    connections.expire(now + KEPT);
     assert_eq!(connections.before(&public(), token(9)), []);
 }
 
 /// A node that regains an address also resets the connections that it had under an older token.
 #[test]
-fn what_this_node_lost_itself_is_before_as_well() {
+fn lookup_includes_local_connections_under_older_tokens() {
     let connections = Connections::default();
-    connections.note(changed(vec![(connection(1), true), (connection(2), true)]), BootTime(SOON));
-    connections.note(changed(vec![(connection(2), false)]), BootTime(SOON));
+    connections.record(changed(vec![(connection(1), true), (connection(2), true)]), BootTime(SOON));
+    connections.record(changed(vec![(connection(2), false)]), BootTime(SOON));
     assert_eq!(connections.before(&public(), token(3)), [connection(1)]);
     assert_eq!(connections.before(&public(), token(1)), [], "those that are served now");
 }
 
 /// A proxy whose connections the test opens and closes.
 #[derive(Clone, Default)]
-struct Door(Arc<Mutex<Vec<(Connection, bool)>>>);
+struct FakeProxy(Arc<Mutex<Vec<(ConnectionTuple, bool)>>>);
 
-impl Door {
+impl FakeProxy {
     fn set(&self, number: u32, is_open: bool) {
         self.0.lock().unwrap().push((connection(number), is_open));
     }
 }
 
-impl OpenConnections for Door {
+impl OpenConnections for FakeProxy {
     fn changed(&self) -> Vec<ChangedConnections> {
         vec![changed(std::mem::take(&mut *self.0.lock().unwrap()))]
     }
@@ -271,22 +273,22 @@ impl OpenConnections for Door {
 
 /// Transport to two peers that loses the request or the response of every other call.
 #[derive(Clone)]
-struct Lossy {
+struct LossyTransport {
     others: Arc<BTreeMap<NodeId, Mutex<Connections>>>,
     sent: Arc<AtomicU32>,
 }
 
-impl Listeners for Lossy {
+impl SyncTargets for LossyTransport {
     fn of(&self, ip: &FloatingIpName) -> Vec<NodeId> {
         assert_eq!(*ip, public());
         self.others.keys().copied().collect()
     }
 }
 
-impl TellRolls for Lossy {
+impl ConnectionSync for LossyTransport {
     type Error = &'static str;
 
-    async fn tell(&self, to: NodeId, call: RollCall, _: Duration) -> Result<u64, Self::Error> {
+    async fn send_updates(&self, to: NodeId, call: SyncMessage, _: Duration) -> Result<u64, Self::Error> {
         let number = self.sent.fetch_add(1, Ordering::SeqCst) % 4;
         if number == 0 {
             return Err("lost on its way");
@@ -297,8 +299,8 @@ impl TellRolls for Lossy {
     }
 }
 
-impl Lossy {
-    async fn know(&self, wanted: &[u32]) {
+impl LossyTransport {
+    async fn wait_for_replicas(&self, wanted: &[u32]) {
         let wanted: Vec<_> = wanted.iter().copied().map(connection).collect();
         let deadline = Instant::now() + SOON;
         for (node, there) in &*self.others {
@@ -316,25 +318,26 @@ impl Lossy {
 
 /// Runs the real task over a lossy network. It needs no store and no quorum, and the replicas outlive the owner.
 #[tokio::test]
-async fn the_other_nodes_know_the_connections_whatever_is_lost_and_after_the_holders_end() {
+async fn replication_survives_message_loss_and_the_owner_stopping() {
     let others = [NodeId(2), NodeId(3)].map(|node| (node, Mutex::default()));
-    let way = Lossy { others: Arc::new(others.into()), sent: Arc::default() };
-    let (door, stop) = (Door::default(), CancellationToken::new());
+    let way = LossyTransport { others: Arc::new(others.into()), sent: Arc::default() };
+    let (door, stop) = (FakeProxy::default(), CancellationToken::new());
     let connections = Connections::default();
-    let spreading = Spreading { connections, source: door.clone(), listeners: way.clone(), way: way.clone() };
+    let spreading =
+        ConnectionReplicator { connections, source: door.clone(), listeners: way.clone(), way: way.clone() };
     let running = tokio::spawn(spreading.run::<TokioRuntime>(stop.clone()));
     for number in 1..=5 {
         door.set(number, true);
     }
-    way.know(&[1, 2, 3, 4, 5]).await;
+    way.wait_for_replicas(&[1, 2, 3, 4, 5]).await;
     door.set(3, false);
     door.set(6, true);
-    way.know(&[1, 2, 4, 5, 6]).await;
+    way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
 
     // One peer restarts while the log is unchanged. The periodic message detects its empty replica.
     *way.others[&NodeId(2)].lock().unwrap() = Connections::default();
-    way.know(&[1, 2, 4, 5, 6]).await;
+    way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
     stop.cancel();
     running.await.unwrap();
-    way.know(&[1, 2, 4, 5, 6]).await;
+    way.wait_for_replicas(&[1, 2, 4, 5, 6]).await;
 }

@@ -3,14 +3,14 @@
 //! Clocks of different hosts cannot be compared. So another node sends only a duration, and the endpoint counts it from before its
 //! own request. That node starts its quorum round after the request has arrived.
 
-use super::permits::{Guidance, RENEWALS};
-use crate::machine::Machine;
+use super::permits::{RENEWALS, RedisRouteUpdate};
+use crate::machine::NodeRuntime;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::future::Future;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
-use twinsite_model::{BootTime, Fault, Faults, NodeId, Token};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, Token};
 
 /// A node's response to the endpoint of any host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,14 +49,15 @@ impl PermitHolder {
     }
 
     /// Applies one message. After a `Stop`, the endpoint may report that it has stopped.
-    pub fn apply(&mut self, guidance: &Guidance) {
-        match *guidance {
-            Guidance::Stop { upto } => {
+    pub fn apply(&mut self, route_update: &RedisRouteUpdate) {
+        match *route_update {
+            RedisRouteUpdate::Stop { upto } => {
                 self.stopped = self.stopped.max(upto);
                 self.permit.take_if(|permit| Some(permit.token) <= upto);
             }
-            Guidance::Use { server, token, until } => {
-                let is_stopped = Some(token) <= self.stopped && !Faults::here().has(Fault::PermitAfterStop);
+            RedisRouteUpdate::Use { server, token, until } => {
+                let is_stopped = Some(token) <= self.stopped
+                    && !DisabledRules::for_thread().has(DisabledRule::PermitAfterStop);
                 if !is_stopped && self.permit.is_none_or(|held| (held.token, held.until) < (token, until)) {
                     self.permit = Some(HeldPermit { server, token, until });
                 }
@@ -80,12 +81,12 @@ pub trait PermitClient {
     fn request(&self, node: NodeId, timeout: Duration) -> impl Future<Output = Option<PermitGrant>>;
 
     /// Passes a message to the endpoint's [`PermitHolder`].
-    fn apply(&self, guidance: &Guidance);
+    fn apply(&self, route_update: &RedisRouteUpdate);
 }
 
 /// Requests a permit from one node after another while the renewal is overdue. Requests overlap, so a dead
 /// node does not delay the others.
-pub async fn renew_from_peers<M: Machine>(client: &impl PermitClient) {
+pub async fn renew_from_peers<M: NodeRuntime>(client: &impl PermitClient) {
     let (mut requests, mut turn) = (FuturesUnordered::new(), 0_usize);
     loop {
         let (duration, sent) = (client.permit_duration(), M::boot_now());
@@ -99,8 +100,12 @@ pub async fn renew_from_peers<M: Machine>(client: &impl PermitClient) {
                 else {
                     return;
                 };
-                let start = if Faults::here().has(Fault::PermitFromReceipt) { M::boot_now() } else { sent };
-                client.apply(&Guidance::Use { server, token, until: start + duration });
+                let start = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
+                    M::boot_now()
+                } else {
+                    sent
+                };
+                client.apply(&RedisRouteUpdate::Use { server, token, until: start + duration });
             });
         }
         let mut pause = pin!(M::sleep(duration / RENEWALS));
@@ -118,16 +123,16 @@ pub async fn renew_from_peers<M: Machine>(client: &impl PermitClient) {
 mod tests {
     use super::*;
 
-    fn grant(epoch: u64, until: u64) -> Guidance {
+    fn grant(epoch: u64, until: u64) -> RedisRouteUpdate {
         let (server, until) = (([10, 0, 0, 1], 6_380).into(), BootTime(Duration::from_secs(until)));
-        Guidance::Use { server, token: Token::new(1, epoch), until }
+        RedisRouteUpdate::Use { server, token: Token::new(1, epoch), until }
     }
 
-    fn stop(epoch: u64) -> Guidance {
-        Guidance::Stop { upto: Some(Token::new(1, epoch)) }
+    fn stop(epoch: u64) -> RedisRouteUpdate {
+        RedisRouteUpdate::Stop { upto: Some(Token::new(1, epoch)) }
     }
 
-    fn after(messages: &[Guidance]) -> Option<(u64, u64)> {
+    fn after(messages: &[RedisRouteUpdate]) -> Option<(u64, u64)> {
         let mut holder = PermitHolder::default();
         for message in messages {
             holder.apply(message);
@@ -143,7 +148,7 @@ mod tests {
 
     #[test]
     fn late_messages_do_not_replace_a_newer_permit() {
-        let late = [grant(2, 5), stop(1), grant(1, 9), grant(2, 4), Guidance::Stop { upto: None }];
+        let late = [grant(2, 5), stop(1), grant(1, 9), grant(2, 4), RedisRouteUpdate::Stop { upto: None }];
         assert_eq!(after(&late), Some((2, 5)));
     }
 }

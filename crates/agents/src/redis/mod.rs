@@ -8,5 +8,5 @@ mod server;
 
 pub use holder::{HeldPermit, PermitClient, PermitGrant, PermitHolder, renew_from_peers};
 pub(crate) use permits::grant;
-pub use permits::{Guidance, Permits};
-pub use server::{Order, RedisControl, Seen, ServerBeside, ServerKeeper};
+pub use permits::{PermitIssuer, RedisRouteUpdate};
+pub use server::{LocalRedisStatus, RedisControl, RedisObservation, RedisRoleChange, RedisRoleReconciler};

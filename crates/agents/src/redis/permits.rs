@@ -3,9 +3,9 @@
 //! stalled.
 
 use super::holder::PermitGrant;
-use crate::machine::Machine;
-use crate::peers::Peers;
-use crate::quorum::{confirmed, differs};
+use crate::machine::NodeRuntime;
+use crate::peers::PeerRpc;
+use crate::quorum::{confirmed_state, wait_for_change};
 use crate::timing::timing;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,14 +13,16 @@ use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
 use twinsite_controller::EndpointView;
-use twinsite_model::{BootTime, Fault, Faults, Format, Incarnation, NodeId, RedisPrimary, State, Token};
+use twinsite_model::{
+    BootTime, DisabledRule, DisabledRules, Format, Incarnation, NodeId, RedisPrimary, State, Token,
+};
 
 /// Number of renewals per permit duration.
 pub(super) const RENEWALS: u32 = 8;
 
 /// An instruction to the Redis endpoint on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Guidance {
+pub enum RedisRouteUpdate {
     /// Use no server.
     Stop {
         /// Primaries up to this token must not be used, regardless of earlier permits.
@@ -39,82 +41,85 @@ pub enum Guidance {
 
 /// Issues permits to this host's endpoint. Clones share the state.
 #[derive(Clone)]
-pub struct Permits(Arc<Shared>);
+pub struct PermitIssuer(Arc<IssuerState>);
 
-struct Shared {
-    guidance: watch::Sender<Guidance>,
-    known: Mutex<Known>,
+struct IssuerState {
+    route_update: watch::Sender<RedisRouteUpdate>,
+    known: Mutex<StoppedTokens>,
     /// Notified when a report to the leader is due.
     changed: Arc<Notify>,
 }
 
-struct Known {
+struct StoppedTokens {
     /// No more permits are issued for primaries up to this token.
     stopped: Option<Token>,
     /// The endpoint has confirmed that it stopped using primaries up to this token.
     obeyed: Option<Token>,
 }
 
-impl Permits {
+impl PermitIssuer {
     /// `changed` is notified when a report is due.
     pub fn new(changed: Arc<Notify>) -> Self {
-        let known = Known { stopped: None, obeyed: None };
-        let guidance = watch::Sender::new(Guidance::Stop { upto: None });
-        Self(Arc::new(Shared { guidance, known: Mutex::new(known), changed }))
+        let known = StoppedTokens { stopped: None, obeyed: None };
+        let route_update = watch::Sender::new(RedisRouteUpdate::Stop { upto: None });
+        Self(Arc::new(IssuerState { route_update, known: Mutex::new(known), changed }))
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
+    fn stopped_tokens(&self) -> MutexGuard<'_, StoppedTokens> {
         self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Subscribes to the instructions for the endpoint.
-    pub fn guidance(&self) -> watch::Receiver<Guidance> {
-        self.0.guidance.subscribe()
+    pub fn subscribe(&self) -> watch::Receiver<RedisRouteUpdate> {
+        self.0.route_update.subscribe()
     }
 
     /// Records that the endpoint has permanently stopped using primaries up to this token.
-    pub fn obeyed(&self, upto: Token) {
-        let mut known = self.known();
+    pub fn confirm_stopped(&self, upto: Token) {
+        let mut known = self.stopped_tokens();
         known.obeyed = known.obeyed.max(Some(upto));
         self.0.changed.notify_one();
     }
 
     /// State for the leader. Only the endpoint's confirmation counts, because other nodes grant permits too.
     pub fn view(&self) -> EndpointView {
-        let known = self.known();
-        let stopped =
-            if Faults::here().has(Fault::EndpointNotWaitedFor) { known.stopped } else { known.obeyed };
+        let known = self.stopped_tokens();
+        let stopped = if DisabledRules::for_thread().has(DisabledRule::EndpointNotWaitedFor) {
+            known.stopped
+        } else {
+            known.obeyed
+        };
         stopped.map_or(EndpointView::InUse, EndpointView::Stopped)
     }
 
     fn stop(&self, upto: Option<Token>) {
-        let mut known = self.known();
+        let mut known = self.stopped_tokens();
         if known.stopped < upto {
             self.0.changed.notify_one();
         }
         known.stopped = known.stopped.max(upto);
-        self.tell(Guidance::Stop { upto: known.stopped });
+        self.publish(RedisRouteUpdate::Stop { upto: known.stopped });
     }
 
-    fn give(&self, server: SocketAddr, primary: &RedisPrimary, asked: BootTime) {
-        let known = self.known();
+    fn issue(&self, server: SocketAddr, primary: &RedisPrimary, asked: BootTime) {
+        let known = self.stopped_tokens();
         let (token, until) = (primary.token, asked + primary.permit);
         if known.stopped.is_some_and(|stopped| token <= stopped) {
             return;
         }
-        self.tell(Guidance::Use { server, token, until });
+        self.publish(RedisRouteUpdate::Use { server, token, until });
     }
 
-    fn tell(&self, guidance: Guidance) {
-        self.0.guidance.send_if_modified(|known| {
-            let is_new = *known != guidance;
-            *known = guidance;
+    fn publish(&self, route_update: RedisRouteUpdate) {
+        self.0.route_update.send_if_modified(|known| {
+            let is_new = *known != route_update;
+            *known = route_update;
             is_new
         });
     }
 
     /// Renews permits while there is a primary, until cancelled. `me` is this node and its incarnation.
-    pub async fn run<M: Machine, P: Peers>(
+    pub async fn run<M: NodeRuntime, P: PeerRpc>(
         self,
         me: (NodeId, Incarnation),
         raft: Consensus<M>,
@@ -130,20 +135,20 @@ impl Permits {
             let work = async {
                 match &primary {
                     None => self.stop(state.redis.token()),
-                    Some(primary) => self.ask(me, &raft, &peers, primary).await,
+                    Some(primary) => self.renew(me, &raft, &peers, primary).await,
                 }
                 M::sleep(again).await;
             };
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = differs(&raft, &mut changes, |now| now.redis == state.redis) => {}
+                () = wait_for_change(&raft, &mut changes, |now| now.redis == state.redis) => {}
                 () = work => {}
             }
         }
     }
 
-    async fn ask<M: Machine, P: Peers>(
+    async fn renew<M: NodeRuntime, P: PeerRpc>(
         &self,
         (me, life): (NodeId, Incarnation),
         raft: &Consensus<M>,
@@ -151,8 +156,12 @@ impl Permits {
         primary: &RedisPrimary,
     ) {
         let asked = M::boot_now();
-        let Some(state) = confirmed(raft, peers, me, primary.permit).await else { return };
-        let asked = if Faults::here().has(Fault::PermitFromReceipt) { M::boot_now() } else { asked };
+        let Some(state) = confirmed_state(raft, peers, me, primary.permit).await else { return };
+        let asked = if DisabledRules::for_thread().has(DisabledRule::PermitFromReceipt) {
+            M::boot_now()
+        } else {
+            asked
+        };
         // Until this incarnation is committed, the leader may still rely on the previous incarnation's report
         // about the endpoint.
         let is_known = state.nodes.get(&me).is_some_and(|known| known.incarnation == life);
@@ -160,20 +169,20 @@ impl Permits {
             && let Some(primary) = state.redis.usable()
             && let Some(server) = address(&state, primary.node)
         {
-            self.give(server, primary, asked);
+            self.issue(server, primary, asked);
         }
     }
 }
 
 /// Grants a permit to the endpoint on the host of `node`. The quorum round starts with this call.
-pub(crate) async fn grant<M: Machine, P: Peers>(
+pub(crate) async fn grant<M: NodeRuntime, P: PeerRpc>(
     raft: &Consensus<M>,
     peers: &P,
     me: NodeId,
     node: NodeId,
 ) -> Option<PermitGrant> {
     let timeout = raft.state().redis.usable()?.permit;
-    let state = confirmed(raft, peers, me, timeout).await?;
+    let state = confirmed_state(raft, peers, me, timeout).await?;
     // An older node reports its endpoint as stopped when its own permits have expired.
     let is_allowed = state.format >= Format::MEETINGS && state.spec.as_ref()?.node(node)?.kind.serves();
     let primary = state.redis.usable().filter(|_| is_allowed)?;
@@ -193,14 +202,14 @@ mod tests {
     use super::*;
     use std::time::Duration;
     use twinsite_consensus::TokioRuntime;
-    use twinsite_model::{RedisLife, RedisMode, WallTime};
+    use twinsite_model::{RedisIncarnation, RedisMode, WallTime};
 
     type M = TokioRuntime;
 
     fn primary(epoch: u64, permit: Duration) -> RedisPrimary {
         RedisPrimary {
             node: NodeId(1),
-            life: RedisLife(1),
+            life: RedisIncarnation(1),
             token: Token::new(1, epoch),
             since: WallTime(0),
             mode: RedisMode::Solo,
@@ -213,24 +222,24 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_has_stopped_only_when_it_says_so() {
-        let permits = Permits::new(Arc::default());
-        permits.give(server(), &primary(1, Duration::ZERO), M::boot_now());
+    fn an_endpoint_counts_as_stopped_only_after_confirming() {
+        let permits = PermitIssuer::new(Arc::default());
+        permits.issue(server(), &primary(1, Duration::ZERO), M::boot_now());
         permits.stop(Some(Token::new(1, 1)));
         assert_eq!(permits.view(), EndpointView::InUse, "another node may have renewed the expired permit");
-        permits.obeyed(Token::new(1, 1));
+        permits.confirm_stopped(Token::new(1, 1));
         assert_eq!(permits.view(), EndpointView::Stopped(Token::new(1, 1)));
     }
 
     /// A quorum round may complete after the primary was revoked.
     #[test]
-    fn what_was_stopped_is_never_permitted_again() {
+    fn a_stopped_primary_gets_no_further_permits() {
         let long = Duration::from_secs(600);
-        let permits = Permits::new(Arc::default());
+        let permits = PermitIssuer::new(Arc::default());
         permits.stop(Some(Token::new(1, 1)));
-        permits.give(server(), &primary(1, long), M::boot_now());
-        assert_eq!(*permits.guidance().borrow(), Guidance::Stop { upto: Some(Token::new(1, 1)) });
-        permits.give(server(), &primary(2, long), M::boot_now());
-        assert!(matches!(*permits.guidance().borrow(), Guidance::Use { .. }));
+        permits.issue(server(), &primary(1, long), M::boot_now());
+        assert_eq!(*permits.subscribe().borrow(), RedisRouteUpdate::Stop { upto: Some(Token::new(1, 1)) });
+        permits.issue(server(), &primary(2, long), M::boot_now());
+        assert!(matches!(*permits.subscribe().borrow(), RedisRouteUpdate::Use { .. }));
     }
 }

@@ -1,7 +1,7 @@
 //! Reconciles the role of the local Redis server and records its status.
 
-use crate::machine::Machine;
-use crate::quorum::differs;
+use crate::machine::NodeRuntime;
+use crate::quorum::wait_for_change;
 use crate::timing::timing;
 use std::future::Future;
 use std::net::SocketAddr;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_consensus::Consensus;
-use twinsite_controller::{RedisPart, RedisServerView};
-use twinsite_model::{BootTime, Fault, Faults, NodeId, RedisMode, State};
+use twinsite_controller::{RedisRole, RedisServerView};
+use twinsite_model::{BootTime, DisabledRule, DisabledRules, NodeId, RedisMode, State};
 
 /// Timeout for a response from the server. A hung server counts as absent.
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
@@ -21,7 +21,7 @@ const INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The observed state of a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Seen {
+pub struct RedisObservation {
     /// The part that is reported to the leader.
     pub server: RedisServerView,
     /// The primary that the server replicates from, or tries to.
@@ -32,7 +32,7 @@ pub struct Seen {
 
 /// A role change for a Redis server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Order {
+pub enum RedisRoleChange {
     /// Become the primary.
     Lead {
         /// Whether to accept writes only while a replica is connected.
@@ -47,25 +47,25 @@ pub enum Order {
 /// Client for the local Redis server.
 pub trait RedisControl: Send + Sync + 'static {
     /// Inspects the server. Returns `None` if it does not respond or has not loaded all of its data.
-    fn look(&self, at: SocketAddr) -> impl Future<Output = Option<Seen>> + Send;
+    fn inspect(&self, at: SocketAddr) -> impl Future<Output = Option<RedisObservation>> + Send;
 
     /// Requests a role change. The next inspection shows whether it succeeded.
-    fn order(&self, at: SocketAddr, order: Order) -> impl Future<Output = ()> + Send;
+    fn change_role(&self, at: SocketAddr, order: RedisRoleChange) -> impl Future<Output = ()> + Send;
 }
 
 /// Latest status of the local Redis server, with its time. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct ServerBeside(Arc<Mutex<Option<(BootTime, RedisServerView)>>>);
+pub struct LocalRedisStatus(Arc<Mutex<Option<(BootTime, RedisServerView)>>>);
 
-impl ServerBeside {
+impl LocalRedisStatus {
     /// Returns the status from the last inspection.
-    pub fn now<M: Machine>(&self) -> Option<RedisServerView> {
+    pub fn latest<M: NodeRuntime>(&self) -> Option<RedisServerView> {
         let (looked, server) = (*self.0.lock().unwrap_or_else(PoisonError::into_inner))?;
         Some(RedisServerView { age: M::boot_now().since(looked), ..server })
     }
 
     /// Stores the result of an inspection that started at `looked`. Returns whether it must be reported immediately.
-    fn note(&self, looked: BootTime, seen: Option<RedisServerView>) -> bool {
+    fn record(&self, looked: BootTime, seen: Option<RedisServerView>) -> bool {
         let known = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let kind = |server: RedisServerView| (server.life, server.part);
         let before = std::mem::replace(known, seen.map(|seen| (looked, seen)));
@@ -74,7 +74,7 @@ impl ServerBeside {
 }
 
 /// Task that keeps the local Redis server in its assigned role.
-pub struct ServerKeeper<M: Machine, C: RedisControl> {
+pub struct RedisRoleReconciler<M: NodeRuntime, C: RedisControl> {
     /// This node.
     pub me: NodeId,
     /// Raft handle.
@@ -82,12 +82,12 @@ pub struct ServerKeeper<M: Machine, C: RedisControl> {
     /// Client for the server.
     pub control: C,
     /// Stores the observed status.
-    pub beside: ServerBeside,
+    pub beside: LocalRedisStatus,
     /// Notified when the status changes.
     pub changed: Arc<Notify>,
 }
 
-impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
+impl<M: NodeRuntime, C: RedisControl> RedisRoleReconciler<M, C> {
     /// Reconciles until cancelled.
     pub async fn run(self, stop: CancellationToken) {
         let (_, mut changes) = self.raft.subscribe();
@@ -96,9 +96,9 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
             let at =
                 state.spec.as_ref().and_then(|spec| spec.redis_server(self.me)).map(|server| server.address);
             if let Some(at) = at {
-                self.tend(&state, at).await;
+                self.reconcile(&state, at).await;
             } else {
-                self.beside.note(M::boot_now(), None);
+                self.beside.record(M::boot_now(), None);
             }
             // Commands wait until the leader has seen both new roles.
             let is_swapping =
@@ -111,26 +111,26 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
-                () = differs(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
+                () = wait_for_change(&self.raft, &mut changes, |now| now.redis == state.redis) => {}
                 () = M::sleep(again) => {}
             }
         }
     }
 
-    async fn tend(&self, state: &State, at: SocketAddr) {
-        let seen = self.look(at).await;
+    async fn reconcile(&self, state: &State, at: SocketAddr) {
+        let seen = self.inspect(at).await;
         let Some(order) = seen.and_then(|seen| wanted(state, self.me, &seen)) else { return };
         tracing::info!(?order, "this node changes the role of its Redis");
-        if M::timeout(2 * ANSWER_WITHIN, self.control.order(at, order)).await.is_err() {
+        if M::timeout(2 * ANSWER_WITHIN, self.control.change_role(at, order)).await.is_err() {
             return; // The next inspection follows soon.
         }
-        self.look(at).await;
+        self.inspect(at).await;
     }
 
-    async fn look(&self, at: SocketAddr) -> Option<Seen> {
+    async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
         let looked = M::boot_now();
-        let seen = M::timeout(ANSWER_WITHIN, self.control.look(at)).await.ok().flatten();
-        if self.beside.note(looked, seen.map(|seen| seen.server)) {
+        let seen = M::timeout(ANSWER_WITHIN, self.control.inspect(at)).await.ok().flatten();
+        if self.beside.record(looked, seen.map(|seen| seen.server)) {
             tracing::info!(?seen, "local Redis changed state");
             self.changed.notify_one();
         }
@@ -139,35 +139,35 @@ impl<M: Machine, C: RedisControl> ServerKeeper<M, C> {
 }
 
 /// Returns the role change that the server needs, if any.
-fn wanted(state: &State, me: NodeId, seen: &Seen) -> Option<Order> {
+fn wanted(state: &State, me: NodeId, seen: &RedisObservation) -> Option<RedisRoleChange> {
     let spec = state.spec.as_ref()?;
     let address = |node| spec.redis_server(node).map(|server| server.address);
     let last = state.redis.primary.as_ref()?;
-    let leads = matches!(seen.server.part, RedisPart::Primary { .. });
-    let ignores_life = Faults::here().has(Fault::RedisLifeIgnored);
+    let leads = matches!(seen.server.part, RedisRole::Primary { .. });
+    let ignores_life = DisabledRules::for_thread().has(DisabledRule::RedisLifeIgnored);
     let is_last = last.node == me && (last.life == seen.server.life || ignores_life);
     if let Some(switch) = &state.redis.switch {
         // Until the next primary is chosen, all roles stay as they are, so that the replicas keep receiving
         // the old primary's data.
         let to = switch.to.filter(|to| switch.fenced && *to != me && is_last && leads)?;
-        return address(to).map(Order::HandOver);
+        return address(to).map(RedisRoleChange::HandOver);
     }
     if is_last {
         let paired = last.mode == RedisMode::Paired;
-        return (!leads || seen.paired != paired).then_some(Order::Lead { paired });
+        return (!leads || seen.paired != paired).then_some(RedisRoleChange::Lead { paired });
     }
     if last.node == me {
         return None; // The server has restarted; the leader decides on its role.
     }
     let primary = address(last.node)?;
-    (leads || seen.follows != Some(primary)).then_some(Order::Follow(primary))
+    (leads || seen.follows != Some(primary)).then_some(RedisRoleChange::Follow(primary))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use twinsite_model::spec::RedisServerSpec;
-    use twinsite_model::{RedisLife, RedisPrimary, RedisSwitch, Token, WallTime};
+    use twinsite_model::{RedisIncarnation, RedisPrimary, RedisSwitch, Token, WallTime};
 
     fn at(node: u8) -> SocketAddr {
         ([10, 0, 0, node], 6_380).into()
@@ -183,7 +183,7 @@ mod tests {
         let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
         state.redis.primary = Some(RedisPrimary {
             node: NodeId(1),
-            life: RedisLife(1),
+            life: RedisIncarnation(1),
             token: Token::new(1, 1),
             since: WallTime(0),
             mode,
@@ -192,10 +192,10 @@ mod tests {
         state
     }
 
-    fn seen(life: u64, part: RedisPart, follows: Option<SocketAddr>) -> Seen {
-        Seen {
+    fn seen(life: u64, part: RedisRole, follows: Option<SocketAddr>) -> RedisObservation {
+        RedisObservation {
             server: RedisServerView {
-                life: RedisLife(life),
+                life: RedisIncarnation(life),
                 part,
                 offset: 0,
                 keys: 0,
@@ -207,17 +207,17 @@ mod tests {
         }
     }
 
-    const LEADS: RedisPart = RedisPart::Primary { replicas: 0 };
-    const FOLLOWS: RedisPart = RedisPart::Replica { linked: true };
+    const LEADS: RedisRole = RedisRole::Primary { replicas: 0 };
+    const FOLLOWS: RedisRole = RedisRole::Replica { linked: true };
 
     #[test]
-    fn each_server_plays_its_part() {
+    fn each_server_gets_its_assigned_role() {
         let state = state(RedisMode::Solo);
-        let wanted = |me, seen: &Seen| wanted(&state, NodeId(me), seen);
-        assert_eq!(wanted(1, &seen(1, FOLLOWS, None)), Some(Order::Lead { paired: false }));
+        let wanted = |me, seen: &RedisObservation| wanted(&state, NodeId(me), seen);
+        assert_eq!(wanted(1, &seen(1, FOLLOWS, None)), Some(RedisRoleChange::Lead { paired: false }));
         assert_eq!(wanted(1, &seen(1, LEADS, None)), None);
-        assert_eq!(wanted(3, &seen(3, LEADS, None)), Some(Order::Follow(at(1))));
-        assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(Order::Follow(at(1))));
+        assert_eq!(wanted(3, &seen(3, LEADS, None)), Some(RedisRoleChange::Follow(at(1))));
+        assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(9)))), Some(RedisRoleChange::Follow(at(1))));
         assert_eq!(wanted(3, &seen(3, FOLLOWS, Some(at(1)))), None);
         assert_eq!(wanted(1, &seen(2, FOLLOWS, None)), None, "another life has other data");
     }
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), None, "somebody may still write");
         switch.fenced = true;
         state.redis.switch = Some(switch.clone());
-        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), Some(Order::HandOver(at(3))));
+        assert_eq!(wanted(&state, NodeId(1), &seen(1, LEADS, None)), Some(RedisRoleChange::HandOver(at(3))));
         assert_eq!(wanted(&state, NodeId(1), &seen(1, FOLLOWS, Some(at(3)))), None, "it has");
         assert_eq!(wanted(&state, NodeId(3), &seen(3, LEADS, None)), None);
         switch.to = None;

@@ -10,7 +10,7 @@ fn name(name: &str) -> UpstreamName {
     UpstreamName::new(name).unwrap()
 }
 
-async fn serve(endpoint: &Endpoint) -> (SocketAddr, tokio_util::sync::DropGuard) {
+async fn serve(endpoint: &AnnounceEndpoint) -> (SocketAddr, tokio_util::sync::DropGuard) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (address, stop) = (listener.local_addr().unwrap(), CancellationToken::new());
     tokio::spawn(endpoint.clone().serve(listener, stop.clone()));
@@ -34,8 +34,8 @@ async fn ask(address: SocketAddr, query: &str, accept: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_is_published_is_told_as_json_and_as_text() {
-    let endpoint = Endpoint::new([name("one")]);
+async fn serves_the_published_address_as_json_and_text() {
+    let endpoint = AnnounceEndpoint::new([name("one")]);
     let (address, _stop) = serve(&endpoint).await;
     assert!(ask(address, "upstream=one", "*/*").await.starts_with("HTTP/1.1 503"), "nothing is known yet");
     endpoint.publish(&name("one"), "192.0.2.1");
@@ -50,8 +50,8 @@ async fn what_is_published_is_told_as_json_and_as_text() {
 }
 
 #[tokio::test]
-async fn who_has_the_newest_waits_for_the_next_and_not_longer_than_he_wants() {
-    let endpoint = Endpoint::new([name("one")]);
+async fn a_long_poll_ends_on_change_or_timeout() {
+    let endpoint = AnnounceEndpoint::new([name("one")]);
     let (address, _stop) = serve(&endpoint).await;
     endpoint.publish(&name("one"), "192.0.2.1");
     let begun = Instant::now();
@@ -61,7 +61,7 @@ async fn who_has_the_newest_waits_for_the_next_and_not_longer_than_he_wants() {
     let query = "upstream=one&after=192.0.2.1&wait=60s&announces=192.0.2.1";
     let waiting = tokio::spawn(async move { ask(address, query, "text/plain").await });
     // The report is recorded when the request arrives, before the response is sent.
-    let mut told = endpoint.told();
+    let mut told = endpoint.reports();
     let heard = timeout(SOON, told.wait_for(|told| !told.is_empty())).await.unwrap().unwrap();
     assert_eq!(heard[&name("one")].announces(), Some("192.0.2.1"));
     drop(heard);
@@ -71,8 +71,8 @@ async fn who_has_the_newest_waits_for_the_next_and_not_longer_than_he_wants() {
 }
 
 #[tokio::test]
-async fn no_more_than_so_many_connections_are_kept() {
-    let endpoint = Endpoint::new([name("one")]);
+async fn connections_are_limited() {
+    let endpoint = AnnounceEndpoint::new([name("one")]);
     let (address, _stop) = serve(&endpoint).await;
     endpoint.publish(&name("one"), "192.0.2.1");
     let mut idle = Vec::new();

@@ -1,7 +1,7 @@
 //! One client method for each API call.
 
 use super::{Client, MESSAGE_BYTES_MAX, service};
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{
     self, cluster_service_client::ClusterServiceClient, drill_service_client::DrillServiceClient,
     maintenance_service_client::MaintenanceServiceClient, membership_service_client::MembershipServiceClient,
@@ -17,7 +17,7 @@ use twinsite_model::{DrillId, MoveKind, NodeId, OperationId, Revision, UpstreamN
 /// Retries a call until a node returns a final result. Clones the request for each attempt.
 macro_rules! call {
     ($client:ident, $service:ident, $method:ident, $request:ident) => {
-        $client.ask(|channel| {
+        $client.call_with_retries(|channel| {
             let request = $request.clone();
             async move {
                 let answer = service!($service, channel).$method(request).await;
@@ -29,7 +29,7 @@ macro_rules! call {
 
 /// Result of a move request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Begun {
+pub struct MoveReceipt {
     /// The state's revision.
     pub revision: Revision,
     /// The operation to follow; `None` for a plan-only request.
@@ -57,7 +57,7 @@ impl Client {
             .inner
             .nodes
             .iter()
-            .map(async |node| (node.address, self.ask_one(node, deadline, &ask).await));
+            .map(async |node| (node.address, self.call_node(node, deadline, &ask).await));
         join_all(asked).await
     }
 
@@ -67,15 +67,18 @@ impl Client {
         let request = v1::ExplainRequest { floating_ip: ip.unwrap_or_default().to_owned(), consistency };
         let answer = call!(self, ClusterServiceClient, explain, request);
         let explanation = answer.await?.explanation;
-        explanation.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no explanation"))
+        explanation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no explanation"))
     }
 
     /// Moves a floating IP, or plans it.
-    pub async fn move_ip(&self, kind: MoveKind, asked: v1::Move) -> Result<Begun, ApiError> {
+    pub async fn move_ip(&self, kind: MoveKind, asked: v1::Move) -> Result<MoveReceipt, ApiError> {
         let mutation = new_mutation();
         let (revision, operation, plan) = match kind {
             MoveKind::Forced { .. } => {
-                return Err(ApiError::new(Reason::InvalidArgument, "only `twinsite recover` forces a move"));
+                return Err(ApiError::new(
+                    ErrorReason::InvalidArgument,
+                    "only `twinsite recover` forces a move",
+                ));
             }
             MoveKind::Switchover => {
                 let request = v1::SwitchoverRequest { mutation: Some(mutation), r#move: Some(asked) };
@@ -89,7 +92,7 @@ impl Client {
             }
         };
         let operation = (operation > 0).then_some(OperationId(operation));
-        Ok(Begun { revision: Revision(revision), operation, plan })
+        Ok(MoveReceipt { revision: Revision(revision), operation, plan })
     }
 
     /// Aborts a move.
@@ -108,7 +111,7 @@ impl Client {
         let request = v1::GetOperationRequest { operation: id.0, consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_operation, request);
         let operation = answer.await?.operation;
-        operation.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no operation"))
+        operation.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no operation"))
     }
 
     /// Returns all retained moves, the newest last.
@@ -119,7 +122,7 @@ impl Client {
     }
 
     /// Returns failover statistics: the duration of each phase of the retained moves, with one row per move trigger.
-    pub async fn ledger(&self) -> Result<Vec<v1::LedgerRow>, ApiError> {
+    pub async fn failover_stats(&self) -> Result<Vec<v1::LedgerRow>, ApiError> {
         let request = v1::GetLedgerRequest { consistency: self.inner.consistency.into() };
         let answer = call!(self, OperationServiceClient, get_ledger, request);
         Ok(answer.await?.rows)
@@ -148,13 +151,13 @@ impl Client {
         &self,
         upstream: &UpstreamName,
         draining: bool,
-        within: Option<Duration>,
+        timeout: Option<Duration>,
     ) -> Result<Revision, ApiError> {
         let request = v1::SetDrainRequest {
             mutation: Some(new_mutation()),
             upstream: upstream.to_string(),
             draining,
-            within_ms: within.map(millis),
+            within_ms: timeout.map(millis),
         };
         let answer = call!(self, MaintenanceServiceClient, set_drain, request);
         Ok(Revision(answer.await?.revision))
@@ -179,7 +182,7 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`Reason::RevisionMismatch`](crate::Reason::RevisionMismatch) if `expected` is set and differs from
+    /// [`ErrorReason::RevisionMismatch`](crate::ErrorReason::RevisionMismatch) if `expected` is set and differs from
     /// the state's revision.
     pub async fn apply_spec(
         &self,
@@ -197,7 +200,7 @@ impl Client {
     /// accept it, or is too old to check.
     pub async fn check_spec(&self, spec_json: &str) -> Result<Option<String>, ApiError> {
         let request = v1::CheckSpecRequest { spec_json: spec_json.to_owned() };
-        let answer = self.ask(|channel| {
+        let answer = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
                 match service!(MaintenanceServiceClient, channel).check_spec(request).await {
@@ -254,7 +257,7 @@ impl Client {
         let request = v1::GetDrillRequest { drill: id.map_or(0, |id| id.0) };
         let answer = call!(self, DrillServiceClient, get_drill, request);
         let drill = answer.await?.drill;
-        drill.ok_or_else(|| ApiError::new(Reason::Unavailable, "the answer holds no drill"))
+        drill.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the answer holds no drill"))
     }
 
     /// Returns all rooms that a node knows, reading every page.

@@ -2,7 +2,7 @@
 
 use super::calls::new_mutation;
 use super::{Client, MESSAGE_BYTES_MAX, service};
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, membership_service_client::MembershipServiceClient};
 use std::net::SocketAddr;
 use tokio::time::Instant;
@@ -16,16 +16,19 @@ impl Client {
                 service!(MembershipServiceClient, channel).list_members(v1::ListMembersRequest {}).await;
             answer.map(tonic::Response::into_inner)
         };
-        let next = self.ask(ask).await?.next_id;
+        let next = self.call_with_retries(ask).await?.next_id;
         if next == 0 {
-            return Err(ApiError::new(Reason::Unavailable, "the node that answers is of an older version"));
+            return Err(ApiError::new(
+                ErrorReason::Unavailable,
+                "the node that answers is of an older version",
+            ));
         }
         Ok(NodeId(next))
     }
 
     /// Lists the certificates that nodes use now, and the withdrawn ones.
     pub async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
-        self.ask(|channel| async move {
+        self.call_with_retries(|channel| async move {
             let request = v1::ListCertificatesRequest {};
             let answer = service!(MembershipServiceClient, channel).list_certificates(request).await;
             answer.map(tonic::Response::into_inner)
@@ -44,7 +47,7 @@ impl Client {
             serial: serial.to_string(),
             reason: reason.to_owned(),
         };
-        let answer = self.ask(|channel| {
+        let answer = self.call_with_retries(|channel| {
             let request = request.clone();
             async move {
                 let answer = service!(MembershipServiceClient, channel).withdraw_certificate(request).await;
@@ -60,7 +63,7 @@ impl Client {
         at: SocketAddr,
         files: &v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
-        let unknown = || ApiError::new(Reason::UnknownNode, format!("this client has no node at {at}"));
+        let unknown = || ApiError::new(ErrorReason::UnknownNode, format!("this client has no node at {at}"));
         let node = self.inner.nodes.iter().find(|node| node.address == at).ok_or_else(unknown)?;
         let deadline = Instant::now() + self.inner.options.patience;
         let ask = |channel| {
@@ -70,6 +73,6 @@ impl Client {
                 answer.map(tonic::Response::into_inner)
             }
         };
-        self.ask_one(node, deadline, &ask).await
+        self.call_node(node, deadline, &ask).await
     }
 }

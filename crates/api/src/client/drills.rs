@@ -1,8 +1,8 @@
 //! Starts a drill and streams its progress.
 
 use super::calls::new_mutation;
-use super::{Client, MESSAGE_BYTES_MAX, goes_on, service};
-use crate::error::{ApiError, Reason};
+use super::{Client, MESSAGE_BYTES_MAX, service, should_retry};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, drill_service_client::DrillServiceClient};
 use std::net::SocketAddr;
 use tokio::time::{Instant, timeout_at};
@@ -10,7 +10,7 @@ use tonic::Streaming;
 
 /// An operator's request to run a drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WantedDrill {
+pub struct DrillSubmission {
     /// The scenario, as text.
     pub scenario: String,
     /// Name of the scenario file, for messages.
@@ -26,7 +26,10 @@ pub struct WantedDrill {
 impl Client {
     /// Runs a drill on the first node that responds, leader or not, and streams its progress. Dropping the
     /// stream does not stop the drill.
-    pub async fn run_drill(&self, wanted: &WantedDrill) -> Result<Streaming<v1::RunDrillResponse>, ApiError> {
+    pub async fn run_drill(
+        &self,
+        wanted: &DrillSubmission,
+    ) -> Result<Streaming<v1::RunDrillResponse>, ApiError> {
         let request = v1::RunDrillRequest {
             mutation: Some(new_mutation()),
             scenario_toml: wanted.scenario.clone(),
@@ -34,7 +37,7 @@ impl Client {
             floating_ip: wanted.ip.clone().unwrap_or_default(),
             dry_run: wanted.dry_run,
         };
-        let mut last = ApiError::new(Reason::Unavailable, "no node answered");
+        let mut last = ApiError::new(ErrorReason::Unavailable, "no node answered");
         let nodes = self.in_order().into_iter();
         for node in nodes.filter(|node| wanted.on.is_none_or(|on| on == node.address)) {
             let until = Instant::now() + self.inner.options.patience;
@@ -48,10 +51,10 @@ impl Client {
                         node.address
                     );
                     // The drill may have started there, so a retry at another node could start a second one.
-                    return Err(ApiError::new(Reason::OutcomeUnknown, message));
+                    return Err(ApiError::new(ErrorReason::OutcomeUnknown, message));
                 }
             };
-            if !goes_on(&error) || error.reason == Reason::OutcomeUnknown {
+            if !should_retry(&error) || error.reason == ErrorReason::OutcomeUnknown {
                 return Err(error);
             }
             last = error;

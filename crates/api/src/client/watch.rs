@@ -3,7 +3,7 @@
 
 use super::{Client, MESSAGE_BYTES_MAX, Node, ROUND_PAUSE, service};
 use crate::convert;
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, cluster_service_client::ClusterServiceClient, watch_response::Message};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -46,7 +46,7 @@ impl Client {
 
     async fn begin(&self, from: Option<Revision>) -> Result<Streaming<v1::WatchResponse>, ApiError> {
         let request = v1::WatchRequest { from_revision: from.map_or(0, |revision| revision.0) };
-        self.ask(|channel| async move {
+        self.call_with_retries(|channel| async move {
             let watch = service!(ClusterServiceClient, channel).watch(request).await;
             watch.map(tonic::Response::into_inner)
         })
@@ -69,9 +69,9 @@ async fn follow(
     loop {
         let ended = read(&mut stream, &mut after, &sender).await;
         match ended {
-            Ended::ReaderGone => return,
-            Ended::Compacted => after = None,
-            Ended::Lost => client.avoid_best(),
+            WatchEnd::ReaderGone => return,
+            WatchEnd::Compacted => after = None,
+            WatchEnd::Lost => client.avoid_best(),
         }
         stream = loop {
             let begun = tokio::select! {
@@ -80,7 +80,7 @@ async fn follow(
             };
             match begun {
                 Ok(stream) => break stream,
-                Err(error) if error.reason == Reason::RevisionCompacted => {
+                Err(error) if error.reason == ErrorReason::RevisionCompacted => {
                     // Another node may still have the revision. Otherwise the watch restarts from a snapshot.
                     client.avoid_best();
                     match client.begin(after).await {
@@ -88,14 +88,14 @@ async fn follow(
                         Err(_) => after = None,
                     }
                 }
-                Err(error) if error.reason == Reason::PermissionDenied => return,
+                Err(error) if error.reason == ErrorReason::PermissionDenied => return,
                 Err(_) => sleep(ROUND_PAUSE).await,
             }
         };
     }
 }
 
-enum Ended {
+enum WatchEnd {
     ReaderGone,
     Compacted,
     Lost,
@@ -105,19 +105,19 @@ async fn read(
     stream: &mut Streaming<v1::WatchResponse>,
     after: &mut Option<Revision>,
     sender: &mpsc::Sender<WatchMessage>,
-) -> Ended {
+) -> WatchEnd {
     loop {
         let next = tokio::select! {
-            () = sender.closed() => return Ended::ReaderGone,
+            () = sender.closed() => return WatchEnd::ReaderGone,
             next = timeout(SILENT_AFTER, stream.message()) => next,
         };
         let message = match next {
             Ok(Ok(Some(v1::WatchResponse { message: Some(message) }))) => message,
             Ok(Ok(Some(_))) => continue, // a message type newer than this program
-            Ok(Err(status)) if ApiError::from(status.clone()).reason == Reason::RevisionCompacted => {
-                return Ended::Compacted;
+            Ok(Err(status)) if ApiError::from(status.clone()).reason == ErrorReason::RevisionCompacted => {
+                return WatchEnd::Compacted;
             }
-            Ok(Ok(None) | Err(_)) | Err(_) => return Ended::Lost,
+            Ok(Ok(None) | Err(_)) | Err(_) => return WatchEnd::Lost,
         };
         let told = match message {
             Message::Snapshot(state) => {
@@ -142,7 +142,7 @@ async fn read(
             Message::Bookmark(bookmark) => WatchMessage::Bookmark(Revision(bookmark.revision)),
         };
         if sender.send(told).await.is_err() {
-            return Ended::ReaderGone;
+            return WatchEnd::ReaderGone;
         }
     }
 }

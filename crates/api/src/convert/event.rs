@@ -1,18 +1,18 @@
 //! Converts events in both directions, so that a client can watch in the model's types.
 
-use super::Unknown;
+use super::UnknownWireValue;
 use super::names::{
-    drill_outcome, drill_outcome_to_pb, errand_end, errand_end_to_pb, fence, fence_to_pb, kind, kind_to_pb,
-    outcome, outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step, step_to_pb, verdict,
-    verdict_to_pb,
+    drill_outcome, drill_outcome_to_pb, fence, fence_to_pb, kind, kind_to_pb, outcome, outcome_to_pb,
+    provider_call_outcome, provider_call_outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step,
+    step_to_pb, verdict, verdict_to_pb,
 };
 use super::state::{owner_to_pb, token, token_to_pb};
 use crate::v1::{self, event::Event as Wire};
 use std::str::FromStr;
 use std::time::Duration;
 use twinsite_model::{
-    DrillId, Errand, ErrandId, Event, Format, Generation, Incarnation, NodeId, OperationId, Owner, RedisLoss,
-    RedisMode, RoomKey, Token, WallTime,
+    DrillId, Event, Format, Generation, Incarnation, NodeId, OperationId, Owner, ProviderCall,
+    ProviderCallId, RedisLoss, RedisMode, RoomKey, Token, WallTime,
 };
 
 /// Converts an event to its wire form.
@@ -120,7 +120,7 @@ pub fn event_to_pb(event: &Event) -> v1::Event {
         Event::ErrandEnded { ip, errand, end } => Wire::ErrandEnded(v1::ErrandEnded {
             floating_ip: ip.to_string(),
             errand: errand.0,
-            end: errand_end_to_pb(*end).into(),
+            end: provider_call_outcome_to_pb(*end).into(),
         }),
         Event::DrillBegan { drill, name, by, runner, until } => Wire::DrillBegan(v1::DrillBegan {
             drill: drill.0,
@@ -173,25 +173,27 @@ fn redis_mode_to_pb(mode: RedisMode) -> v1::RedisMode {
     }
 }
 
-fn redis_mode(mode: v1::RedisMode) -> Result<RedisMode, Unknown> {
+fn redis_mode(mode: v1::RedisMode) -> Result<RedisMode, UnknownWireValue> {
     match mode {
-        v1::RedisMode::Unspecified => Err(Unknown("redis mode")),
+        v1::RedisMode::Unspecified => Err(UnknownWireValue("redis mode")),
         v1::RedisMode::Paired => Ok(RedisMode::Paired),
         v1::RedisMode::Solo => Ok(RedisMode::Solo),
     }
 }
 
 /// Converts an event from its wire form. Fails if this program is older than the cluster.
-pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
-    Ok(match wire.event.ok_or(Unknown("event"))? {
+pub fn event(wire: v1::Event) -> Result<Event, UnknownWireValue> {
+    Ok(match wire.event.ok_or(UnknownWireValue("event"))? {
         Wire::SpecApplied(_) => Event::SpecApplied,
         Wire::TicketKeyRotated(_) => Event::TicketKeyRotated,
         Wire::RedisGivenUp(e) => Event::RedisGivenUp { to: e.to.map(NodeId), why: e.why },
-        Wire::RedisFenced(e) => Event::RedisFenced { token: token(e.token.ok_or(Unknown("token"))?) },
+        Wire::RedisFenced(e) => {
+            Event::RedisFenced { token: token(e.token.ok_or(UnknownWireValue("token"))?) }
+        }
         Wire::RedisAppointed(e) => Event::RedisAppointed {
             node: NodeId(e.node),
             mode: redis_mode(e.mode())?,
-            token: token(e.token.ok_or(Unknown("token"))?),
+            token: token(e.token.ok_or(UnknownWireValue("token"))?),
             loss: e.loss.as_ref().map(redis_loss),
         },
         Wire::RedisModeSet(e) => Event::RedisModeSet { mode: redis_mode(e.mode())? },
@@ -259,15 +261,15 @@ pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
             token: needed(e.token)?,
         },
         Wire::RoomPinned(e) => Event::RoomPinned {
-            room: RoomKey(e.room.as_slice().try_into().map_err(|_| Unknown("room"))?),
+            room: RoomKey(e.room.as_slice().try_into().map_err(|_| UnknownWireValue("room"))?),
             upstream: parsed(&e.upstream)?,
             token: needed(e.token)?,
         },
         Wire::RoomsExpired(e) => Event::RoomsExpired { count: e.count },
         Wire::ErrandSent(e) => Event::ErrandSent {
             ip: parsed(&e.floating_ip)?,
-            errand: Errand {
-                id: ErrandId(e.errand),
+            errand: ProviderCall {
+                id: ProviderCallId(e.errand),
                 by: NodeId(e.by),
                 incarnation: incarnation(&e.incarnation)?,
                 token: needed(e.token)?,
@@ -278,12 +280,12 @@ pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
             },
         },
         Wire::ErrandRecalled(e) => {
-            Event::ErrandRecalled { ip: parsed(&e.floating_ip)?, errand: ErrandId(e.errand) }
+            Event::ErrandRecalled { ip: parsed(&e.floating_ip)?, errand: ProviderCallId(e.errand) }
         }
         Wire::ErrandEnded(e) => Event::ErrandEnded {
-            end: errand_end(e.end())?,
+            end: provider_call_outcome(e.end())?,
             ip: parsed(&e.floating_ip)?,
-            errand: ErrandId(e.errand),
+            errand: ProviderCallId(e.errand),
         },
         Wire::DrillBegan(e) => Event::DrillBegan {
             drill: DrillId(e.drill),
@@ -299,8 +301,8 @@ pub fn event(wire: v1::Event) -> Result<Event, Unknown> {
     })
 }
 
-fn owner(owner: Option<v1::Owner>) -> Result<Owner, Unknown> {
-    let owner = owner.ok_or(Unknown("owner"))?;
+fn owner(owner: Option<v1::Owner>) -> Result<Owner, UnknownWireValue> {
+    let owner = owner.ok_or(UnknownWireValue("owner"))?;
     Ok(Owner {
         node: NodeId(owner.node),
         incarnation: incarnation(&owner.incarnation)?,
@@ -310,23 +312,23 @@ fn owner(owner: Option<v1::Owner>) -> Result<Owner, Unknown> {
     })
 }
 
-fn incarnation(text: &str) -> Result<Incarnation, Unknown> {
-    text.parse().map(Incarnation).map_err(|_| Unknown("incarnation"))
+fn incarnation(text: &str) -> Result<Incarnation, UnknownWireValue> {
+    text.parse().map(Incarnation).map_err(|_| UnknownWireValue("incarnation"))
 }
 
-fn needed(field: Option<v1::Token>) -> Result<Token, Unknown> {
-    field.map(token).ok_or(Unknown("token"))
+fn needed(field: Option<v1::Token>) -> Result<Token, UnknownWireValue> {
+    field.map(token).ok_or(UnknownWireValue("token"))
 }
 
-fn parsed<T: FromStr>(text: &str) -> Result<T, Unknown> {
-    text.parse().map_err(|_| Unknown("name"))
+fn parsed<T: FromStr>(text: &str) -> Result<T, UnknownWireValue> {
+    text.parse().map_err(|_| UnknownWireValue("name"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use twinsite_model::{
-        DrillOutcome, ErrandEnd, Fence, OperationKind, Outcome, Reason, Step, StepResult, Verdict,
+        DrillOutcome, Fence, OperationKind, Outcome, ProviderCallOutcome, Reason, Step, StepResult, Verdict,
     };
 
     fn all() -> Vec<Event> {
@@ -335,8 +337,8 @@ mod tests {
         let (operation, node, token) = (OperationId(7), NodeId(3), Token::new(2, 9));
         let owner =
             Owner { node, incarnation: Incarnation(u64::MAX), token, since: WallTime(5), revoked: true };
-        let errand = Errand {
-            id: ErrandId(4),
+        let errand = ProviderCall {
+            id: ProviderCallId(4),
             by: node,
             incarnation: Incarnation(5),
             token,
@@ -392,8 +394,8 @@ mod tests {
             Event::OwnerChanged { ip: ip.clone(), owner },
             Event::OperationEnded { ip: ip.clone(), operation, outcome: Outcome::Unverified },
             Event::ErrandSent { ip: ip.clone(), errand },
-            Event::ErrandRecalled { ip: ip.clone(), errand: ErrandId(4) },
-            Event::ErrandEnded { ip, errand: ErrandId(4), end: ErrandEnd::Unanswered },
+            Event::ErrandRecalled { ip: ip.clone(), errand: ProviderCallId(4) },
+            Event::ErrandEnded { ip, errand: ProviderCallId(4), end: ProviderCallOutcome::Unanswered },
             Event::Paused { until: WallTime(9), by: text(), reason: text() },
             Event::Resumed { expired: true, by: text() },
             Event::BreakerReset { by: text() },
@@ -425,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_newer_cluster_says_is_an_error_and_no_guess() {
+    fn unknown_wire_values_are_errors() {
         assert!(event(v1::Event { event: None }).is_err());
         let odd = v1::StepStarted { floating_ip: "public".to_owned(), operation: 1, step: 99 };
         assert!(event(v1::Event { event: Some(Wire::StepStarted(odd)) }).is_err());

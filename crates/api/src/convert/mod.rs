@@ -1,16 +1,16 @@
 //! Conversions between model types and wire types.
 
 mod event;
-mod ledger;
+mod failover_stats;
 mod names;
 mod state;
 
 pub use event::{event, event_to_pb, redis_loss};
-pub use ledger::ledger_to_pb;
+pub use failover_stats::failover_stats_to_pb;
 pub use names::{
-    drill_outcome, drill_outcome_to_pb, errand_end, errand_end_to_pb, fence, fence_to_pb, kind, kind_to_pb,
-    outcome, outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step, step_to_pb, verdict,
-    verdict_to_pb, way, way_to_pb,
+    drill_outcome, drill_outcome_to_pb, fence, fence_to_pb, kind, kind_to_pb, outcome, outcome_to_pb,
+    provider_call_outcome, provider_call_outcome_to_pb, reason, reason_to_pb, result, result_to_pb, step,
+    step_to_pb, verdict, verdict_to_pb, way, way_to_pb,
 };
 pub use state::{
     drill_record_to_pb, operation_to_pb, owner_to_pb, running_drill_to_pb, specs_to_pb, state_to_pb, token,
@@ -19,5 +19,7 @@ pub use state::{
 
 /// Error for a message that this client cannot interpret, because it is newer or malformed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the response has a value that this program does not know ({0}): the program may be older than the cluster")]
-pub struct Unknown(pub &'static str);
+#[error(
+    "the response has a value that this program does not know ({0}): the program may be older than the cluster"
+)]
+pub struct UnknownWireValue(pub &'static str);

@@ -1,10 +1,10 @@
 //! Maps each enum of the model to its wire counterpart, and back.
 
-use super::Unknown;
+use super::UnknownWireValue;
 use crate::v1;
-use twinsite_model::ledger::Way;
+use twinsite_model::failover_stats::MoveTrigger;
 use twinsite_model::{
-    DrillOutcome, ErrandEnd, Fence, OperationKind, Outcome, Reason, Step, StepResult, Verdict,
+    DrillOutcome, Fence, OperationKind, Outcome, ProviderCallOutcome, Reason, Step, StepResult, Verdict,
 };
 
 macro_rules! mirror {
@@ -15,10 +15,10 @@ macro_rules! mirror {
         }
 
         $(#[$meta])*
-        pub const fn $from(value: v1::$wire) -> Result<$model, Unknown> {
+        pub const fn $from(value: v1::$wire) -> Result<$model, UnknownWireValue> {
             match value {
                 $(v1::$wire::$there => Ok($model::$here),)+
-                v1::$wire::Unspecified => Err(Unknown(stringify!($wire))),
+                v1::$wire::Unspecified => Err(UnknownWireValue(stringify!($wire))),
             }
         }
     };
@@ -54,7 +54,7 @@ mirror! {
 }
 mirror! {
     /// Converts the trigger of a move.
-    way_to_pb, way, Way, MoveWay,
+    way_to_pb, way, MoveTrigger, MoveWay,
     { Planned = Planned, Released = Released, Silent = Silent, Attested = Attested }
 }
 mirror! {
@@ -63,7 +63,7 @@ mirror! {
 }
 mirror! {
     /// Converts the outcome of a provider call.
-    errand_end_to_pb, errand_end, ErrandEnd, ErrandEnd,
+    provider_call_outcome_to_pb, provider_call_outcome, ProviderCallOutcome, ErrandEnd,
     {
         Accepted = Accepted, Refused = Refused, Unanswered = Unanswered, NotMade = NotMade,
         WaitedOut = WaitedOut,

@@ -254,7 +254,7 @@ mod tests {
 
     /// A removed node remains in the history, but not in the specification.
     #[test]
-    fn a_removed_node_has_its_number_for_a_name() {
+    fn a_removed_node_is_named_by_its_id() {
         let text = include_str!("../../../../deploy/example/cluster.toml");
         let spec = spec::from_toml(text).unwrap();
         let known = spec.nodes[0].clone();

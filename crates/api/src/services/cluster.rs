@@ -1,9 +1,9 @@
 //! Read-only calls about the cluster.
 
-use super::{Context, StillAllowed, floating_ip, state};
+use super::{AuthorisationCheck, Context, floating_ip, state};
 use crate::convert::{event_to_pb, state_to_pb};
 use crate::error::ApiError;
-use crate::hub::{Subscription, WatchItem};
+use crate::hub::{RevisionEvents, WatchSubscription};
 use crate::v1::{self, cluster_service_server::ClusterService, watch_response::Message};
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -76,9 +76,9 @@ type Sender = mpsc::Sender<Result<v1::WatchResponse, Status>>;
 /// Streams changes to one watcher until it disconnects or an error ends the watch.
 async fn feed(
     first: Option<Message>,
-    mut changes: Subscription,
+    mut changes: WatchSubscription,
     sender: Sender,
-    still_allowed: StillAllowed,
+    still_allowed: AuthorisationCheck,
 ) {
     if let Some(first) = first
         && !send(&sender, Ok(first)).await
@@ -108,7 +108,7 @@ async fn send(sender: &Sender, message: Result<Message, ApiError>) -> bool {
     sender.send_timeout(message, STUCK_AFTER).await.is_ok()
 }
 
-fn change(item: &WatchItem) -> Message {
+fn change(item: &RevisionEvents) -> Message {
     Message::Change(v1::Change {
         revision: item.revision.0,
         at_ms: item.at.0,

@@ -3,7 +3,7 @@
 use super::{Context, floating_ip, mutation};
 use crate::backend::DrillCall;
 use crate::convert::{drill_record_to_pb, running_drill_to_pb};
-use crate::error::{ApiError, Reason};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, drill_service_server::DrillService};
 use std::pin::Pin;
 use tokio_stream::wrappers::ReceiverStream;
@@ -85,13 +85,13 @@ impl DrillService for Service {
         self.0.caller(&request, Role::Viewer)?;
         let id = DrillId(request.get_ref().drill);
         let state = self.0.backend.linearizable().await?;
-        let drill = found(&state, id).ok_or_else(|| {
+        let drill = find_drill(&state, id).ok_or_else(|| {
             let what = if id == NEWEST {
                 "no drill is remembered".to_owned()
             } else {
                 format!("drill {id} is not remembered")
             };
-            ApiError::new(Reason::UnknownDrill, what)
+            ApiError::new(ErrorReason::UnknownDrill, what)
         })?;
         Ok(Response::new(v1::GetDrillResponse { drill: Some(drill), revision: state.revision.0 }))
     }
@@ -101,7 +101,7 @@ impl DrillService for Service {
 const NEWEST: DrillId = DrillId(0);
 
 /// Finds a running or finished drill by id.
-fn found(state: &State, id: DrillId) -> Option<v1::Drill> {
+fn find_drill(state: &State, id: DrillId) -> Option<v1::Drill> {
     let is_meant = |other: DrillId| id == NEWEST || other == id;
     let running = state.drill.as_ref().filter(|drill| is_meant(drill.id));
     if let Some(running) = running {
@@ -132,13 +132,13 @@ mod tests {
     #[test]
     fn a_drill_is_found_by_its_id_and_the_newest_without_one() {
         let mut state = State::default();
-        assert_eq!(found(&state, NEWEST), None);
+        assert_eq!(find_drill(&state, NEWEST), None);
         state.drills.extend([record(5), record(9)]);
-        let newest = found(&state, NEWEST).unwrap();
+        let newest = find_drill(&state, NEWEST).unwrap();
         assert_eq!((newest.id, newest.ended_ms, newest.report_json.as_str()), (9, 20, "{}"));
         assert_eq!(newest.outcome(), v1::DrillOutcome::Failed);
-        assert_eq!(found(&state, DrillId(5)).unwrap().id, 5);
-        assert_eq!(found(&state, DrillId(6)), None);
+        assert_eq!(find_drill(&state, DrillId(5)).unwrap().id, 5);
+        assert_eq!(find_drill(&state, DrillId(6)), None);
         state.drill = Some(RunningDrill {
             id: DrillId(12),
             name: "leader-handover".to_owned(),
@@ -149,9 +149,9 @@ mod tests {
             until: WallTime(40),
             stop: None,
         });
-        let running = found(&state, NEWEST).unwrap();
+        let running = find_drill(&state, NEWEST).unwrap();
         assert_eq!((running.id, running.until_ms, running.ended_ms), (12, 40, 0));
         assert_eq!(running.outcome(), v1::DrillOutcome::Unspecified);
-        assert_eq!(found(&state, DrillId(9)).unwrap().id, 9);
+        assert_eq!(find_drill(&state, DrillId(9)).unwrap().id, 9);
     }
 }

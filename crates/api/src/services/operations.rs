@@ -1,13 +1,13 @@
 //! Manual moves.
 
 use super::{Context, floating_ip, invalid, mutation, parsed, state};
-use crate::backend::MoveAnswer;
-use crate::convert::{ledger_to_pb, operation_to_pb};
-use crate::error::{ApiError, Reason};
+use crate::backend::MoveResponse;
+use crate::convert::{failover_stats_to_pb, operation_to_pb};
+use crate::error::{ApiError, ErrorReason};
 use crate::v1::{self, r#move::To, operation_service_server::OperationService};
 use tonic::{Request, Response, Status};
 use twinsite_model::{
-    Ledger, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, OperationId, Role, SafetyRule, State,
+    FailoverStats, MoveKind, MoveRequest, MoveTarget, NodeId, NodeName, OperationId, Role, SafetyRule, State,
 };
 
 pub(super) struct Service(pub(super) Context);
@@ -19,7 +19,7 @@ impl Service {
         kind: MoveKind,
         given: Option<v1::Mutation>,
         wanted: Option<v1::Move>,
-    ) -> Result<MoveAnswer, Status> {
+    ) -> Result<MoveResponse, Status> {
         let wanted = wanted.unwrap_or_default();
         let mutation = mutation(given)?;
         let request = MoveRequest {
@@ -41,7 +41,7 @@ impl Service {
         match find(&self.0.backend.local_state()) {
             Some(id) => Ok(id),
             None => find(&*self.0.backend.linearizable().await?)
-                .ok_or_else(|| ApiError::new(Reason::UnknownNode, format!("there is no node `{name}`"))),
+                .ok_or_else(|| ApiError::new(ErrorReason::UnknownNode, format!("there is no node `{name}`"))),
         }
     }
 }
@@ -105,7 +105,7 @@ impl OperationService for Service {
         let id = OperationId(request.get_ref().operation);
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
         let operation = state.operation(id).ok_or_else(|| {
-            ApiError::new(Reason::UnknownOperation, format!("operation {id} is not remembered"))
+            ApiError::new(ErrorReason::UnknownOperation, format!("operation {id} is not remembered"))
         })?;
         Ok(Response::new(v1::GetOperationResponse {
             operation: Some(operation_to_pb(&state, operation)),
@@ -133,7 +133,7 @@ impl OperationService for Service {
     ) -> Result<Response<v1::GetLedgerResponse>, Status> {
         self.0.caller(&request, Role::Viewer)?;
         let state = state(&*self.0.backend, request.get_ref().consistency()).await?;
-        let rows = ledger_to_pb(&Ledger::of(&state));
+        let rows = failover_stats_to_pb(&FailoverStats::of(&state));
         Ok(Response::new(v1::GetLedgerResponse { rows, revision: state.revision.0 }))
     }
 }

@@ -1,7 +1,7 @@
 //! Addresses of sites.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::host;
-use super::notes::{Notes, shown};
 use crate::document::Word;
 use twinsite_model::spec::Scheme;
 
@@ -14,8 +14,8 @@ pub(super) struct Address {
 }
 
 /// Parses a site address such as `example.com`, `http://example.com`, `*.example.com` or `:80`.
-pub(super) fn read(word: &Word, notes: &mut Notes) -> Option<Address> {
-    let wrong = |what: &str, remedy: &str, notes: &mut Notes| {
+pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Address> {
+    let wrong = |what: &str, remedy: &str, notes: &mut Diagnostics| {
         notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)
     };
     let (scheme, rest) = match word.text.split_once("://") {

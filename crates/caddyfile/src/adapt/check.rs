@@ -1,16 +1,16 @@
 //! Final validation: the limits of the specification that were not checked while reading the directives.
 
-use super::Adapted;
+use super::AdaptedConfig;
+use super::diagnostics::Diagnostics;
 use super::health::Health;
-use super::notes::Notes;
 use super::route::Route;
 use super::site::Sites;
 use super::upstream::Pool;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use twinsite_model::spec::validate::{self, Finding};
 
 /// Source locations of the generated items.
-pub(super) struct Places<'a> {
+pub(super) struct SourceMap<'a> {
     pub(super) routes: &'a [Route],
     pub(super) pool: &'a Pool,
     pub(super) sites: &'a Sites<'a>,
@@ -18,18 +18,18 @@ pub(super) struct Places<'a> {
 }
 
 /// Validates the result as a specification and records each finding as an error.
-pub(super) fn check(adapted: &Adapted, places: &Places<'_>, notes: &mut Notes) {
-    let Some(spec) = adapted.alone() else { return };
+pub(super) fn check(adapted: &AdaptedConfig, places: &SourceMap<'_>, notes: &mut Diagnostics) {
+    let Some(spec) = adapted.minimal_spec() else { return };
     for finding in validate::check(&spec) {
-        if let Some(place) = places.of(&finding) {
+        if let Some(place) = places.locate(&finding) {
             notes.error::<()>(place, format!("{}: {}", finding.key, finding.problem), finding.remedy);
         }
     }
 }
 
-impl Places<'_> {
+impl SourceMap<'_> {
     /// Returns the source location of a finding; `None` if the finding concerns a setting outside the Caddyfile.
-    fn of(&self, finding: &Finding) -> Option<&Place> {
+    fn locate(&self, finding: &Finding) -> Option<&SourceLocation> {
         let first = || self.sites.list.first().map(|site| site.place);
         let (list, index) =
             finding.key.split_once('[').map_or((finding.key.as_str(), None), |(list, rest)| {

@@ -21,7 +21,7 @@ pub(super) struct Condition {
 
 /// The intersection of two conditions.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Both {
+pub(super) enum Intersection {
     /// No request matches both.
     Never,
     /// The condition that matches exactly the requests that match both.
@@ -32,24 +32,28 @@ pub(super) enum Both {
 
 impl Condition {
     /// Returns the intersection of two conditions.
-    pub(super) fn and(&self, other: &Self) -> Both {
-        let Some(hosts) = meet(&self.hosts, &other.hosts, |a, b| host::and(a, b).map(str::to_owned)) else {
-            return Both::Never;
+    pub(super) fn and(&self, other: &Self) -> Intersection {
+        let Some(hosts) =
+            intersect_lists(&self.hosts, &other.hosts, |a, b| host::and(a, b).map(str::to_owned))
+        else {
+            return Intersection::Never;
         };
         let same = |a: &String, b: &String| (a == b).then(|| a.clone());
-        let Some(methods) = meet(&self.methods, &other.methods, same) else { return Both::Never };
-        let Some(paths) = self.paths.and(&other.paths) else { return Both::Never };
+        let Some(methods) = intersect_lists(&self.methods, &other.methods, same) else {
+            return Intersection::Never;
+        };
+        let Some(paths) = self.paths.and(&other.paths) else { return Intersection::Never };
         if self.scheme.is_some() && other.scheme.is_some() && self.scheme != other.scheme {
-            return Both::Never;
+            return Intersection::Never;
         }
         let patterns = patterns(&self.headers, &other.headers)
             .and_then(|headers| Ok((headers, patterns(&self.query, &other.query)?)));
         match patterns {
             Ok((headers, query)) => {
                 let scheme = self.scheme.or(other.scheme);
-                Both::Is(Box::new(Self { hosts, paths, methods, scheme, headers, query }))
+                Intersection::Is(Box::new(Self { hosts, paths, methods, scheme, headers, query }))
             }
-            Err(name) => Both::Unsayable(name),
+            Err(name) => Intersection::Unsayable(name),
         }
     }
 
@@ -84,7 +88,11 @@ impl Condition {
 }
 
 /// Intersects two lists, where an empty list matches any value. Returns `None` if they are disjoint.
-fn meet<T: Clone + PartialEq>(one: &[T], other: &[T], and: impl Fn(&T, &T) -> Option<T>) -> Option<Vec<T>> {
+fn intersect_lists<T: Clone + PartialEq>(
+    one: &[T],
+    other: &[T],
+    and: impl Fn(&T, &T) -> Option<T>,
+) -> Option<Vec<T>> {
     match (one, other) {
         ([], any) | (any, []) => Some(any.to_vec()),
         _ => {
@@ -135,12 +143,12 @@ mod tests {
     fn conditions_add_up() {
         let get = Condition { methods: vec!["GET".to_owned()], ..Condition::default() };
         let post = Condition { methods: vec!["POST".to_owned()], ..Condition::default() };
-        assert_eq!(get.and(&post), Both::Never);
-        assert_eq!(get.and(&Condition::default()), Both::Is(Box::new(get.clone())));
+        assert_eq!(get.and(&post), Intersection::Never);
+        assert_eq!(get.and(&Condition::default()), Intersection::Is(Box::new(get.clone())));
         assert!(Condition::default().covers(&get) && !get.covers(&Condition::default()));
         let both = header("a", "*").and(&header("a", "x"));
-        assert_eq!(both, Both::Is(Box::new(header("a", "x"))));
-        assert_eq!(header("a", "x*").and(&header("a", "*y")), Both::Unsayable("a".to_owned()));
+        assert_eq!(both, Intersection::Is(Box::new(header("a", "x"))));
+        assert_eq!(header("a", "x*").and(&header("a", "*y")), Intersection::Unsayable("a".to_owned()));
         assert!(header("a", "x*").covers(&header("a", "xy")) && !header("a", "x").covers(&header("b", "x")));
     }
 }

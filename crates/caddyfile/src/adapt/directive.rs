@@ -1,13 +1,13 @@
 //! Parses the directives of a site into actions.
 
-use super::answer;
-use super::headers::{Changes, Of};
-use super::matcher::{self, For, Named};
-use super::notes::{Notes, shown};
+use super::diagnostics::{Diagnostics, shown};
+use super::headers::{HeaderChanges, HeaderSide};
+use super::matcher::{self, MatcherScope, NamedMatchers};
 use super::order;
 use super::proxy::{self, Backends, Rule};
+use super::response;
 use crate::document::Directive;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use twinsite_model::spec::{Compression, RedirectSpec, RespondSpec};
 
 /// Limit on directives per block, because each is compared with all others.
@@ -17,14 +17,14 @@ const BLOCK_MAX: usize = 1_000;
 #[derive(Debug)]
 pub(super) struct Item<'d> {
     pub(super) name: &'d str,
-    pub(super) place: &'d Place,
-    pub(super) to: For,
-    pub(super) what: What<'d>,
+    pub(super) place: &'d SourceLocation,
+    pub(super) to: MatcherScope,
+    pub(super) what: DirectiveAction<'d>,
 }
 
 /// The action of a directive.
 #[derive(Debug)]
-pub(super) enum What<'d> {
+pub(super) enum DirectiveAction<'d> {
     /// Modifies the request or response, then continues with the next directive.
     Change(Change),
     /// Runs its block, and excludes its sibling `handle` blocks.
@@ -32,20 +32,20 @@ pub(super) enum What<'d> {
     /// Runs its block.
     Route(Vec<Item<'d>>),
     /// Produces the response. Later directives do not run.
-    Answer(Answer),
+    Answer(Handler),
 }
 
 /// A modification of the request or the response.
 #[derive(Debug)]
 pub(super) enum Change {
-    Answer(Changes),
-    Request(Changes),
+    Answer(HeaderChanges),
+    Request(HeaderChanges),
     Encode(Vec<Compression>),
 }
 
 /// The handler that produces the response.
 #[derive(Debug)]
-pub(super) enum Answer {
+pub(super) enum Handler {
     Redirect(RedirectSpec),
     Respond(RespondSpec),
     Proxy(Box<Rule>),
@@ -64,10 +64,10 @@ pub(super) enum Level {
 /// Reads the directives of a block.
 pub(super) fn block<'d>(
     directives: &'d [Directive],
-    around: &Named,
+    around: &NamedMatchers,
     level: Level,
     backends: &mut Backends,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Vec<Item<'d>> {
     if let Some(one) = directives.get(BLOCK_MAX) {
         let what = format!("this block has more than {BLOCK_MAX} directives");
@@ -90,9 +90,9 @@ pub(super) fn block<'d>(
 
 fn item<'d>(
     directive: &'d Directive,
-    named: &Named,
+    named: &NamedMatchers,
     backends: &mut Backends,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Option<Item<'d>> {
     let (name, place) = (directive.name.text.as_str(), &directive.name.place);
     if !matches!(
@@ -104,25 +104,32 @@ fn item<'d>(
     let (to, arguments) = matcher::token(&directive.arguments, named, notes)?;
     let lines = directive.block.as_deref();
     let what = match name {
-        "header" => changed(Changes::read(place, arguments, lines, Of::Answer, notes)?, Change::Answer)?,
-        "request_header" => {
-            changed(Changes::read(place, arguments, lines, Of::Request, notes)?, Change::Request)?
+        "header" => {
+            changed(HeaderChanges::read(place, arguments, lines, HeaderSide::Answer, notes)?, Change::Answer)?
         }
-        "encode" => What::Change(Change::Encode(answer::encode(directive, arguments, notes)?)),
-        "redir" => What::Answer(Answer::Redirect(answer::redirect(directive, arguments, notes)?)),
-        "respond" => What::Answer(Answer::Respond(answer::respond(directive, arguments, notes)?)),
-        "reverse_proxy" => {
-            What::Answer(Answer::Proxy(Box::new(proxy::read(directive, arguments, backends, notes)?)))
+        "request_header" => changed(
+            HeaderChanges::read(place, arguments, lines, HeaderSide::Request, notes)?,
+            Change::Request,
+        )?,
+        "encode" => DirectiveAction::Change(Change::Encode(response::encode(directive, arguments, notes)?)),
+        "redir" => {
+            DirectiveAction::Answer(Handler::Redirect(response::redirect(directive, arguments, notes)?))
         }
+        "respond" => {
+            DirectiveAction::Answer(Handler::Respond(response::respond(directive, arguments, notes)?))
+        }
+        "reverse_proxy" => DirectiveAction::Answer(Handler::Proxy(Box::new(proxy::read(
+            directive, arguments, backends, notes,
+        )?))),
         _ => {
             let (Some(lines), []) = (lines, arguments) else {
                 let what = format!("`{name}` needs a block, and nothing but a matcher before it");
                 return notes.error(place, what, format!("write `{name} /path/* {{`, or `{name} {{`"));
             };
             if name == "handle" {
-                What::Handle(block(lines, named, Level::Handle, backends, notes))
+                DirectiveAction::Handle(block(lines, named, Level::Handle, backends, notes))
             } else {
-                What::Route(block(lines, named, Level::Route, backends, notes))
+                DirectiveAction::Route(block(lines, named, Level::Route, backends, notes))
             }
         }
     };
@@ -130,11 +137,11 @@ fn item<'d>(
 }
 
 /// Returns `None` if no changes remain, because such a directive needs no routes of its own.
-fn changed<'d>(changes: Changes, of: impl Fn(Changes) -> Change) -> Option<What<'d>> {
-    (!changes.is_empty()).then(|| What::Change(of(changes)))
+fn changed<'d>(changes: HeaderChanges, of: impl Fn(HeaderChanges) -> Change) -> Option<DirectiveAction<'d>> {
+    (!changes.is_empty()).then(|| DirectiveAction::Change(of(changes)))
 }
 
-fn unsupported<T>(directive: &Directive, notes: &mut Notes) -> Option<T> {
+fn unsupported<T>(directive: &Directive, notes: &mut Diagnostics) -> Option<T> {
     let name = directive.name.text.as_str();
     let remedy = match name {
         "file_server" | "root" | "try_files" | "php_fastcgi" | "templates" | "fs" | "acme_server" => {
@@ -148,7 +155,7 @@ fn unsupported<T>(directive: &Directive, notes: &mut Notes) -> Option<T> {
             "answer with `respond` and a status, as in `respond 404`".to_owned()
         }
         "bind" => "addresses are those of the [[floating_ip]] and of `http` and `https` of each [[node]]".to_owned(),
-        "request_body" => answer::request_body(directive),
+        "request_body" => response::request_body(directive),
         "tls" | "log" => "write it in the site's own block, outside of `handle` and `route`".to_owned(),
         "tracing" | "metrics" | "log_skip" | "skip_log" | "log_name" | "log_append" => {
             "remove it: a node has metrics and a log of its own".to_owned()

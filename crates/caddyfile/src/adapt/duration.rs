@@ -1,7 +1,7 @@
 //! Durations as Caddy writes them: `30s`, `1m30s`, `1.5h`, `2d`.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::line;
-use super::notes::{Notes, shown};
 use crate::document::{Directive, Word};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -11,14 +11,18 @@ use twinsite_model::spec::HumanDuration;
 pub(super) fn of_line(
     line: &Directive,
     allowed: RangeInclusive<Duration>,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Option<Duration> {
     let word = line::one(line, &format!("{} DURATION", shown(&line.name.text)), notes)?;
     of_word(word, allowed, notes)
 }
 
 /// Parses a word as a duration in the `allowed` range.
-pub(super) fn of_word(word: &Word, allowed: RangeInclusive<Duration>, notes: &mut Notes) -> Option<Duration> {
+pub(super) fn of_word(
+    word: &Word,
+    allowed: RangeInclusive<Duration>,
+    notes: &mut Diagnostics,
+) -> Option<Duration> {
     let Some(duration) = parse(&word.text) else {
         let what = format!("`{}` is not a duration", shown(&word.text));
         return notes.error(&word.place, what, "write it with a unit, as in `250ms`, `30s` or `10m`");

@@ -1,23 +1,23 @@
 //! Parses and combines header edits: `header`, `request_header`, `header_up` and `header_down`.
 
-use super::notes::{Notes, shown};
+use super::diagnostics::{Diagnostics, shown};
 use super::template;
 use crate::document::{Directive, Word};
-use crate::place::Place;
+use crate::location::SourceLocation;
 use std::collections::BTreeMap;
 use std::mem;
 use twinsite_model::spec::{HeaderEdits, HeaderName, Template};
 
 /// Selects request headers or response headers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Of {
+pub(super) enum HeaderSide {
     Request,
     Answer,
 }
 
 /// An operation on a header. Within one directive, Caddy applies them in this order.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum What {
+enum HeaderOp {
     Add(Template),
     Set(Template),
     /// Sets the value that twinsite sets anyway.
@@ -27,15 +27,15 @@ enum What {
 
 /// The header edits of one directive.
 #[derive(Debug, Clone)]
-pub(super) struct Changes {
-    place: Place,
-    list: Vec<(HeaderName, What)>,
+pub(super) struct HeaderChanges {
+    place: SourceLocation,
+    list: Vec<(HeaderName, HeaderOp)>,
     /// Whether the edits apply when the response is sent, not before the handler runs.
     is_deferred: bool,
 }
 
-impl Changes {
-    pub(super) fn none(place: &Place) -> Self {
+impl HeaderChanges {
+    pub(super) fn none(place: &SourceLocation) -> Self {
         Self { place: place.clone(), list: Vec::new(), is_deferred: false }
     }
 
@@ -45,24 +45,24 @@ impl Changes {
 
     /// Reads `FIELD VALUE` of a line, or the lines of a block.
     pub(super) fn read(
-        place: &Place,
+        place: &SourceLocation,
         arguments: &[Word],
         block: Option<&[Directive]>,
-        of: Of,
-        notes: &mut Notes,
+        of: HeaderSide,
+        notes: &mut Diagnostics,
     ) -> Option<Self> {
         let mut changes = Self::none(place);
         match (arguments, block) {
             ([field, values @ ..], None) => changes.line(field, values, of, notes),
-            ([], Some(lines)) if of == Of::Answer => {
+            ([], Some(lines)) if of == HeaderSide::Answer => {
                 for line in lines {
                     changes.line_of_block(line, notes);
                 }
             }
             _ => {
                 let remedy = match of {
-                    Of::Request => "write `request_header FIELD VALUE`, one line for each",
-                    Of::Answer => "write `header FIELD VALUE`, or a block of such lines",
+                    HeaderSide::Request => "write `request_header FIELD VALUE`, one line for each",
+                    HeaderSide::Answer => "write `header FIELD VALUE`, or a block of such lines",
                 };
                 return notes.error(place, "no headers are said here, or twice", remedy);
             }
@@ -71,7 +71,7 @@ impl Changes {
         Some(changes)
     }
 
-    fn line_of_block(&mut self, line: &Directive, notes: &mut Notes) {
+    fn line_of_block(&mut self, line: &Directive, notes: &mut Diagnostics) {
         let place = &line.name.place;
         match line.name.text.as_str() {
             "defer" if line.arguments.is_empty() && line.block.is_none() => self.is_deferred = true,
@@ -82,17 +82,17 @@ impl Changes {
             _ if line.block.is_some() => {
                 notes.error::<()>(place, "a header has no block", "write `FIELD VALUE`");
             }
-            _ => self.line(&line.name, &line.arguments, Of::Answer, notes),
+            _ => self.line(&line.name, &line.arguments, HeaderSide::Answer, notes),
         }
     }
 
     /// `[+|-|>]FIELD [VALUE]`.
-    pub(super) fn line(&mut self, field: &Word, values: &[Word], of: Of, notes: &mut Notes) {
+    pub(super) fn line(&mut self, field: &Word, values: &[Word], of: HeaderSide, notes: &mut Diagnostics) {
         let Some((name, what)) = self.change(field, values, of, notes) else { return };
-        let is_same = |(other, done): &(HeaderName, What)| {
+        let is_same = |(other, done): &(HeaderName, HeaderOp)| {
             *other == name && mem::discriminant(done) == mem::discriminant(&what)
         };
-        if !matches!(what, What::Remove) && self.list.iter().any(is_same) {
+        if !matches!(what, HeaderOp::Remove) && self.list.iter().any(is_same) {
             let problem = format!("`{}` is written twice", shown(&field.text));
             notes.error::<()>(&field.place, problem, "write it once: Caddy takes the last one only");
             return;
@@ -100,12 +100,12 @@ impl Changes {
         self.list.push((name, what));
     }
 
-    /// Sorts the edits in the order of [`What`]. A caller that adds them line by line calls this after the last line.
+    /// Sorts the edits in the order of [`HeaderOp`]. A caller that adds them line by line calls this after the last line.
     pub(super) fn put_in_order(&mut self) {
         self.list.sort_by_key(|(_, what)| match what {
-            What::Add(_) => 0,
-            What::Set(_) | What::LeftToTwinsite => 1,
-            What::Remove => 2,
+            HeaderOp::Add(_) => 0,
+            HeaderOp::Set(_) | HeaderOp::LeftToTwinsite => 1,
+            HeaderOp::Remove => 2,
         });
     }
 
@@ -113,9 +113,9 @@ impl Changes {
         &mut self,
         field: &Word,
         values: &[Word],
-        of: Of,
-        notes: &mut Notes,
-    ) -> Option<(HeaderName, What)> {
+        of: HeaderSide,
+        notes: &mut Diagnostics,
+    ) -> Option<(HeaderName, HeaderOp)> {
         let (sign, name) = match field.text.split_at_checked(1) {
             Some((sign @ ("+" | "-" | "?" | ">"), name)) => (sign, name),
             _ => ("", field.text.as_str()),
@@ -130,16 +130,16 @@ impl Changes {
         }
         let name = header_name(name, field, notes)?;
         if sign == "-" {
-            self.is_deferred |= of == Of::Answer;
+            self.is_deferred |= of == HeaderSide::Answer;
             return match values {
-                [] => Some((name, What::Remove)),
+                [] => Some((name, HeaderOp::Remove)),
                 [value, ..] => {
                     let what = "a header that is removed has a value here";
                     notes.error(&value.place, what, "remove the value, or the `-`")
                 }
             };
         }
-        self.is_deferred |= sign == ">" && of == Of::Answer;
+        self.is_deferred |= sign == ">" && of == HeaderSide::Answer;
         let value = match values {
             [value] => value,
             [] => {
@@ -160,23 +160,23 @@ impl Changes {
             }
         };
         let value = template::read(value, notes)?;
-        if of == Of::Answer && tells_of_client(name.as_str()) {
+        if of == HeaderSide::Answer && is_forwarding_header(name.as_str()) {
             let what = format!(
                 "`{name}` is set on answers here, where it tells clients about themselves; it was left out"
             );
             let remedy = "remove it, or write `header_up` in `reverse_proxy` if it was meant for the upstream; twinsite sends \
                           upstreams X-Forwarded-For, -Proto, -Host, -Port and X-Real-IP by itself";
-            notes.trap(&field.place, what, remedy);
+            notes.warn(&field.place, what, remedy);
             return None;
         }
-        if of == Of::Request && sign != "+" && is_ours(name.as_str(), &value.to_string()) {
-            return Some((name, What::LeftToTwinsite));
+        if of == HeaderSide::Request && sign != "+" && is_ours(name.as_str(), &value.to_string()) {
+            return Some((name, HeaderOp::LeftToTwinsite));
         }
-        Some((name, if sign == "+" { What::Add(value) } else { What::Set(value) }))
+        Some((name, if sign == "+" { HeaderOp::Add(value) } else { HeaderOp::Set(value) }))
     }
 }
 
-fn header_name(name: &str, field: &Word, notes: &mut Notes) -> Option<HeaderName> {
+fn header_name(name: &str, field: &Word, notes: &mut Diagnostics) -> Option<HeaderName> {
     if name.contains('*') && name != "*" {
         let what = format!("`{}` stands for several headers", shown(&field.text));
         return notes.error(&field.place, what, "write each by its name");
@@ -187,7 +187,7 @@ fn header_name(name: &str, field: &Word, notes: &mut Notes) -> Option<HeaderName
 }
 
 /// Whether a proxy uses this header to identify the client to an upstream.
-fn tells_of_client(name: &str) -> bool {
+fn is_forwarding_header(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "x-real-ip" | "forwarded")
 }
 
@@ -204,9 +204,9 @@ fn is_ours(name: &str, value: &str) -> bool {
 
 /// Returns response header edits in Caddy's order: immediate edits from the outside in, then deferred edits
 /// from the inside out.
-pub(super) fn in_order_of_answer<'c>(
-    changes: impl DoubleEndedIterator<Item = &'c Changes> + Clone,
-) -> Vec<&'c Changes> {
+pub(super) fn in_response_order<'c>(
+    changes: impl DoubleEndedIterator<Item = &'c HeaderChanges> + Clone,
+) -> Vec<&'c HeaderChanges> {
     let at_once = changes.clone().filter(|changes| !changes.is_deferred);
     at_once.chain(changes.rev().filter(|changes| changes.is_deferred)).collect()
 }
@@ -219,9 +219,9 @@ struct Outcome<'c> {
 }
 
 /// Combines the edits, in order, into the header edits of a route.
-pub(super) fn together<'c>(
-    changes: impl IntoIterator<Item = &'c Changes>,
-    notes: &mut Notes,
+pub(super) fn combine<'c>(
+    changes: impl IntoIterator<Item = &'c HeaderChanges>,
+    notes: &mut Diagnostics,
 ) -> Option<HeaderEdits> {
     let mut outcomes: BTreeMap<&HeaderName, Outcome<'c>> = BTreeMap::new();
     let mut last = None;
@@ -230,10 +230,10 @@ pub(super) fn together<'c>(
         for (name, what) in &one.list {
             let outcome = outcomes.entry(name).or_insert(Outcome { is_kept: true, values: Vec::new() });
             match what {
-                What::Add(value) => outcome.values.push(value),
-                What::Set(value) => *outcome = Outcome { is_kept: false, values: vec![value] },
-                What::LeftToTwinsite => *outcome = Outcome { is_kept: true, values: Vec::new() },
-                What::Remove => *outcome = Outcome { is_kept: false, values: Vec::new() },
+                HeaderOp::Add(value) => outcome.values.push(value),
+                HeaderOp::Set(value) => *outcome = Outcome { is_kept: false, values: vec![value] },
+                HeaderOp::LeftToTwinsite => *outcome = Outcome { is_kept: true, values: Vec::new() },
+                HeaderOp::Remove => *outcome = Outcome { is_kept: false, values: Vec::new() },
             }
         }
     }

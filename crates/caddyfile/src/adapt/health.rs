@@ -1,9 +1,9 @@
 //! Timing of health checks. Caddy has one timing per `reverse_proxy`; twinsite probes each upstream once for all routes.
 
-use super::notes::Notes;
+use super::diagnostics::Diagnostics;
 use super::{duration, line};
 use crate::document::Directive;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use std::time::Duration;
 use twinsite_model::spec::{HealthSpec, HumanDuration};
 
@@ -12,18 +12,18 @@ const SLOW: Duration = Duration::from_secs(10);
 
 /// The health settings of one `reverse_proxy`, each with its source location.
 #[derive(Debug, Default)]
-pub(super) struct Said {
-    interval: Option<(Duration, Place)>,
-    timeout: Option<(Duration, Place)>,
-    rise: Option<(u32, Place)>,
-    fall: Option<(u32, Place)>,
-    eject_after: Option<(u32, Place)>,
-    eject_for: Option<(Duration, Place)>,
+pub(super) struct ParsedHealth {
+    interval: Option<(Duration, SourceLocation)>,
+    timeout: Option<(Duration, SourceLocation)>,
+    rise: Option<(u32, SourceLocation)>,
+    fall: Option<(u32, SourceLocation)>,
+    eject_after: Option<(u32, SourceLocation)>,
+    eject_for: Option<(Duration, SourceLocation)>,
 }
 
-impl Said {
+impl ParsedHealth {
     /// Parses a line if it is a health setting, and returns whether it was.
-    pub(super) fn line(&mut self, line: &Directive, notes: &mut Notes) -> bool {
+    pub(super) fn line(&mut self, line: &Directive, notes: &mut Diagnostics) -> bool {
         const MS: Duration = Duration::from_millis(1);
         const HOUR: Duration = Duration::from_secs(3_600);
         let place = || line.name.place.clone();
@@ -46,7 +46,7 @@ impl Said {
     }
 }
 
-fn count(line: &Directive, max: u32, notes: &mut Notes) -> Option<u32> {
+fn count(line: &Directive, max: u32, notes: &mut Diagnostics) -> Option<u32> {
     let form = format!("{} NUMBER", line.name.text);
     let number = line::number(line, &form, notes)?;
     if !(1..=max).contains(&number) {
@@ -62,12 +62,12 @@ fn count(line: &Directive, max: u32, notes: &mut Notes) -> Option<u32> {
 /// The health settings for all upstreams. The first value of each setting wins.
 #[derive(Debug, Default)]
 pub(super) struct Health {
-    first: Option<Said>,
+    first: Option<ParsedHealth>,
 }
 
 impl Health {
     /// Returns the source location of the first setting.
-    pub(super) fn place(&self) -> Option<&Place> {
+    pub(super) fn place(&self) -> Option<&SourceLocation> {
         let said = self.first.as_ref()?;
         let durations = [&said.interval, &said.timeout, &said.eject_for];
         let counts = [&said.rise, &said.fall, &said.eject_after];
@@ -76,10 +76,10 @@ impl Health {
     }
 
     /// Merges the settings of one `reverse_proxy`. Earlier values win.
-    pub(super) fn add(&mut self, said: Said, notes: &mut Notes) {
+    pub(super) fn add(&mut self, said: ParsedHealth, notes: &mut Diagnostics) {
         if let (Some((_, place)), None) = (&said.eject_after, &said.eject_for) {
             let what = "without `fail_duration` Caddy counts no failures; twinsite does, and leaves an upstream out for 5s";
-            notes.trap(place, what, "write `fail_duration`, or remove `max_fails`");
+            notes.warn(place, what, "write `fail_duration`, or remove `max_fails`");
         }
         let Some(first) = &mut self.first else {
             self.first = Some(said);
@@ -95,7 +95,7 @@ impl Health {
         self.warn_of_slowness(notes);
     }
 
-    fn warn_of_slowness(&self, notes: &mut Notes) {
+    fn warn_of_slowness(&self, notes: &mut Diagnostics) {
         let interval = self.first.as_ref().and_then(|said| said.interval.as_ref());
         let (Some((_, place)), Some(spec)) = (interval, self.spec()) else { return };
         let found = spec.interval.0 * spec.fall;
@@ -106,7 +106,7 @@ impl Health {
                 spec.fall,
                 spec.interval
             );
-            notes.trap(place, what, "write a shorter `health_interval`; twinsite's own is 1s");
+            notes.warn(place, what, "write a shorter `health_interval`; twinsite's own is 1s");
         }
     }
 
@@ -115,8 +115,9 @@ impl Health {
         self.place()?;
         let said = self.first.as_ref()?;
         let mut spec = HealthSpec::default();
-        let duration = |said: &Option<(Duration, Place)>| said.as_ref().map(|(it, _)| HumanDuration(*it));
-        let count = |said: &Option<(u32, Place)>| said.as_ref().map(|(it, _)| *it);
+        let duration =
+            |said: &Option<(Duration, SourceLocation)>| said.as_ref().map(|(it, _)| HumanDuration(*it));
+        let count = |said: &Option<(u32, SourceLocation)>| said.as_ref().map(|(it, _)| *it);
         spec.interval = duration(&said.interval).unwrap_or(spec.interval);
         spec.timeout = duration(&said.timeout).unwrap_or(spec.timeout);
         spec.rise = count(&said.rise).unwrap_or(spec.rise);
@@ -129,14 +130,18 @@ impl Health {
     }
 }
 
-fn keep<T: PartialEq>(first: &mut Option<(T, Place)>, said: Option<(T, Place)>, notes: &mut Notes) {
+fn keep<T: PartialEq>(
+    first: &mut Option<(T, SourceLocation)>,
+    said: Option<(T, SourceLocation)>,
+    notes: &mut Diagnostics,
+) {
     match (&first, said) {
         (Some((is, place)), Some((other, at))) if *is != other => {
             let what = format!(
                 "twinsite looks after each upstream once for all routes, and line {} says it otherwise; that one counts",
                 place.line
             );
-            notes.trap(&at, what, "write the same for all, or below [health] what you want");
+            notes.warn(&at, what, "write the same for all, or below [health] what you want");
         }
         (None, said) => *first = said,
         _ => {}

@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_meet_where_one_is_below_the_other() {
+    fn hosts_intersect_if_one_covers_the_other() {
         assert_eq!(and("*.a.org", "b.a.org"), Some("b.a.org"));
         assert_eq!(and("*.c.a.org", "*.a.org"), Some("*.c.a.org"));
         assert_eq!(and("a.org", "*.a.org"), None);

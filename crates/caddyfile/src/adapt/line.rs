@@ -1,38 +1,38 @@
 //! Checks the shape of a line: its number of arguments and whether it has a block.
 
-use super::notes::{Notes, shown};
+use super::diagnostics::{Diagnostics, shown};
 use crate::document::{Directive, Word};
 
 /// Returns the only argument of a line without a block. `form` is the correct syntax, for the error message.
-pub(super) fn one<'d>(line: &'d Directive, form: &str, notes: &mut Notes) -> Option<&'d Word> {
-    let [argument] = some(line, form, notes)? else { return wrong(line, form, notes) };
+pub(super) fn one<'d>(line: &'d Directive, form: &str, notes: &mut Diagnostics) -> Option<&'d Word> {
+    let [argument] = some(line, form, notes)? else { return usage_error(line, form, notes) };
     Some(argument)
 }
 
 /// The arguments of a line without a block, at least one.
-pub(super) fn some<'d>(line: &'d Directive, form: &str, notes: &mut Notes) -> Option<&'d [Word]> {
+pub(super) fn some<'d>(line: &'d Directive, form: &str, notes: &mut Diagnostics) -> Option<&'d [Word]> {
     if line.arguments.is_empty() || line.block.is_some() {
-        return wrong(line, form, notes);
+        return usage_error(line, form, notes);
     }
     Some(&line.arguments)
 }
 
 /// Checks that a line has no arguments and no block.
-pub(super) fn alone(line: &Directive, notes: &mut Notes) -> Option<()> {
+pub(super) fn no_arguments(line: &Directive, notes: &mut Diagnostics) -> Option<()> {
     if line.arguments.is_empty() && line.block.is_none() {
         return Some(());
     }
-    wrong(line, &line.name.text, notes)
+    usage_error(line, &line.name.text, notes)
 }
 
 /// Records an error that shows the correct syntax of a line.
-pub(super) fn wrong<T>(line: &Directive, form: &str, notes: &mut Notes) -> Option<T> {
+pub(super) fn usage_error<T>(line: &Directive, form: &str, notes: &mut Diagnostics) -> Option<T> {
     let what = format!("`{}` has too few words here, too many, or a block", shown(&line.name.text));
     notes.error(&line.name.place, what, format!("write `{form}`"))
 }
 
 /// Parses the only argument as an integer.
-pub(super) fn number(line: &Directive, form: &str, notes: &mut Notes) -> Option<u32> {
+pub(super) fn number(line: &Directive, form: &str, notes: &mut Diagnostics) -> Option<u32> {
     let word = one(line, form, notes)?;
     word.text.parse().ok().or_else(|| {
         let what = format!("`{}` is not a whole number", shown(&word.text));
@@ -41,6 +41,6 @@ pub(super) fn number(line: &Directive, form: &str, notes: &mut Notes) -> Option<
 }
 
 /// Records an error for an unsupported word of the given kind.
-pub(super) fn unknown<T>(kind: &str, word: &Word, remedy: &str, notes: &mut Notes) -> Option<T> {
+pub(super) fn unknown<T>(kind: &str, word: &Word, remedy: &str, notes: &mut Diagnostics) -> Option<T> {
     notes.error(&word.place, format!("the {kind} `{}` is not supported", shown(&word.text)), remedy)
 }

@@ -1,9 +1,9 @@
 //! Matchers select the requests that a directive applies to.
 
 use super::condition::Condition;
+use super::diagnostics::{Diagnostics, shown};
 use super::host;
 use super::line;
-use super::notes::{Notes, shown};
 use super::path::Paths;
 use crate::document::{Directive, Word};
 use std::collections::BTreeMap;
@@ -24,10 +24,10 @@ pub(super) struct Matcher {
 }
 
 /// The named matchers of a block and its enclosing blocks. An invalid matcher maps to `None`.
-pub(super) type Named = BTreeMap<String, Option<Rc<Matcher>>>;
+pub(super) type NamedMatchers = BTreeMap<String, Option<Rc<Matcher>>>;
 
 /// Adds the named matchers that a block defines.
-pub(super) fn define(directives: &[Directive], named: &mut Named, notes: &mut Notes) {
+pub(super) fn define(directives: &[Directive], named: &mut NamedMatchers, notes: &mut Diagnostics) {
     let mut own: Vec<&str> = Vec::new();
     for definition in directives.iter().filter(|directive| is_definition(directive)) {
         let name = definition.name.text.as_str();
@@ -47,14 +47,14 @@ pub(super) fn is_definition(directive: &Directive) -> bool {
 
 /// The requests that a directive applies to.
 #[derive(Debug, Clone)]
-pub(super) enum For {
+pub(super) enum MatcherScope {
     /// All requests.
     All,
     /// The requests that this matcher selects.
     Some(Rc<Matcher>),
 }
 
-impl For {
+impl MatcherScope {
     pub(super) fn matcher(&self) -> Option<&Matcher> {
         match self {
             Self::All => None,
@@ -66,12 +66,12 @@ impl For {
 /// Takes the matcher from the front of a directive's arguments, if there is one: `*`, `/path` or `@name`.
 pub(super) fn token<'d>(
     arguments: &'d [Word],
-    named: &Named,
-    notes: &mut Notes,
-) -> Option<(For, &'d [Word])> {
-    let Some((first, rest)) = arguments.split_first() else { return Some((For::All, arguments)) };
+    named: &NamedMatchers,
+    notes: &mut Diagnostics,
+) -> Option<(MatcherScope, &'d [Word])> {
+    let Some((first, rest)) = arguments.split_first() else { return Some((MatcherScope::All, arguments)) };
     if first.text == "*" {
-        return Some((For::All, rest));
+        return Some((MatcherScope::All, rest));
     }
     if first.text.starts_with('/') {
         let condition = Condition { paths: path(first, notes)?, ..Condition::default() };
@@ -80,21 +80,21 @@ pub(super) fn token<'d>(
             only_path: Some(first.text.clone()),
             name: String::new(),
         };
-        return Some((For::Some(Rc::new(matcher)), rest));
+        return Some((MatcherScope::Some(Rc::new(matcher)), rest));
     }
     if first.text.starts_with('@') {
         let Some(matcher) = named.get(&first.text) else {
             let what = format!("there is no matcher `{}`", shown(&first.text));
             return notes.error(&first.place, what, "define it in this block or in one around it");
         };
-        return Some((For::Some(Rc::clone(matcher.as_ref()?)), rest));
+        return Some((MatcherScope::Some(Rc::clone(matcher.as_ref()?)), rest));
     }
-    Some((For::All, arguments))
+    Some((MatcherScope::All, arguments))
 }
 
 /// The parts of a matcher definition that have been parsed so far.
 #[derive(Default)]
-struct Said {
+struct ParsedMatcher {
     paths: Vec<(String, Paths)>,
     /// Alternative patterns by header name.
     headers: BTreeMap<String, Vec<Pattern>>,
@@ -102,14 +102,14 @@ struct Said {
     rest: Condition,
 }
 
-fn read(definition: &Directive, notes: &mut Notes) -> Option<Matcher> {
-    let mut said = Said::default();
+fn read(definition: &Directive, notes: &mut Diagnostics) -> Option<Matcher> {
+    let mut said = ParsedMatcher::default();
     let errors = notes.errors.len();
     match (definition.arguments.as_slice(), &definition.block) {
         ([], Some(lines)) if !lines.is_empty() => {
             for one in lines {
                 if one.block.is_some() && is_known(&one.name.text) {
-                    line::wrong::<()>(one, &format!("{} VALUE", one.name.text), notes);
+                    line::usage_error::<()>(one, &format!("{} VALUE", one.name.text), notes);
                 } else {
                     said.add(&one.name, &one.arguments, notes);
                 }
@@ -144,8 +144,8 @@ fn is_known(kind: &str) -> bool {
     matches!(kind, "path" | "host" | "method" | "header" | "query" | "protocol")
 }
 
-impl Said {
-    fn add(&mut self, kind: &Word, values: &[Word], notes: &mut Notes) {
+impl ParsedMatcher {
+    fn add(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         if is_known(&kind.text) && values.is_empty() {
             let remedy = format!("write `{} VALUE`", kind.text);
             notes.error::<()>(&kind.place, format!("`{}` has no value", kind.text), remedy);
@@ -177,7 +177,7 @@ impl Said {
         }
     }
 
-    fn host(&mut self, value: &Word, notes: &mut Notes) {
+    fn host(&mut self, value: &Word, notes: &mut Diagnostics) {
         match host::read(&value.text) {
             Some(host) => self.rest.hosts.push(host),
             None => {
@@ -191,7 +191,7 @@ impl Said {
         }
     }
 
-    fn header(&mut self, kind: &Word, values: &[Word], notes: &mut Notes) {
+    fn header(&mut self, kind: &Word, values: &[Word], notes: &mut Diagnostics) {
         let [name, value] = values else {
             let remedy = "write `header FIELD VALUE`, with `*` at the ends of the value for anything";
             notes.error::<()>(&kind.place, "`header` needs a name and a value", remedy);
@@ -212,7 +212,7 @@ impl Said {
         }
     }
 
-    fn query(&mut self, value: &Word, notes: &mut Notes) {
+    fn query(&mut self, value: &Word, notes: &mut Diagnostics) {
         let parts = value.text.split_once('=').filter(|(name, _)| !name.is_empty());
         let pattern = parts.map(|(name, wanted)| (name, wanted, Pattern::try_from(wanted.to_owned())));
         match pattern {
@@ -226,7 +226,7 @@ impl Said {
         }
     }
 
-    fn protocol(&mut self, values: &[Word], notes: &mut Notes) {
+    fn protocol(&mut self, values: &[Word], notes: &mut Diagnostics) {
         let wanted = match values {
             [value] if value.text == "http" => Ok(Scheme::Http),
             [value] if value.text == "https" => Ok(Scheme::Https),
@@ -288,7 +288,7 @@ fn product(
     Some(product)
 }
 
-fn path(value: &Word, notes: &mut Notes) -> Option<Paths> {
+fn path(value: &Word, notes: &mut Diagnostics) -> Option<Paths> {
     if value.text.contains('{') {
         let what = format!("`{}` has a placeholder, and a route looks for a fixed path", shown(&value.text));
         return notes.error(&value.place, what, "write the path");
@@ -301,7 +301,7 @@ fn path(value: &Word, notes: &mut Notes) -> Option<Paths> {
             "`{}`: to Caddy upper and lower case are the same in paths, to twinsite they are not",
             value.text
         );
-        notes.trap(&value.place, what, "write the path as clients ask for it");
+        notes.warn(&value.place, what, "write the path as clients ask for it");
     }
     paths
         .map_err(|problem| {

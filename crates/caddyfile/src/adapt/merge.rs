@@ -1,6 +1,6 @@
 //! Merges a translated Caddyfile into a specification.
 
-use super::Adapted;
+use super::AdaptedConfig;
 use std::collections::BTreeSet;
 use twinsite_model::spec::{
     AnnounceMode, ClusterSpec, DrillsSpec, HealthSpec, MediaSpec, PolicySpec, ProxySpec, RedisSpec,
@@ -8,7 +8,7 @@ use twinsite_model::spec::{
 };
 use twinsite_model::{ClusterName, Profile};
 
-impl Adapted {
+impl AdaptedConfig {
     /// Replaces the upstreams, the routes and every other setting that the Caddyfile defines. Keeps the rest.
     pub fn put_into(&self, spec: &mut ClusterSpec) {
         spec.upstreams.clone_from(&self.upstreams);
@@ -28,7 +28,7 @@ impl Adapted {
     }
 
     /// Builds a minimal specification around these settings. Its findings about them hold for any other specification.
-    pub(super) fn alone(&self) -> Option<ClusterSpec> {
+    pub(super) fn minimal_spec(&self) -> Option<ClusterSpec> {
         let sites: BTreeSet<_> = self.upstreams.iter().map(|upstream| &upstream.site).collect();
         let site = |name| SiteSpec {
             name,

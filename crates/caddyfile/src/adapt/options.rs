@@ -1,7 +1,7 @@
 //! Global options.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::line;
-use super::notes::{Notes, shown};
 use crate::document::{Directive, Word};
 use std::net::IpAddr;
 use twinsite_model::spec::Cidr;
@@ -18,7 +18,7 @@ pub(super) struct Options {
 const PRIVATE: [&str; 6] =
     ["192.168.0.0/16", "172.16.0.0/12", "10.0.0.0/8", "127.0.0.0/8", "fd00::/8", "::1/128"];
 
-pub(super) fn read(options: &[Directive], notes: &mut Notes) -> Options {
+pub(super) fn read(options: &[Directive], notes: &mut Diagnostics) -> Options {
     let mut read = Options { trusted_proxies: Vec::new(), redirects: true };
     for option in options {
         read.option(option, notes);
@@ -27,7 +27,7 @@ pub(super) fn read(options: &[Directive], notes: &mut Notes) -> Options {
 }
 
 impl Options {
-    fn option(&mut self, option: &Directive, notes: &mut Notes) -> Option<()> {
+    fn option(&mut self, option: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &option.name.place;
         let name = option.name.text.as_str();
         match name {
@@ -36,7 +36,7 @@ impl Options {
             | "renew_interval" | "on_demand_tls" | "cert_lifetime" => {
                 let what =
                     format!("`{name}` has no meaning here: twinsite gets no certificates by itself yet");
-                notes.trap(place, what, "write files in [[certificate]]");
+                notes.warn(place, what, "write files in [[certificate]]");
             }
             "debug"
             | "admin"
@@ -49,7 +49,7 @@ impl Options {
             | "storage_check"
             | "metrics" => {
                 let what = format!("`{name}` has no meaning here");
-                notes.trap(place, what, "remove it; a node's own settings are in its node.toml");
+                notes.warn(place, what, "remove it; a node's own settings are in its node.toml");
             }
             "auto_https" => {
                 let word = line::one(option, "auto_https off", notes)?;
@@ -92,16 +92,16 @@ impl Options {
         Some(())
     }
 
-    fn server(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn server(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &one.name.place;
         match one.name.text.as_str() {
             "trusted_proxies" => self.trust(one, notes)?,
             // twinsite always reads the header from the right, as this option requests.
-            "trusted_proxies_strict" => line::alone(one, notes)?,
+            "trusted_proxies_strict" => line::no_arguments(one, notes)?,
             "protocols" => {
                 let versions = line::some(one, "protocols h1 h2", notes)?;
                 if let Some(h3) = versions.iter().find(|version| version.text == "h3") {
-                    notes.trap(&h3.place, "twinsite speaks no HTTP/3; clients use HTTP/2", "remove `h3`");
+                    notes.warn(&h3.place, "twinsite speaks no HTTP/3; clients use HTTP/2", "remove `h3`");
                 }
                 let known = |version: &&Word| !matches!(version.text.as_str(), "h1" | "h2" | "h3");
                 if let Some(other) = versions.iter().find(known) {
@@ -123,7 +123,7 @@ impl Options {
             }
             "metrics" | "name" | "log_credentials" => {
                 let what = format!("`{}` has no meaning here", one.name.text);
-                notes.trap(place, what, "remove it");
+                notes.warn(place, what, "remove it");
             }
             "timeouts" => {
                 let remedy = "remove it; `head_timeout` and `keep_alive_timeout` below [proxy] bound how long clients may take";
@@ -146,14 +146,14 @@ impl Options {
     }
 
     /// `trusted_proxies static private_ranges 192.0.2.0/24`.
-    fn trust(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn trust(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         const FORM: &str = "trusted_proxies static 192.0.2.0/24 ...";
         let [source, ranges @ ..] = line::some(one, FORM, notes)? else { return None };
         if source.text != "static" {
             return line::unknown("source", source, "write `trusted_proxies static` and the ranges", notes);
         }
         if ranges.is_empty() {
-            return line::wrong(one, FORM, notes);
+            return line::usage_error(one, FORM, notes);
         }
         for range in ranges {
             if range.text == "private_ranges" {
@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_may_have_bits_of_hosts() {
+    fn ranges_may_have_host_bits_set() {
         let said = |text: &str| range(text).map(|range| range.to_string());
         assert_eq!(said("10.1.2.3/8"), Some("10.0.0.0/8".to_owned()));
         assert_eq!(said("10.1.2.3"), Some("10.1.2.3/32".to_owned()));

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_meet_where_one_is_in_the_other() {
+    fn paths_intersect_if_one_covers_the_other() {
         let meet = |a: &str, b: &str| paths(a).and(&paths(b)).map(|both| both.to_string());
         assert_eq!(meet("/a/*", "/a/b"), Some("/a/b".to_owned()));
         assert_eq!(meet("/a/b/*", "/a/*"), Some("/a/b/*".to_owned()));

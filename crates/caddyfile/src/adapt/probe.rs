@@ -1,9 +1,9 @@
 //! The health check request. Each upstream gets the request of its own `reverse_proxy`.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::line;
-use super::notes::{Notes, shown};
 use crate::document::Directive;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use twinsite_model::spec::validate::probe_path;
 use twinsite_model::spec::{HealthSpec, ProbeKind, ProbeOverrides, UpstreamSpec};
 
@@ -15,12 +15,12 @@ const SESSION_PATH: &str = "/health";
 pub(super) struct Probe {
     overrides: ProbeOverrides,
     /// Source location of the first probe setting, if there is one.
-    place: Option<Place>,
+    place: Option<SourceLocation>,
 }
 
 impl Probe {
     /// Parses a line if it is a probe setting, and returns whether it was.
-    pub(super) fn line(&mut self, line: &Directive, notes: &mut Notes) -> bool {
+    pub(super) fn line(&mut self, line: &Directive, notes: &mut Diagnostics) -> bool {
         match line.name.text.as_str() {
             "health_uri" | "health_path" => self.overrides.path = path(line, notes),
             "health_port" => self.overrides.port = port(line, notes),
@@ -38,7 +38,7 @@ impl Probe {
     }
 
     /// Merges the probe of another `reverse_proxy` with the same upstream. The first probe wins.
-    pub(super) fn merge(&mut self, other: &Self, notes: &mut Notes) {
+    pub(super) fn merge(&mut self, other: &Self, notes: &mut Diagnostics) {
         match (&self.place, &other.place) {
             (None, _) => self.clone_from(other),
             (Some(first), Some(place)) if self.overrides != other.overrides => {
@@ -46,14 +46,14 @@ impl Probe {
                     "an upstream has one probe for all routes, and line {} says it otherwise; that one counts",
                     first.line
                 );
-                notes.trap(place, what, "write the same for all, or `health` at the [[upstream]]");
+                notes.warn(place, what, "write the same for all, or `health` at the [[upstream]]");
             }
             _ => {}
         }
     }
 
     /// The settings of an upstream. A Socket.IO service gets a probe that needs no session.
-    pub(super) fn overrides(&self, is_socket_io: bool, notes: &mut Notes) -> ProbeOverrides {
+    pub(super) fn overrides(&self, is_socket_io: bool, notes: &mut Diagnostics) -> ProbeOverrides {
         let ProbeOverrides { path, port, host, .. } = &self.overrides;
         if !is_socket_io || port.is_some() || path.as_ref().is_some_and(|path| path != SESSION_PATH) {
             return self.overrides.clone();
@@ -63,7 +63,7 @@ impl Probe {
                 "the meeting service answers `{SESSION_PATH}` through its session store, so all instances fail together with \
                  Redis; these upstreams got `probe = \"socket.io\"`"
             );
-            notes.trap(place, what, "leave it so, or write `probe = \"http\"` if your page needs no session");
+            notes.warn(place, what, "leave it so, or write `probe = \"http\"` if your page needs no session");
         }
         ProbeOverrides { probe: Some(ProbeKind::SocketIo), host: host.clone(), ..ProbeOverrides::default() }
     }
@@ -88,19 +88,19 @@ pub(super) fn hoist(upstreams: &mut [UpstreamSpec], health: &mut HealthSpec) {
     }
 }
 
-fn path(line: &Directive, notes: &mut Notes) -> Option<String> {
+fn path(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
     let word = line::one(line, &format!("{} /PATH", line.name.text), notes)?;
     let Err(problem) = probe_path(&word.text) else { return Some(word.text.clone()) };
     notes.error(&word.place, format!("`{}`: {problem}", shown(&word.text)), "write a path as in `/health`")
 }
 
-fn port(line: &Directive, notes: &mut Notes) -> Option<u16> {
+fn port(line: &Directive, notes: &mut Diagnostics) -> Option<u16> {
     let number = line::number(line, "health_port PORT", notes)?;
     let port = u16::try_from(number).ok().filter(|port| *port > 0);
     port.or_else(|| notes.error(&line.name.place, format!("{number} is out of bounds"), "use 1 to 65535"))
 }
 
-fn status(line: &Directive, notes: &mut Notes) -> Option<Vec<u16>> {
+fn status(line: &Directive, notes: &mut Diagnostics) -> Option<Vec<u16>> {
     let word = line::one(line, "health_status CODE", notes)?;
     let class = word.text.strip_suffix("xx").and_then(|digit| digit.parse::<u16>().ok());
     match (class, word.text.parse::<u16>()) {
@@ -115,9 +115,9 @@ fn status(line: &Directive, notes: &mut Notes) -> Option<Vec<u16>> {
     }
 }
 
-fn host(line: &Directive, notes: &mut Notes) -> Option<String> {
+fn host(line: &Directive, notes: &mut Diagnostics) -> Option<String> {
     let Some(headers) = line.block.as_ref().filter(|_| line.arguments.is_empty()) else {
-        return line::wrong(line, "health_headers { Host NAME }", notes);
+        return line::usage_error(line, "health_headers { Host NAME }", notes);
     };
     let mut host = None;
     for header in headers {

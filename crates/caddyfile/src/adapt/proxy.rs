@@ -1,14 +1,14 @@
 //! `reverse_proxy`: upstreams, load balancing and transport.
 
-use super::headers::{Changes, Of};
-use super::health::{Health, Said};
+use super::diagnostics::{Diagnostics, shown};
+use super::headers::{HeaderChanges, HeaderSide};
+use super::health::{Health, ParsedHealth};
 use super::line;
-use super::notes::{Notes, shown};
 use super::probe::Probe;
 use super::transport::Transport;
-use super::upstream::{self, Pool, Speaks};
+use super::upstream::{self, BackendProtocol, Pool};
 use crate::document::{Directive, Word};
-use crate::place::Place;
+use crate::location::SourceLocation;
 use twinsite_model::spec::Balance;
 
 /// The combined settings of all `reverse_proxy` directives of a file.
@@ -17,7 +17,7 @@ pub(super) struct Backends {
     pub(super) pool: Pool,
     pub(super) health: Health,
     /// The idle connection limit and its source location.
-    pub(super) idle: Option<(u32, Place)>,
+    pub(super) idle: Option<(u32, SourceLocation)>,
 }
 
 /// The settings of one `reverse_proxy`.
@@ -27,22 +27,22 @@ pub(super) struct Rule {
     pub(super) upstreams: Vec<usize>,
     pub(super) balance: Balance,
     /// Location of `lb_policy`, or of the directive if it has no policy.
-    pub(super) balance_place: Place,
-    pub(super) up: Changes,
-    pub(super) down: Changes,
+    pub(super) balance_place: SourceLocation,
+    pub(super) up: HeaderChanges,
+    pub(super) down: HeaderChanges,
     pub(super) transport: Transport,
     /// Whether Caddy runs active health checks on these upstreams.
     pub(super) is_probed: bool,
 }
 
 /// A partly parsed `reverse_proxy`.
-struct Reading<'d> {
+struct ProxyParser<'d> {
     to: Vec<&'d Word>,
-    balance: Option<(Balance, &'d Place)>,
+    balance: Option<(Balance, &'d SourceLocation)>,
     weights: Option<&'d Directive>,
-    up: Changes,
-    down: Changes,
-    health: Said,
+    up: HeaderChanges,
+    down: HeaderChanges,
+    health: ParsedHealth,
     probe: Probe,
     transport: Option<Transport>,
 }
@@ -52,23 +52,23 @@ pub(super) fn read(
     directive: &Directive,
     arguments: &[Word],
     backends: &mut Backends,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Option<Rule> {
     let place = &directive.name.place;
-    let mut reading = Reading {
+    let mut reading = ProxyParser {
         to: arguments.iter().collect(),
         balance: None,
         weights: None,
-        up: Changes::none(place),
-        down: Changes::none(place),
-        health: Said::default(),
+        up: HeaderChanges::none(place),
+        down: HeaderChanges::none(place),
+        health: ParsedHealth::default(),
         probe: Probe::default(),
         transport: None,
     };
     for one in directive.block.iter().flatten() {
         reading.line(one, notes);
     }
-    let Reading { to, balance, weights, mut up, mut down, health, probe, transport } = reading;
+    let ProxyParser { to, balance, weights, mut up, mut down, health, probe, transport } = reading;
     up.put_in_order();
     down.put_in_order();
     let is_probed = probe.is_active();
@@ -80,7 +80,7 @@ pub(super) fn read(
                 let what = format!(
                     "twinsite keeps so many idle connections to every upstream, and {first} was said before; that counts"
                 );
-                notes.trap(at, what, "write the same for all");
+                notes.warn(at, what, "write the same for all");
             }
             _ => backends.idle.clone_from(&transport.idle),
         }
@@ -105,7 +105,7 @@ fn upstreams(
     to: &[&Word],
     transport: &Transport,
     backends: &mut Backends,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Option<Vec<usize>> {
     let errors = notes.errors.len();
     let mut indices = Vec::new();
@@ -121,7 +121,7 @@ fn upstreams(
                         "write the address without scheme, or change `transport`",
                     );
                 }
-                (None, own) => (own.unwrap_or(Speaks::Http), &word.place),
+                (None, own) => (own.unwrap_or(BackendProtocol::Http), &word.place),
             };
             let index = backends.pool.add(&address, &word.place, (speaks, at), &transport.tls, notes);
             if indices.contains(&index) {
@@ -139,7 +139,7 @@ fn upstreams(
 }
 
 /// `lb_policy weighted_round_robin 3 1`.
-fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Notes) {
+fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Diagnostics) {
     let words = line.arguments.get(1..).unwrap_or_default();
     if words.len() != upstreams.len() {
         let what = format!("there are {} weights for {} upstreams", words.len(), upstreams.len());
@@ -157,8 +157,8 @@ fn weigh(line: &Directive, upstreams: &[usize], pool: &mut Pool, notes: &mut Not
     }
 }
 
-impl<'d> Reading<'d> {
-    fn line(&mut self, one: &'d Directive, notes: &mut Notes) -> Option<()> {
+impl<'d> ProxyParser<'d> {
+    fn line(&mut self, one: &'d Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &one.name.place;
         if self.health.line(one, notes) || self.probe.line(one, notes) {
             return Some(());
@@ -174,24 +174,24 @@ impl<'d> Reading<'d> {
                 );
                 let remedy =
                     "remove it; `retry_percent` below [proxy] bounds how many requests are tried again";
-                notes.trap(place, what, remedy);
+                notes.warn(place, what, remedy);
             }
             "header_up" | "header_down" => self.header(one, notes)?,
             "flush_interval" => {
                 line::one(one, "flush_interval -1", notes)?;
                 let what =
                     "`flush_interval` has no meaning here: what comes from an upstream goes on at once";
-                notes.trap(place, what, "remove it");
+                notes.warn(place, what, "remove it");
             }
             "stream_timeout" => {
                 line::one(one, "stream_timeout DURATION", notes)?;
                 let what = "`stream_timeout`: twinsite ends no WebSocket that is used, however old it is";
-                notes.trap(place, what, "remove it; silent ones end after `tunnel_idle_timeout`");
+                notes.warn(place, what, "remove it; silent ones end after `tunnel_idle_timeout`");
             }
             "stream_close_delay" => {
                 line::one(one, "stream_close_delay DURATION", notes)?;
                 let what = "`stream_close_delay` has no meaning here: a new specification ends only WebSockets to upstreams that are gone";
-                notes.trap(place, what, "remove it");
+                notes.warn(place, what, "remove it");
             }
             "transport" if self.transport.is_none() => self.transport = Some(Transport::read(one, notes)),
             "transport" => return notes.error(place, "`transport` is there twice", "write one of them"),
@@ -221,20 +221,20 @@ impl<'d> Reading<'d> {
         Some(())
     }
 
-    fn header(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn header(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let name = &one.name.text;
         let Some((field, values)) = one.arguments.split_first().filter(|_| one.block.is_none()) else {
-            return line::wrong(one, &format!("{name} FIELD VALUE"), notes);
+            return line::usage_error(one, &format!("{name} FIELD VALUE"), notes);
         };
         if name == "header_up" {
-            self.up.line(field, values, Of::Request, notes);
+            self.up.line(field, values, HeaderSide::Request, notes);
         } else {
-            self.down.line(field, values, Of::Answer, notes);
+            self.down.line(field, values, HeaderSide::Answer, notes);
         }
         Some(())
     }
 
-    fn policy(&mut self, one: &'d Directive, notes: &mut Notes) -> Option<Balance> {
+    fn policy(&mut self, one: &'d Directive, notes: &mut Diagnostics) -> Option<Balance> {
         let [name, options @ ..] = line::some(one, "lb_policy POLICY", notes)? else { return None };
         let balance = match name.text.as_str() {
             "ip_hash" | "client_ip_hash" => Balance::IpHash,
@@ -243,7 +243,7 @@ impl<'d> Reading<'d> {
             "first" => Balance::First,
             "random" => {
                 let what = "`random`: twinsite takes one upstream after the other";
-                notes.trap(&name.place, what, "write `round_robin`");
+                notes.warn(&name.place, what, "write `round_robin`");
                 Balance::RoundRobin
             }
             "weighted_round_robin" => {

@@ -1,14 +1,14 @@
 //! Builds one route from its conditions, header edits and handler.
 
-use super::directive::Answer;
+use super::diagnostics::Diagnostics;
+use super::directive::Handler;
 use super::headers;
 use super::names::Names;
-use super::notes::Notes;
 use super::proxy::Rule;
 use super::upstream::Upstream;
-use super::walk::Way;
-use crate::place::Place;
-use crate::wishes::Wishes;
+use super::walk::Branch;
+use crate::adapt_options::AdaptOptions;
+use crate::location::SourceLocation;
 use std::collections::BTreeSet;
 use twinsite_model::spec::{
     Balance, MatchSpec, RedirectSpec, RespondSpec, RouteSpec, Scheme, Sticky, Template,
@@ -24,11 +24,11 @@ const SOCKET_IO: &str = "/socket.io/";
 #[derive(Debug)]
 pub(super) struct Route {
     pub(super) spec: RouteSpec,
-    pub(super) place: Place,
+    pub(super) place: SourceLocation,
 }
 
 /// Builds the route that redirects HTTP to HTTPS.
-pub(super) fn to_https(hosts: &[String], place: &Place, names: &mut Names) -> Option<Route> {
+pub(super) fn to_https(hosts: &[String], place: &SourceLocation, names: &mut Names) -> Option<Route> {
     let to: Template = "https://{host}{uri}".parse().ok()?;
     let spec = RouteSpec {
         hosts: hosts.to_vec(),
@@ -40,16 +40,20 @@ pub(super) fn to_https(hosts: &[String], place: &Place, names: &mut Names) -> Op
 }
 
 /// Builds the route that sends an empty 200 response when no directive handles the request.
-pub(super) fn nothing(way: &Way<'_>, place: &Place, names: &mut Names, notes: &mut Notes) -> Option<Route> {
+pub(super) fn empty_response(
+    way: &Branch<'_>,
+    place: &SourceLocation,
+    names: &mut Names,
+    notes: &mut Diagnostics,
+) -> Option<Route> {
     let mut spec = base(way, "nothing", names)?;
     spec.respond = Some(RespondSpec { status: 200, body: Template::default() });
-    spec.response_headers =
-        headers::together(headers::in_order_of_answer(way.answer.iter().copied()), notes)?;
+    spec.response_headers = headers::combine(headers::in_response_order(way.answer.iter().copied()), notes)?;
     Some(Route { spec, place: place.clone() })
 }
 
 /// Builds a route with only its name and match conditions.
-fn base(way: &Way<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> {
+fn base(way: &Branch<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> {
     let path = way.condition.paths.to_string();
     let like = if way.condition.paths.is_any() { way.name } else { &path };
     Some(RouteSpec {
@@ -64,7 +68,7 @@ fn base(way: &Way<'_>, otherwise: &str, names: &mut Names) -> Option<RouteSpec> 
 ///
 /// Socket.IO starts with polls. If a route matches only WebSockets, the polls go to a later route. They must
 /// reach the same instance, because it holds their session and the other room members.
-pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Notes) {
+pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Diagnostics) {
     for index in 1..=routes.len() {
         let (before, after) = routes.split_at_mut(index);
         let Some(websockets) = before.last().filter(|route| takes_websockets_alone(&route.spec)) else {
@@ -78,7 +82,7 @@ pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Notes
             let what = "Socket.IO begins with polls, which do not look like this: they go to another route, and perhaps to \
                         another instance, where their session is not known";
             let remedy = "match by the path alone, unless all clients have `transports: [\"websocket\"]`";
-            notes.trap(&websockets.place, what, remedy);
+            notes.warn(&websockets.place, what, remedy);
             continue;
         };
         if polls.room_query.is_none() {
@@ -88,7 +92,7 @@ pub(super) fn keep_polls_with_websockets(routes: &mut [Route], notes: &mut Notes
                  too, or they would get to other instances than the WebSockets of their room",
                 polls.name
             );
-            notes.trap(&websockets.place, what, "leave it so, or match by the path alone");
+            notes.warn(&websockets.place, what, "leave it so, or match by the path alone");
         }
     }
 }
@@ -142,40 +146,40 @@ fn takes_polls(spec: &RouteSpec, websockets: &RouteSpec) -> bool {
 }
 
 /// The context for building the route of a handler directive.
-pub(super) struct Answering<'a> {
+pub(super) struct RouteBuilder<'a> {
     pub(super) upstreams: &'a [Upstream],
-    pub(super) wishes: &'a Wishes,
-    pub(super) place: &'a Place,
+    pub(super) adapt_options: &'a AdaptOptions,
+    pub(super) place: &'a SourceLocation,
 }
 
-impl Answering<'_> {
+impl RouteBuilder<'_> {
     /// Builds the route at the end of a branch.
     pub(super) fn route(
         &self,
-        answer: &Answer,
-        way: &Way<'_>,
+        answer: &Handler,
+        way: &Branch<'_>,
         names: &mut Names,
-        notes: &mut Notes,
+        notes: &mut Diagnostics,
     ) -> Option<Route> {
         let otherwise = match answer {
-            Answer::Redirect(_) => "redirect",
-            Answer::Respond(_) => "answer",
-            Answer::Proxy(_) => "rest",
+            Handler::Redirect(_) => "redirect",
+            Handler::Respond(_) => "answer",
+            Handler::Proxy(_) => "rest",
         };
         let mut spec = base(way, otherwise, names)?;
         let down = match answer {
-            Answer::Proxy(rule) => Some(&rule.down),
+            Handler::Proxy(rule) => Some(&rule.down),
             _ => None,
         };
-        let changes = headers::in_order_of_answer(way.answer.iter().copied());
-        spec.response_headers = headers::together(down.into_iter().chain(changes), notes)?;
+        let changes = headers::in_response_order(way.answer.iter().copied());
+        spec.response_headers = headers::combine(down.into_iter().chain(changes), notes)?;
         match answer {
-            Answer::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
-            Answer::Respond(respond) => {
+            Handler::Redirect(redirect) => spec.redirect = Some(redirect.clone()),
+            Handler::Respond(respond) => {
                 spec.respond = Some(respond.clone());
                 spec.compress = way.compress.to_vec();
             }
-            Answer::Proxy(rule) => self.to_upstreams(rule, way, &mut spec, notes)?,
+            Handler::Proxy(rule) => self.to_upstreams(rule, way, &mut spec, notes)?,
         }
         Some(Route { spec, place: self.place.clone() })
     }
@@ -183,15 +187,15 @@ impl Answering<'_> {
     fn to_upstreams(
         &self,
         rule: &Rule,
-        way: &Way<'_>,
+        way: &Branch<'_>,
         spec: &mut RouteSpec,
-        notes: &mut Notes,
+        notes: &mut Diagnostics,
     ) -> Option<()> {
         let named = rule.upstreams.iter().filter_map(|index| self.upstreams.get(*index));
         spec.upstreams = named.map(|upstream| upstream.name.clone()).collect();
         spec.balance = rule.balance;
         let changes = way.request.iter().copied().chain([&rule.up]);
-        spec.request_headers = headers::together(changes, notes)?;
+        spec.request_headers = headers::combine(changes, notes)?;
         spec.compress = way.compress.to_vec();
         let transport = &rule.transport;
         spec.connect_timeout = transport.connect_timeout.unwrap_or(spec.connect_timeout);
@@ -208,7 +212,7 @@ impl Answering<'_> {
             } else {
                 "without `health_uri` Caddy goes on sending requests to dead upstreams; twinsite probes all upstreams anyway"
             };
-            notes.trap(
+            notes.warn(
                 self.place,
                 what,
                 "write `health_uri`, or see that [health] of cluster.toml fits these upstreams too",
@@ -218,19 +222,19 @@ impl Answering<'_> {
     }
 
     /// All members of a room must be on one instance, and so must all polls of one session.
-    fn keep_rooms_together(&self, rule: &Rule, spec: &mut RouteSpec, notes: &mut Notes) {
+    fn keep_rooms_together(&self, rule: &Rule, spec: &mut RouteSpec, notes: &mut Diagnostics) {
         if rule.balance != Balance::IpHash {
             let what = format!(
                 "`{}` is Socket.IO, and its polls and rooms are spread over all instances",
                 spec.path
             );
             let remedy = format!("write `lb_policy ip_hash`, which becomes `room_query = \"{ROOM}\"` here");
-            notes.trap(&rule.balance_place, what, remedy);
-        } else if self.wishes.keep_ip_hash {
+            notes.warn(&rule.balance_place, what, remedy);
+        } else if self.adapt_options.keep_ip_hash {
             let what =
                 "`ip_hash` puts two people of one room, with different addresses, on different instances";
             let remedy = format!("leave out `--keep-ip-hash`: the route then gets `room_query = \"{ROOM}\"`");
-            notes.trap(&rule.balance_place, what, remedy);
+            notes.warn(&rule.balance_place, what, remedy);
         } else {
             spec.room_query = Some(ROOM.to_owned());
             let what = format!(
@@ -238,7 +242,7 @@ impl Answering<'_> {
                  `room_query = \"{ROOM}\"`, which keeps them together, and `sticky = \"websocket\"` for their logins",
                 spec.name
             );
-            notes.trap(&rule.balance_place, what, "leave it so; `--keep-ip-hash` does what Caddy does");
+            notes.warn(&rule.balance_place, what, "leave it so; `--keep-ip-hash` does what Caddy does");
         }
     }
 }

@@ -1,14 +1,14 @@
 //! Site blocks: their addresses and directives.
 
 use super::address;
+use super::diagnostics::{Diagnostics, shown};
 use super::directive::{self, Item, Level};
-use super::matcher::Named;
-use super::notes::{Notes, shown};
+use super::matcher::NamedMatchers;
 use super::options::Options;
 use super::proxy::Backends;
 use super::tls::Certificates;
 use crate::document::{Document, Site as Written};
-use crate::place::Place;
+use crate::location::SourceLocation;
 use twinsite_model::spec::{CertificateSpec, Scheme};
 
 /// All sites of a file.
@@ -16,22 +16,22 @@ use twinsite_model::spec::{CertificateSpec, Scheme};
 pub(super) struct Sites<'d> {
     pub(super) list: Vec<Site<'d>>,
     /// Hosts that have only an HTTPS site, and the source location of the first.
-    pub(super) redirected: Option<(Vec<String>, Place)>,
-    pub(super) certificates: Vec<(CertificateSpec, Place)>,
+    pub(super) redirected: Option<(Vec<String>, SourceLocation)>,
+    pub(super) certificates: Vec<(CertificateSpec, SourceLocation)>,
 }
 
 /// One site block.
 #[derive(Debug)]
 pub(super) struct Site<'d> {
-    pub(super) place: &'d Place,
+    pub(super) place: &'d SourceLocation,
     /// The site's addresses, grouped by scheme and rank.
-    pub(super) targets: Vec<Target>,
+    pub(super) targets: Vec<HostGroup>,
     pub(super) items: Vec<Item<'d>>,
 }
 
 /// A group of site addresses with the same scheme and rank.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Target {
+pub(super) struct HostGroup {
     pub(super) scheme: Scheme,
     /// Empty for a site that matches any host.
     pub(super) hosts: Vec<String>,
@@ -42,7 +42,7 @@ pub(super) struct Target {
 /// Rank of a site that matches any host.
 const RANK_OF_ANY: usize = usize::MAX;
 
-impl Target {
+impl HostGroup {
     /// Whether the site matches any host.
     pub(super) fn is_any(&self) -> bool {
         self.rank == RANK_OF_ANY
@@ -58,7 +58,7 @@ fn rank(host: Option<&str>) -> usize {
 }
 
 /// The scheme, host and source location of a site address that was already seen.
-type Known<'d> = (Scheme, Option<String>, &'d Place);
+type KnownAddress<'d> = (Scheme, Option<String>, &'d SourceLocation);
 
 impl<'d> Sites<'d> {
     /// Parses all sites of a document.
@@ -66,32 +66,33 @@ impl<'d> Sites<'d> {
         document: &'d Document,
         options: &Options,
         backends: &mut Backends,
-        notes: &mut Notes,
+        notes: &mut Diagnostics,
     ) -> Self {
-        let mut known: Vec<Known<'d>> = Vec::new();
+        let mut known: Vec<KnownAddress<'d>> = Vec::new();
         let mut certificates = Certificates::default();
         let mut list = Vec::new();
         for site in &document.sites {
-            list.extend(one(site, &mut known, &mut certificates, backends, notes));
+            list.extend(read_site(site, &mut known, &mut certificates, backends, notes));
         }
         let redirected = if options.redirects { redirected(&known) } else { None };
         Self { list, redirected, certificates: certificates.list }
     }
 }
 
-fn one<'d>(
+fn read_site<'d>(
     site: &'d Written,
-    known: &mut Vec<Known<'d>>,
+    known: &mut Vec<KnownAddress<'d>>,
     certificates: &mut Certificates,
     backends: &mut Backends,
-    notes: &mut Notes,
+    notes: &mut Diagnostics,
 ) -> Option<Site<'d>> {
     let place = &site.addresses.first()?.place;
-    let mut targets: Vec<Target> = Vec::new();
+    let mut targets: Vec<HostGroup> = Vec::new();
     let mut first_host = None;
     for word in &site.addresses {
         let Some(address) = address::read(word, notes) else { continue };
-        let is_same = |(scheme, host, _): &&Known<'d>| *scheme == address.scheme && *host == address.host;
+        let is_same =
+            |(scheme, host, _): &&KnownAddress<'d>| *scheme == address.scheme && *host == address.host;
         if let Some((_, _, other)) = known.iter().find(is_same) {
             let what = format!("`{}` is a site at line {} already", shown(&word.text), other.line);
             notes.error::<()>(&word.place, what, "put both into one site");
@@ -103,14 +104,14 @@ fn one<'d>(
                 "`{}` stands for one more label to Caddy, and for any number of them to twinsite",
                 word.text
             );
-            notes.trap(&word.place, what, "write the hosts one by one if that is not meant");
+            notes.warn(&word.place, what, "write the hosts one by one if that is not meant");
         }
         first_host = first_host.or_else(|| address.host.clone());
         let rank = rank(address.host.as_deref());
         match targets.iter_mut().find(|target| target.scheme == address.scheme && target.rank == rank) {
             Some(target) => target.hosts.extend(address.host),
             None => {
-                targets.push(Target {
+                targets.push(HostGroup {
                     scheme: address.scheme,
                     hosts: address.host.into_iter().collect(),
                     rank,
@@ -125,7 +126,7 @@ fn one<'d>(
             "tls" => {
                 has_files |= certificates.read(directive, first_host.as_deref().unwrap_or_default(), notes);
             }
-            "log" => notes.trap(
+            "log" => notes.warn(
                 place,
                 "`log` has no meaning here",
                 "remove it; `access_log` in the node.toml of each node writes a line for each request",
@@ -138,14 +139,14 @@ fn one<'d>(
             "this site is for HTTPS and names no certificate, and twinsite gets none by itself yet (no ACME)";
         let remedy = "write `tls /CERTIFICATE.pem /KEY.pem` here, or a [[certificate]] in cluster.toml, and `tls_ports` at the \
                       [[floating_ip]]";
-        notes.trap(place, what, remedy);
+        notes.warn(place, what, remedy);
     }
-    let items = directive::block(&site.directives, &Named::new(), Level::Site, backends, notes);
+    let items = directive::block(&site.directives, &NamedMatchers::new(), Level::Site, backends, notes);
     Some(Site { place, targets, items })
 }
 
 /// Returns the hosts that are redirected from HTTP to HTTPS.
-fn redirected(known: &[Known<'_>]) -> Option<(Vec<String>, Place)> {
+fn redirected(known: &[KnownAddress<'_>]) -> Option<(Vec<String>, SourceLocation)> {
     let is_in_clear = |host: &String| {
         known.iter().any(|(scheme, other, _)| *scheme == Scheme::Http && other.as_ref() == Some(host))
     };

@@ -1,11 +1,11 @@
 //! Translates Caddy's placeholders into twinsite's template variables.
 
-use super::notes::{Notes, shown};
+use super::diagnostics::{Diagnostics, shown};
 use crate::document::Word;
 use twinsite_model::spec::Template;
 
 /// Converts a word into a template.
-pub(super) fn read(word: &Word, notes: &mut Notes) -> Option<Template> {
+pub(super) fn read(word: &Word, notes: &mut Diagnostics) -> Option<Template> {
     let mut written = String::new();
     let mut rest = word.text.as_str();
     while let Some(at) = rest.find(['\\', '{', '}']) {

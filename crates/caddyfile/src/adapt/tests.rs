@@ -6,16 +6,16 @@ mod examples;
 mod fuzz;
 mod order;
 mod requests;
-mod traps;
+mod warnings;
 
-use super::{AdaptError, Adapted, adapt};
-use crate::wishes::Wishes;
-use crate::{Document, Surroundings};
+use super::{AdaptError, AdaptedConfig, adapt};
+use crate::adapt_options::AdaptOptions;
+use crate::{Document, SourceEnvironment};
 use twinsite_model::spec::{HeaderEdits, RouteSpec, Scheme};
 
-struct Nothing;
+struct EmptyEnvironment;
 
-impl Surroundings for Nothing {
+impl SourceEnvironment for EmptyEnvironment {
     fn variable(&self, _: &str) -> Option<String> {
         None
     }
@@ -26,17 +26,17 @@ impl Surroundings for Nothing {
 }
 
 fn document(text: &str) -> Document {
-    crate::read("Caddyfile", text, &Nothing).unwrap()
+    crate::read("Caddyfile", text, &EmptyEnvironment).unwrap()
 }
 
 /// Options that put all upstreams at one site.
-fn wishes() -> Wishes {
-    Wishes { site: Some("gra".parse().unwrap()), ..Wishes::default() }
+fn adapt_options() -> AdaptOptions {
+    AdaptOptions { site: Some("gra".parse().unwrap()), ..AdaptOptions::default() }
 }
 
 #[track_caller]
-fn adapted(text: &str) -> Adapted {
-    adapt(&document(text), &wishes()).unwrap()
+fn adapted(text: &str) -> AdaptedConfig {
+    adapt(&document(text), &adapt_options()).unwrap()
 }
 
 /// Returns every error as `line:column: problem`.
@@ -46,12 +46,12 @@ fn errors(text: &str) -> Vec<String> {
         assert!(!error.remedy.is_empty() && !error.to_string().contains('\n'), "{error}");
         format!("{}:{}: {}", error.place.line, error.place.column, error.what)
     };
-    adapt(&document(text), &wishes()).unwrap_err().iter().map(said).collect()
+    adapt(&document(text), &adapt_options()).unwrap_err().iter().map(said).collect()
 }
 
 /// Expects exactly one error, at `line:column`, that contains these words.
 #[track_caller]
-fn wrong(text: &str, place: &str, words: &str) {
+fn assert_error(text: &str, place: &str, words: &str) {
     let errors = errors(text);
     let is_it =
         errors.len() == 1 && errors[0].starts_with(&format!("{place}: ")) && errors[0].contains(words);

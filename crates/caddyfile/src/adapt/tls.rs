@@ -1,10 +1,10 @@
 //! `tls`: the certificate of a site.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::line;
 use super::names::Names;
-use super::notes::{Notes, shown};
 use crate::document::Directive;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use std::path::PathBuf;
 use twinsite_model::CertificateName;
 use twinsite_model::spec::CertificateSpec;
@@ -12,13 +12,13 @@ use twinsite_model::spec::CertificateSpec;
 /// The certificates that sites name, without duplicates.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
-    pub(super) list: Vec<(CertificateSpec, Place)>,
+    pub(super) list: Vec<(CertificateSpec, SourceLocation)>,
     names: Names,
 }
 
 impl Certificates {
     /// Parses a site's `tls` and returns whether it names files. `host` is the site's first host.
-    pub(super) fn read(&mut self, directive: &Directive, host: &str, notes: &mut Notes) -> bool {
+    pub(super) fn read(&mut self, directive: &Directive, host: &str, notes: &mut Diagnostics) -> bool {
         for one in directive.block.iter().flatten() {
             let remedy =
                 "remove it: twinsite speaks TLS 1.2 and 1.3 to everybody, with the files of [[certificate]]";
@@ -26,7 +26,7 @@ impl Certificates {
         }
         let [chain, key] = directive.arguments.as_slice() else {
             if directive.arguments.len() > 2 {
-                line::wrong::<()>(directive, "tls /CERTIFICATE.pem /KEY.pem", notes);
+                line::usage_error::<()>(directive, "tls /CERTIFICATE.pem /KEY.pem", notes);
             }
             return false;
         };

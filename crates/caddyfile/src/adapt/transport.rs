@@ -1,10 +1,10 @@
 //! `transport http`: protocol, TLS and timeouts for upstream connections.
 
-use super::notes::{Notes, shown};
-use super::upstream::Speaks;
+use super::diagnostics::{Diagnostics, shown};
+use super::upstream::BackendProtocol;
 use super::{duration, line};
 use crate::document::Directive;
-use crate::place::Place;
+use crate::location::SourceLocation;
 use std::path::PathBuf;
 use std::time::Duration;
 use twinsite_model::spec::{HumanDuration, UpstreamTlsSpec};
@@ -18,19 +18,19 @@ const WEEK: Duration = Duration::from_secs(7 * 24 * 3_600);
 #[derive(Debug, Default)]
 pub(super) struct Transport {
     /// `None` if the block sets no protocol.
-    pub(super) speaks: Option<(Speaks, Place)>,
+    pub(super) speaks: Option<(BackendProtocol, SourceLocation)>,
     pub(super) tls: UpstreamTlsSpec,
     pub(super) connect_timeout: Option<HumanDuration>,
     pub(super) response_timeout: Option<HumanDuration>,
     pub(super) body_idle_timeout: Option<HumanDuration>,
     pub(super) tunnel_idle_timeout: Option<HumanDuration>,
     /// Limit on idle connections.
-    pub(super) idle: Option<(u32, Place)>,
+    pub(super) idle: Option<(u32, SourceLocation)>,
 }
 
 impl Transport {
     /// `transport http { ... }`.
-    pub(super) fn read(directive: &Directive, notes: &mut Notes) -> Self {
+    pub(super) fn read(directive: &Directive, notes: &mut Diagnostics) -> Self {
         let mut transport = Self::default();
         match directive.arguments.as_slice() {
             [kind] if kind.text == "http" => {}
@@ -44,7 +44,7 @@ impl Transport {
                 return transport;
             }
             [] => {
-                line::wrong::<()>(directive, "transport http { ... }", notes);
+                line::usage_error::<()>(directive, "transport http { ... }", notes);
                 return transport;
             }
         }
@@ -54,16 +54,16 @@ impl Transport {
         transport
     }
 
-    fn line(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn line(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let place = &one.name.place;
         match one.name.text.as_str() {
             "versions" => self.versions(one, notes)?,
             "tls" => {
-                line::alone(one, notes)?;
+                line::no_arguments(one, notes)?;
                 self.speaks_tls(place, notes);
             }
             "tls_insecure_skip_verify" => {
-                line::alone(one, notes)?;
+                line::no_arguments(one, notes)?;
                 self.speaks_tls(place, notes);
                 self.tls.verify = false;
             }
@@ -97,7 +97,7 @@ impl Transport {
                 self.response_timeout = Some(HumanDuration(duration::of_line(one, 10 * MS..=HOUR, notes)?));
             }
             "read_timeout" | "write_timeout" => {
-                self.silence(duration::of_line(one, SECOND..=WEEK, notes)?, one, notes);
+                self.set_idle_timeout(duration::of_line(one, SECOND..=WEEK, notes)?, one, notes);
             }
             "keepalive" if one.arguments.first().is_some_and(|word| word.text == "off") => {
                 self.idle = Some((0, place.clone()));
@@ -108,7 +108,7 @@ impl Transport {
                     "`{}` has no meaning here: twinsite closes idle connections by itself",
                     one.name.text
                 );
-                notes.trap(place, what, "remove it");
+                notes.warn(place, what, "remove it");
             }
             "keepalive_idle_conns" | "keepalive_idle_conns_per_host" => self.idle_connections(one, notes)?,
             "compression" => {
@@ -128,15 +128,17 @@ impl Transport {
         Some(())
     }
 
-    fn versions(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn versions(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         for version in line::some(one, "versions 1.1", notes)? {
             match version.text.as_str() {
                 "1.1" | "2" => {}
-                "h2c" if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == Speaks::Https) => {
+                "h2c"
+                    if self.speaks.as_ref().is_some_and(|(speaks, _)| *speaks == BackendProtocol::Https) =>
+                {
                     let what = "`h2c` is HTTP/2 without TLS, and the upstream is to be spoken to by TLS";
                     return notes.error(&version.place, what, "write `versions 1.1`, or remove `tls`");
                 }
-                "h2c" => self.speaks = Some((Speaks::H2c, version.place.clone())),
+                "h2c" => self.speaks = Some((BackendProtocol::H2c, version.place.clone())),
                 _ => {
                     return line::unknown(
                         "version",
@@ -150,29 +152,29 @@ impl Transport {
         Some(())
     }
 
-    fn speaks_tls(&mut self, place: &Place, notes: &mut Notes) {
-        if let Some((Speaks::H2c, at)) = &self.speaks {
+    fn speaks_tls(&mut self, place: &SourceLocation, notes: &mut Diagnostics) {
+        if let Some((BackendProtocol::H2c, at)) = &self.speaks {
             let what = "`h2c` is HTTP/2 without TLS, and the upstream is to be spoken to by TLS";
             notes.error::<()>(at, what, "write `versions 1.1`, or remove `tls`");
         }
-        self.speaks = Some((Speaks::Https, place.clone()));
+        self.speaks = Some((BackendProtocol::Https, place.clone()));
     }
 
     /// Keeps the longer of the read and write timeouts, because a route has one idle timeout for both directions.
-    fn silence(&mut self, silence: Duration, one: &Directive, notes: &mut Notes) {
+    fn set_idle_timeout(&mut self, silence: Duration, one: &Directive, notes: &mut Diagnostics) {
         if silence > HOUR {
             let what = format!(
                 "`{}`: only a WebSocket may be silent for that long, a body at most an hour",
                 one.name.text
             );
-            notes.trap(&one.name.place, what, "write at most `1h` if WebSockets need no more");
+            notes.warn(&one.name.place, what, "write at most `1h` if WebSockets need no more");
         }
         let longer = |before: Option<HumanDuration>, now| before.max(Some(HumanDuration(now)));
         self.body_idle_timeout = longer(self.body_idle_timeout, silence.min(HOUR));
         self.tunnel_idle_timeout = longer(self.tunnel_idle_timeout, silence);
     }
 
-    fn idle_connections(&mut self, one: &Directive, notes: &mut Notes) -> Option<()> {
+    fn idle_connections(&mut self, one: &Directive, notes: &mut Diagnostics) -> Option<()> {
         let form = format!("{} NUMBER", one.name.text);
         let number = line::number(one, &form, notes)?;
         if number > 10_000 {

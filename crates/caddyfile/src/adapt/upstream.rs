@@ -1,11 +1,11 @@
 //! Backends: their addresses, and their combined settings from all routes.
 
+use super::diagnostics::{Diagnostics, shown};
 use super::names::Names;
-use super::notes::{Notes, shown};
 use super::probe::Probe;
+use crate::adapt_options::AdaptOptions;
 use crate::document::Word;
-use crate::place::Place;
-use crate::wishes::Wishes;
+use crate::location::SourceLocation;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use twinsite_model::spec::validate::host_and_port;
@@ -19,7 +19,7 @@ const PORTS_OF_TLS: [u16; 3] = [443, 3_443, 8_443];
 
 /// The protocol for an upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Speaks {
+pub(super) enum BackendProtocol {
     Http,
     H2c,
     Https,
@@ -29,22 +29,22 @@ pub(super) enum Speaks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Address {
     /// `None` if the address has no scheme.
-    pub(super) speaks: Option<Speaks>,
+    pub(super) speaks: Option<BackendProtocol>,
     host: String,
     port: u16,
 }
 
 /// Parses a backend address. A port range gives several addresses.
-pub(super) fn addresses(word: &Word, notes: &mut Notes) -> Option<Vec<Address>> {
-    let wrong = |what: &str, notes: &mut Notes| {
+pub(super) fn addresses(word: &Word, notes: &mut Diagnostics) -> Option<Vec<Address>> {
+    let wrong = |what: &str, notes: &mut Diagnostics| {
         let remedy = "write `host:port`, `http://host:port`, `https://host:port`, `h2c://host:port` or `host:3443-3445`";
         notes.error(&word.place, format!("`{}`: {what}", shown(&word.text)), remedy)
     };
     let (speaks, rest) = match word.text.split_once("://") {
         None => (None, word.text.as_str()),
-        Some(("http", rest)) => (Some(Speaks::Http), rest),
-        Some(("https", rest)) => (Some(Speaks::Https), rest),
-        Some(("h2c", rest)) => (Some(Speaks::H2c), rest),
+        Some(("http", rest)) => (Some(BackendProtocol::Http), rest),
+        Some(("https", rest)) => (Some(BackendProtocol::Https), rest),
+        Some(("h2c", rest)) => (Some(BackendProtocol::H2c), rest),
         Some(_) => return wrong("the scheme is not supported", notes),
     };
     if rest.contains('{') {
@@ -53,7 +53,7 @@ pub(super) fn addresses(word: &Word, notes: &mut Notes) -> Option<Vec<Address>> 
     if rest.contains('/') {
         return wrong("only TCP is supported, and no path", notes);
     }
-    let usual = if speaks == Some(Speaks::Https) { "443" } else { "80" };
+    let usual = if speaks == Some(BackendProtocol::Https) { "443" } else { "80" };
     // The last colon, unless it is one within an IPv6 address.
     let (host, ports) = match rest.rsplit_once(':') {
         Some((host, ports)) if !ports.ends_with(']') => (host, ports),
@@ -78,11 +78,11 @@ pub(super) fn addresses(word: &Word, notes: &mut Notes) -> Option<Vec<Address>> 
 /// A backend and its settings.
 #[derive(Debug)]
 pub(super) struct Backend {
-    pub(super) place: Place,
+    pub(super) place: SourceLocation,
     host: String,
     port: u16,
     /// The protocol from each `reverse_proxy` that uses this backend.
-    speaks: Vec<(Speaks, Place)>,
+    speaks: Vec<(BackendProtocol, SourceLocation)>,
     tls: Option<UpstreamTlsSpec>,
     weight: Option<u32>,
     probe: Probe,
@@ -96,9 +96,9 @@ impl Backend {
     /// Returns the protocol that all its routes agree on, or else HTTP/1.1.
     fn protocol(&self) -> UpstreamProtocol {
         let all = |wanted| self.speaks.iter().all(|(speaks, _)| *speaks == wanted);
-        if all(Speaks::Https) {
+        if all(BackendProtocol::Https) {
             UpstreamProtocol::Https
-        } else if all(Speaks::H2c) {
+        } else if all(BackendProtocol::H2c) {
             UpstreamProtocol::H2c
         } else {
             UpstreamProtocol::Http
@@ -112,7 +112,7 @@ pub(super) struct Pool(Vec<Backend>);
 
 impl Pool {
     /// Returns the source location of the backend at this index.
-    pub(super) fn place(&self, index: usize) -> Option<&Place> {
+    pub(super) fn place(&self, index: usize) -> Option<&SourceLocation> {
         self.0.get(index).map(|backend| &backend.place)
     }
 
@@ -120,10 +120,10 @@ impl Pool {
     pub(super) fn add(
         &mut self,
         address: &Address,
-        at: &Place,
-        (speaks, said_at): (Speaks, &Place),
+        at: &SourceLocation,
+        (speaks, said_at): (BackendProtocol, &SourceLocation),
         tls: &UpstreamTlsSpec,
-        notes: &mut Notes,
+        notes: &mut Diagnostics,
     ) -> usize {
         let is_same = |backend: &Backend| backend.host == address.host && backend.port == address.port;
         let index = self.0.iter().position(is_same).unwrap_or_else(|| {
@@ -139,7 +139,9 @@ impl Pool {
             self.0.len() - 1
         });
         let Some(backend) = self.0.get_mut(index) else { return index };
-        let is_other = |(other, _): &&(Speaks, Place)| (*other == Speaks::Https) != (speaks == Speaks::Https);
+        let is_other = |(other, _): &&(BackendProtocol, SourceLocation)| {
+            (*other == BackendProtocol::Https) != (speaks == BackendProtocol::Https)
+        };
         if let Some((_, other)) = backend.speaks.iter().find(is_other) {
             let what = format!(
                 "`{}` is spoken to by TLS here and in clear at line {}, or the other way round",
@@ -149,7 +151,7 @@ impl Pool {
             notes.error::<()>(said_at, what, "write one of them for all routes");
         }
         backend.speaks.push((speaks, said_at.clone()));
-        if speaks == Speaks::Https {
+        if speaks == BackendProtocol::Https {
             if backend.tls.as_ref().is_some_and(|other| other != tls) {
                 let what = format!("the certificate of `{}` is looked at in two ways", backend.address());
                 notes.error::<()>(said_at, what, "write the same `tls_...` lines wherever it is an upstream");
@@ -160,14 +162,14 @@ impl Pool {
     }
 
     /// Adds the probe of one `reverse_proxy` to a backend.
-    pub(super) fn add_probe(&mut self, index: usize, probe: &Probe, notes: &mut Notes) {
+    pub(super) fn add_probe(&mut self, index: usize, probe: &Probe, notes: &mut Diagnostics) {
         if let Some(backend) = self.0.get_mut(index) {
             backend.probe.merge(probe, notes);
         }
     }
 
     /// Sets the weight of a backend. All routes must give it the same weight.
-    pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &Place, notes: &mut Notes) {
+    pub(super) fn weigh(&mut self, index: usize, weight: u32, at: &SourceLocation, notes: &mut Diagnostics) {
         let Some(backend) = self.0.get_mut(index) else { return };
         if backend.weight.is_some_and(|other| other != weight) {
             let what =
@@ -187,7 +189,7 @@ pub(super) struct Upstream {
 }
 
 /// Converts every backend into a named upstream.
-pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upstream> {
+pub(super) fn named(pool: &Pool, adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Vec<Upstream> {
     let mut names = Names::default();
     let mut upstreams = Vec::new();
     let mut ports_told = BTreeSet::new();
@@ -196,7 +198,7 @@ pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upst
         let like = if is_alone { backend.host.clone() } else { backend.address() };
         let Ok(name) = UpstreamName::new(names.free(&like, "upstream")) else { continue };
         warn(backend, &mut ports_told, notes);
-        let spec = site(backend, wishes, notes).map(|site| UpstreamSpec {
+        let spec = site(backend, adapt_options, notes).map(|site| UpstreamSpec {
             protocol: backend.protocol(),
             tls: backend.tls.clone().unwrap_or_default(),
             weight: backend.weight.unwrap_or(1),
@@ -208,15 +210,15 @@ pub(super) fn named(pool: &Pool, wishes: &Wishes, notes: &mut Notes) -> Vec<Upst
 }
 
 /// Determines the site of a backend.
-fn site(backend: &Backend, wishes: &Wishes, notes: &mut Notes) -> Option<SiteName> {
+fn site(backend: &Backend, adapt_options: &AdaptOptions, notes: &mut Diagnostics) -> Option<SiteName> {
     let address = backend.address();
     let begins = |site: &&SiteName| {
         let after = backend.host.strip_prefix(site.as_str());
         // `gra-1`, `gra1` and `gra.example.org`, but not `grafana`.
         after.is_some_and(|after| !after.starts_with(|c: char| c.is_ascii_alphabetic()))
     };
-    let like = wishes.known_sites.iter().filter(begins).max_by_key(|site| site.as_str().len());
-    let site = wishes.upstream_sites.get(&address).or(like).or(wishes.site.as_ref());
+    let like = adapt_options.known_sites.iter().filter(begins).max_by_key(|site| site.as_str().len());
+    let site = adapt_options.upstream_sites.get(&address).or(like).or(adapt_options.site.as_ref());
     if site.is_none() {
         let remedy = format!(
             "say it with `--upstream-site {address}=SITE`, or `--site SITE` for all upstreams, or give it a name that begins \
@@ -227,9 +229,9 @@ fn site(backend: &Backend, wishes: &Wishes, notes: &mut Notes) -> Option<SiteNam
     site.cloned()
 }
 
-fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Notes) {
+fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Diagnostics) {
     let protocol = backend.protocol();
-    for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == Speaks::H2c) {
+    for (_, place) in backend.speaks.iter().filter(|(speaks, _)| *speaks == BackendProtocol::H2c) {
         let what = "`h2c` makes Caddy speak HTTP/2 only, and no HTTP/1.1, which WebSockets and Node's servers need; twinsite \
                     speaks HTTP/1.1 for WebSockets always";
         let remedy = if protocol == UpstreamProtocol::H2c {
@@ -237,7 +239,7 @@ fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Notes) {
         } else {
             "another route to this upstream does not say so, so it is spoken to in HTTP/1.1; remove `h2c`"
         };
-        notes.trap(place, what, remedy);
+        notes.warn(place, what, remedy);
     }
     let is_clear = protocol != UpstreamProtocol::Https;
     if is_clear && PORTS_OF_TLS.contains(&backend.port) && ports_told.insert(backend.port) {
@@ -247,11 +249,11 @@ fn warn(backend: &Backend, ports_told: &mut BTreeSet<u16>, notes: &mut Notes) {
         } else {
             "write `https://` before it, unless the upstream really speaks HTTP there"
         };
-        notes.trap(&backend.place, what, remedy);
+        notes.warn(&backend.place, what, remedy);
     }
     let inner = backend.host.trim_start_matches('[').trim_end_matches(']');
     if backend.host == "localhost" || inner.parse().is_ok_and(|address: IpAddr| address.is_loopback()) {
         let what = format!("`{}` is another machine for each node", backend.address());
-        notes.trap(&backend.place, what, "write the address at which all nodes reach the upstream");
+        notes.warn(&backend.place, what, "write the address at which all nodes reach the upstream");
     }
 }

@@ -4,17 +4,17 @@
 //! routes, including all later directives, before the routes for other requests. Every branch ends in a
 //! handler, so that its requests never fall through to those later routes.
 
-use super::condition::{Both, Condition};
-use super::directive::{Answer, Change, Item, What};
-use super::headers::Changes;
-use super::matcher::For;
+use super::condition::{Condition, Intersection};
+use super::diagnostics::Diagnostics;
+use super::directive::{Change, DirectiveAction, Handler, Item};
+use super::headers::HeaderChanges;
+use super::matcher::MatcherScope;
 use super::names::Names;
-use super::notes::Notes;
 use super::route::{self, Route};
-use super::site::{Site, Sites, Target};
+use super::site::{HostGroup, Site, Sites};
 use super::upstream::Upstream;
-use crate::place::Place;
-use crate::wishes::Wishes;
+use crate::adapt_options::AdaptOptions;
+use crate::location::SourceLocation;
 use twinsite_model::spec::validate::ROUTES_MAX;
 use twinsite_model::spec::{Compression, Scheme};
 
@@ -29,15 +29,15 @@ const STEPS_MAX: usize = 50_000;
 pub(super) fn routes(
     sites: &Sites<'_>,
     upstreams: &[Upstream],
-    wishes: &Wishes,
-    notes: &mut Notes,
+    adapt_options: &AdaptOptions,
+    notes: &mut Diagnostics,
 ) -> Vec<Route> {
-    let mut targets: Vec<(&Site<'_>, &Target)> =
+    let mut targets: Vec<(&Site<'_>, &HostGroup)> =
         sites.list.iter().flat_map(|site| site.targets.iter().map(move |target| (site, target))).collect();
     targets.sort_by_key(|(_, target)| (target.scheme == Scheme::Http, target.rank));
-    let mut walk = Walk {
+    let mut walk = Walker {
         upstreams,
-        wishes,
+        adapt_options,
         notes,
         names: Names::default(),
         steps: 0,
@@ -62,12 +62,12 @@ pub(super) fn routes(
 
 /// The conditions and edits collected along one branch.
 #[derive(Clone)]
-pub(super) struct Way<'a> {
+pub(super) struct Branch<'a> {
     pub(super) condition: Condition,
     /// Name for the route if its path gives none.
     pub(super) name: &'a str,
-    pub(super) answer: Vec<&'a Changes>,
-    pub(super) request: Vec<&'a Changes>,
+    pub(super) answer: Vec<&'a HeaderChanges>,
+    pub(super) request: Vec<&'a HeaderChanges>,
     pub(super) compress: &'a [Compression],
     conditional: usize,
     entered: usize,
@@ -81,10 +81,10 @@ struct Block<'a> {
     is_handled: bool,
 }
 
-struct Walk<'a, 'n> {
+struct Walker<'a, 'n> {
     upstreams: &'a [Upstream],
-    wishes: &'a Wishes,
-    notes: &'n mut Notes,
+    adapt_options: &'a AdaptOptions,
+    notes: &'n mut Diagnostics,
     names: Names,
     steps: usize,
     routes: Vec<Route>,
@@ -92,11 +92,11 @@ struct Walk<'a, 'n> {
     reached: Vec<&'a Item<'a>>,
 }
 
-impl<'a> Walk<'a, '_> {
-    fn site(&mut self, site: &'a Site<'a>, target: &Target) {
+impl<'a> Walker<'a, '_> {
+    fn site(&mut self, site: &'a Site<'a>, target: &HostGroup) {
         let condition =
             Condition { hosts: target.hosts.clone(), scheme: Some(target.scheme), ..Condition::default() };
-        let way = Way {
+        let way = Branch {
             condition,
             name: "",
             answer: Vec::new(),
@@ -109,7 +109,7 @@ impl<'a> Walk<'a, '_> {
         self.blocks(site, vec![Block { items: &site.items, is_handled: false }], way, &mut done);
     }
 
-    fn redirect(&mut self, redirected: Option<&(Vec<String>, Place)>) {
+    fn redirect(&mut self, redirected: Option<&(Vec<String>, SourceLocation)>) {
         if let Some((hosts, place)) = redirected {
             self.routes.extend(route::to_https(hosts, place, &mut self.names));
         }
@@ -121,70 +121,70 @@ impl<'a> Walk<'a, '_> {
         &mut self,
         site: &'a Site<'a>,
         mut blocks: Vec<Block<'a>>,
-        mut way: Way<'a>,
+        mut way: Branch<'a>,
         done: &mut Vec<Condition>,
     ) {
         loop {
             self.steps += 1;
             if self.steps > STEPS_MAX || self.routes.len() > ROUTES_MAX {
                 let what = "these directives make more routes, or ways to one, than there may be";
-                return self.say(site.place, what, "use fewer matchers, or `handle` blocks that answer");
+                return self.error(site.place, what, "use fewer matchers, or `handle` blocks that answer");
             }
             if done.iter().any(|earlier| earlier.covers(&way.condition)) {
                 return;
             }
             let Some(block) = blocks.last_mut() else {
-                return self.nothing(site, way, done);
+                return self.unhandled(site, way, done);
             };
             let Some((item, rest)) = block.items.split_first() else {
                 blocks.pop();
                 continue;
             };
             block.items = rest;
-            if matches!(item.what, What::Handle(_)) && block.is_handled {
+            if matches!(item.what, DirectiveAction::Handle(_)) && block.is_handled {
                 continue;
             }
-            let Some(ways) = self.ways(item, &way) else { return };
+            let Some(ways) = self.branches(item, &way) else { return };
             match ways {
                 // The directive applies to every request on this branch.
                 None => match &item.what {
-                    What::Change(change) => way.apply(change),
-                    What::Handle(items) => {
+                    DirectiveAction::Change(change) => way.apply(change),
+                    DirectiveAction::Handle(items) => {
                         block.is_handled = true;
                         blocks.push(Block { items, is_handled: false });
                     }
-                    What::Route(items) => blocks.push(Block { items, is_handled: false }),
-                    What::Answer(answer) => return self.answer(item, answer, way, done),
+                    DirectiveAction::Route(items) => blocks.push(Block { items, is_handled: false }),
+                    DirectiveAction::Answer(answer) => return self.answer(item, answer, way, done),
                 },
                 Some(ways) => {
                     for mut other in ways {
                         let mut blocks = blocks.clone();
                         match &item.what {
-                            What::Change(change) => {
+                            DirectiveAction::Change(change) => {
                                 other.conditional += 1;
                                 if other.conditional > CONDITIONAL_MAX {
                                     let what = format!(
                                         "more than {CONDITIONAL_MAX} directives with matchers of their own change the same requests"
                                     );
-                                    return self.say(item.place, &what, "put them into `handle` blocks");
+                                    return self.error(item.place, &what, "put them into `handle` blocks");
                                 }
                                 other.apply(change);
                                 self.blocks(site, blocks, other, done);
                             }
-                            What::Handle(items) | What::Route(items) => {
+                            DirectiveAction::Handle(items) | DirectiveAction::Route(items) => {
                                 other.entered += 1;
                                 if other.entered > ENTERED_MAX {
                                     let what =
                                         "too many blocks with matchers follow each other without an answer";
-                                    return self.say(item.place, what, "answer in each, or use fewer");
+                                    return self.error(item.place, what, "answer in each, or use fewer");
                                 }
                                 if let Some(around) = blocks.last_mut() {
-                                    around.is_handled |= matches!(item.what, What::Handle(_));
+                                    around.is_handled |= matches!(item.what, DirectiveAction::Handle(_));
                                 }
                                 blocks.push(Block { items, is_handled: false });
                                 self.blocks(site, blocks, other, done);
                             }
-                            What::Answer(answer) => self.answer(item, answer, other, done),
+                            DirectiveAction::Answer(answer) => self.answer(item, answer, other, done),
                         }
                     }
                 }
@@ -197,20 +197,20 @@ impl<'a> Walk<'a, '_> {
     /// `Some(None)` means that it applies to the whole current branch. `None` means that a route cannot
     /// express the condition.
     #[allow(clippy::option_option)] // the outer `None` is an error, as in the other functions
-    fn ways(&mut self, item: &'a Item<'a>, way: &Way<'a>) -> Option<Option<Vec<Way<'a>>>> {
-        let For::Some(matcher) = &item.to else { return Some(None) };
+    fn branches(&mut self, item: &'a Item<'a>, way: &Branch<'a>) -> Option<Option<Vec<Branch<'a>>>> {
+        let MatcherScope::Some(matcher) = &item.to else { return Some(None) };
         if matcher.alternatives.iter().any(|wanted| wanted.covers(&way.condition)) {
             return Some(None);
         }
         let mut ways = Vec::new();
         for wanted in &matcher.alternatives {
             match way.condition.and(wanted) {
-                Both::Never => {}
-                Both::Is(condition) => {
+                Intersection::Never => {}
+                Intersection::Is(condition) => {
                     let name = if matcher.name.is_empty() { way.name } else { matcher.name.as_str() };
-                    ways.push(Way { condition: *condition, name, ..way.clone() });
+                    ways.push(Branch { condition: *condition, name, ..way.clone() });
                 }
-                Both::Unsayable(name) => {
+                Intersection::Unsayable(name) => {
                     let what =
                         format!("two matchers ask for different values of `{name}`, which one route cannot");
                     return self.notes.error(item.place, what, "ask for it in one of them only");
@@ -220,12 +220,21 @@ impl<'a> Walk<'a, '_> {
         Some(Some(ways))
     }
 
-    fn answer(&mut self, item: &'a Item<'a>, answer: &'a Answer, way: Way<'a>, done: &mut Vec<Condition>) {
+    fn answer(
+        &mut self,
+        item: &'a Item<'a>,
+        answer: &'a Handler,
+        way: Branch<'a>,
+        done: &mut Vec<Condition>,
+    ) {
         if done.iter().any(|earlier| earlier.covers(&way.condition)) {
             return;
         }
-        let answering =
-            route::Answering { upstreams: self.upstreams, wishes: self.wishes, place: item.place };
+        let answering = route::RouteBuilder {
+            upstreams: self.upstreams,
+            adapt_options: self.adapt_options,
+            place: item.place,
+        };
         self.routes.extend(answering.route(answer, &way, &mut self.names, self.notes));
         done.push(way.condition);
         if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) {
@@ -237,33 +246,37 @@ impl<'a> Walk<'a, '_> {
     fn warn_of_unreached(&mut self, items: &'a [Item<'a>]) {
         for item in items {
             match &item.what {
-                What::Handle(items) | What::Route(items) => self.warn_of_unreached(items),
-                What::Answer(_) if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) => {
+                DirectiveAction::Handle(items) | DirectiveAction::Route(items) => {
+                    self.warn_of_unreached(items);
+                }
+                DirectiveAction::Answer(_)
+                    if !self.reached.iter().any(|reached| std::ptr::eq(*reached, item)) =>
+                {
                     let what =
                         format!("no request gets to this `{}`, for something before it answers", item.name);
                     let remedy = "mind that Caddy has an order of its own (`respond` before `reverse_proxy`, say); write \
                                   `route {` around directives to keep theirs";
-                    self.notes.trap(item.place, what, remedy);
+                    self.notes.warn(item.place, what, remedy);
                 }
-                What::Answer(_) | What::Change(_) => {}
+                DirectiveAction::Answer(_) | DirectiveAction::Change(_) => {}
             }
         }
     }
 
     /// Ends a branch on which no directive responds.
-    fn nothing(&mut self, site: &'a Site<'a>, way: Way<'a>, done: &mut Vec<Condition>) {
+    fn unhandled(&mut self, site: &'a Site<'a>, way: Branch<'a>, done: &mut Vec<Condition>) {
         let what = "what no directive of this site answers, Caddy answers with 200 and nothing, and so does twinsite now";
-        self.notes.trap(site.place, what, "write `respond 404` at the end of the site, or what is meant");
-        self.routes.extend(route::nothing(&way, site.place, &mut self.names, self.notes));
+        self.notes.warn(site.place, what, "write `respond 404` at the end of the site, or what is meant");
+        self.routes.extend(route::empty_response(&way, site.place, &mut self.names, self.notes));
         done.push(way.condition);
     }
 
-    fn say(&mut self, place: &Place, what: &str, remedy: &str) {
+    fn error(&mut self, place: &SourceLocation, what: &str, remedy: &str) {
         self.notes.error::<()>(place, what, remedy);
     }
 }
 
-impl<'a> Way<'a> {
+impl<'a> Branch<'a> {
     fn apply(&mut self, change: &'a Change) {
         match change {
             Change::Answer(changes) => self.answer.push(changes),

@@ -7,8 +7,8 @@ use serde::Serialize;
 use serde_json::json;
 use std::fs;
 use std::path::{Path, PathBuf};
-use twinsite_caddyfile::{Adapted, Surroundings, Trap, Wishes, adapt, read};
-use twinsite_host::config::ConfigError;
+use twinsite_caddyfile::{AdaptOptions, AdaptWarning, AdaptedConfig, SourceEnvironment, adapt, read};
+use twinsite_host::config::HostConfigError;
 use twinsite_model::SiteName;
 use twinsite_model::spec::{
     self, CertificateSpec, Cidr, ClusterSpec, HealthSpec, RouteSpec, Scheme, UpstreamSpec, validate,
@@ -57,15 +57,15 @@ fn upstream_site(text: &str) -> Result<(String, SiteName), String> {
 pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
     let cluster = arguments.cluster.as_deref().map(read_cluster).transpose()?;
     let text = fs::read_to_string(&arguments.file)
-        .map_err(|source| ConfigError::Read { path: arguments.file.clone(), source })?;
+        .map_err(|source| HostConfigError::Read { path: arguments.file.clone(), source })?;
     let name = arguments.file.display().to_string();
-    let document = match read(&name, &text, &Host) {
+    let document = match read(&name, &text, &ProcessEnvironment) {
         Ok(document) => document,
-        Err(error) => return Ok(wrong([error])),
+        Err(error) => return Ok(print_errors([error])),
     };
-    let adapted = match adapt(&document, &wishes(arguments, cluster.as_ref())) {
+    let adapted = match adapt(&document, &adapt_options(arguments, cluster.as_ref())) {
         Ok(adapted) => adapted,
-        Err(errors) => return Ok(wrong(errors)),
+        Err(errors) => return Ok(print_errors(errors)),
     };
     check_named(arguments, &adapted)?;
     match cluster {
@@ -75,7 +75,7 @@ pub(super) fn run(arguments: &AdaptArguments) -> Result<Exit, CliError> {
 }
 
 /// Prints each error on its own line.
-fn wrong(errors: impl IntoIterator<Item: std::fmt::Display>) -> Exit {
+fn print_errors(errors: impl IntoIterator<Item: std::fmt::Display>) -> Exit {
     for error in errors {
         anstream::eprintln!("{error}");
     }
@@ -84,13 +84,13 @@ fn wrong(errors: impl IntoIterator<Item: std::fmt::Display>) -> Exit {
 
 fn read_cluster(path: &Path) -> Result<ClusterSpec, CliError> {
     let text =
-        fs::read_to_string(path).map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
-    Ok(spec::from_toml(&text).map_err(|source| ConfigError::Spec { path: path.to_owned(), source })?)
+        fs::read_to_string(path).map_err(|source| HostConfigError::Read { path: path.to_owned(), source })?;
+    Ok(spec::from_toml(&text).map_err(|source| HostConfigError::Spec { path: path.to_owned(), source })?)
 }
 
-fn wishes(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> Wishes {
+fn adapt_options(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> AdaptOptions {
     let sites = cluster.into_iter().flat_map(|cluster| &cluster.sites);
-    Wishes {
+    AdaptOptions {
         upstream_sites: arguments.upstream_sites.iter().cloned().collect(),
         known_sites: sites.filter(|site| !site.witness).map(|site| site.name.clone()).collect(),
         site: arguments.site.clone(),
@@ -99,7 +99,7 @@ fn wishes(arguments: &AdaptArguments, cluster: Option<&ClusterSpec>) -> Wishes {
 }
 
 /// Rejects an `--upstream-site` for an unknown upstream, which is probably a typo.
-fn check_named(arguments: &AdaptArguments, adapted: &Adapted) -> Result<(), CliError> {
+fn check_named(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<(), CliError> {
     let is_known = |address: &String| adapted.upstreams.iter().any(|upstream| upstream.address == *address);
     match arguments.upstream_sites.iter().find(|(address, _)| !is_known(address)) {
         Some((address, _)) => Err(CliError::Usage(format!(
@@ -111,7 +111,7 @@ fn check_named(arguments: &AdaptArguments, adapted: &Adapted) -> Result<(), CliE
 
 /// The converted Caddyfile, in the layout of `cluster.toml`.
 #[derive(Serialize)]
-struct Part<'a> {
+struct SpecFragment<'a> {
     upstream: &'a [UpstreamSpec],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     certificate: &'a [CertificateSpec],
@@ -130,13 +130,13 @@ struct ProxyPart<'a> {
     trusted_proxies: &'a [Cidr],
 }
 
-fn print_part(arguments: &AdaptArguments, adapted: &Adapted) -> Result<Exit, CliError> {
+fn print_part(arguments: &AdaptArguments, adapted: &AdaptedConfig) -> Result<Exit, CliError> {
     let proxy = ProxyPart {
         idle_per_upstream_max: adapted.idle_per_upstream_max,
         trusted_proxies: &adapted.trusted_proxies,
     };
     let says_of_proxy = proxy.idle_per_upstream_max.is_some() || !proxy.trusted_proxies.is_empty();
-    let part = Part {
+    let part = SpecFragment {
         upstream: &adapted.upstreams,
         certificate: &adapted.certificates,
         route: &adapted.routes,
@@ -150,7 +150,7 @@ fn print_part(arguments: &AdaptArguments, adapted: &Adapted) -> Result<Exit, Cli
 
 fn print_whole(
     arguments: &AdaptArguments,
-    adapted: &Adapted,
+    adapted: &AdaptedConfig,
     mut cluster: ClusterSpec,
 ) -> Result<Exit, CliError> {
     adapted.put_into(&mut cluster);
@@ -159,7 +159,7 @@ fn print_whole(
     // The merged specification may be invalid, for example with an upstream at an unknown site.
     let cluster = match spec::from_toml(&text) {
         Ok(cluster) => cluster,
-        Err(error) => return Ok(wrong([error.in_file(arguments.file.display())])),
+        Err(error) => return Ok(print_errors([error.in_file(arguments.file.display())])),
     };
     let mut warnings: Vec<_> = validate::warnings(&cluster).iter().map(ToString::to_string).collect();
     let is_of_https = |route: &RouteSpec| route.matches.scheme == Some(Scheme::Https);
@@ -174,7 +174,7 @@ fn print(
     arguments: &AdaptArguments,
     spec: &impl Serialize,
     text: &str,
-    traps: &[Trap],
+    traps: &[AdaptWarning],
     warnings: &[String],
 ) -> Result<Exit, CliError> {
     if arguments.json {
@@ -195,9 +195,9 @@ fn print(
 }
 
 /// The real environment variables and files of this process.
-struct Host;
+struct ProcessEnvironment;
 
-impl Surroundings for Host {
+impl SourceEnvironment for ProcessEnvironment {
     fn variable(&self, name: &str) -> Option<String> {
         std::env::var(name).ok()
     }
@@ -231,7 +231,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
         let path = entry.map_err(|error| error.to_string())?.path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         // Skip hidden files, such as an editor's backup copies.
-        if !name.starts_with('.') && is_like(&pattern, &name) && path.is_file() {
+        if !name.starts_with('.') && matches_pattern(&pattern, &name) && path.is_file() {
             found.push(path);
         }
     }
@@ -240,7 +240,7 @@ fn matching(path: &Path) -> Result<Vec<PathBuf>, String> {
 }
 
 /// Whether a name matches a pattern in which each `*` stands for any text.
-fn is_like(pattern: &str, name: &str) -> bool {
+fn matches_pattern(pattern: &str, name: &str) -> bool {
     let mut parts = pattern.split('*');
     let Some(mut rest) = parts.next().and_then(|begin| name.strip_prefix(begin)) else { return false };
     let mut parts: Vec<_> = parts.collect();
@@ -258,42 +258,44 @@ mod tests {
 
     #[test]
     fn stars_stand_for_anything() {
-        assert!(is_like("*.caddy", "a.caddy") && !is_like("*.caddy", "a.caddy2"));
-        assert!(is_like("a*b*c", "abbc") && !is_like("a*b*c", "ac") && is_like("*", "x"));
-        assert!(!is_like("aa*aa", "aaa"));
+        assert!(matches_pattern("*.caddy", "a.caddy") && !matches_pattern("*.caddy", "a.caddy2"));
+        assert!(
+            matches_pattern("a*b*c", "abbc") && !matches_pattern("a*b*c", "ac") && matches_pattern("*", "x")
+        );
+        assert!(!matches_pattern("aa*aa", "aaa"));
     }
 
     #[test]
-    fn files_are_looked_for_beside_the_one_that_imports_them() {
+    fn imports_are_relative_to_the_importing_file() {
         let folder = tempfile::tempdir().unwrap();
         for (name, text) in [("b.caddy", "respond 2"), ("a.caddy", "respond 1"), (".c.caddy", "respond 3")] {
             fs::write(folder.path().join(name), text).unwrap();
         }
         let from = folder.path().join("Caddyfile");
-        let files = Host.files("*.caddy", &from.to_string_lossy()).unwrap();
+        let files = ProcessEnvironment.files("*.caddy", &from.to_string_lossy()).unwrap();
         let texts: Vec<_> = files.iter().map(|(_, text)| text.as_str()).collect();
         assert_eq!(texts, ["respond 1", "respond 2"]);
-        assert!(Host.files("none", &from.to_string_lossy()).is_err());
-        assert_eq!(Host.files("none*", &from.to_string_lossy()), Ok(Vec::new()));
+        assert!(ProcessEnvironment.files("none", &from.to_string_lossy()).is_err());
+        assert_eq!(ProcessEnvironment.files("none*", &from.to_string_lossy()), Ok(Vec::new()));
     }
 
     #[test]
     fn a_caddyfile_replaces_the_upstreams_and_routes_of_a_cluster() {
         let text = include_str!("../../../caddyfile/examples/meeting-ha.Caddyfile");
         let mut cluster = spec::from_toml(include_str!("../../../../deploy/example/cluster.toml")).unwrap();
-        let wishes = Wishes {
+        let adapt_options = AdaptOptions {
             known_sites: cluster.sites.iter().map(|site| site.name.clone()).collect(),
-            ..Wishes::default()
+            ..AdaptOptions::default()
         };
-        let document = read("Caddyfile", text, &Host).unwrap();
-        adapt(&document, &wishes).unwrap().put_into(&mut cluster);
+        let document = read("Caddyfile", text, &ProcessEnvironment).unwrap();
+        adapt(&document, &adapt_options).unwrap().put_into(&mut cluster);
         let written = spec::to_toml(&cluster).unwrap();
         assert_eq!(spec::from_toml(&written).unwrap(), cluster);
         assert_eq!(cluster.upstreams.len(), 4);
     }
 
     #[test]
-    fn a_site_is_said_after_the_address() {
+    fn upstream_site_parses_address_then_site() {
         let (address, site) = upstream_site("[::1]:3443=gra").unwrap();
         assert_eq!((address.as_str(), site.as_str()), ("[::1]:3443", "gra"));
         assert!(upstream_site("a:1").is_err() && upstream_site("a:1=Gra 1").is_err());

@@ -4,13 +4,13 @@ use super::arguments::ClientArguments;
 use super::confirm;
 use super::connect::connect;
 use super::outcome::done;
-use super::reverted::{self, Earlier, Reverted};
+use super::reverted::{self, RevertedChange, SpecHistoryEntry};
 use super::spec_arguments::ApplyArguments;
 use crate::error::{CliError, Exit};
+use crate::format::ago;
 use crate::output;
-use crate::words::ago;
 use serde_json::json;
-use twinsite_api::{ApiError, Client, Reason, v1};
+use twinsite_api::{ApiError, Client, ErrorReason, v1};
 use twinsite_host::config::read_cluster;
 use twinsite_model::spec::diff::{Change, changes};
 use twinsite_model::spec::{self, ClusterSpec, validate};
@@ -23,21 +23,21 @@ const TRIES: usize = 10;
 pub(super) async fn run(arguments: &ApplyArguments) -> Result<Exit, CliError> {
     let wanted = read_cluster(&arguments.file)?;
     let client = connect(&arguments.client)?;
-    let proposed = Proposed { wanted: &wanted, undoes: Undoes::ByAccident { ask: !arguments.yes } };
-    agree_on(&client, &arguments.client, &proposed, arguments.dry_run).await
+    let proposed = SpecProposal { wanted: &wanted, undoes: RevertPolicy::ByAccident { ask: !arguments.yes } };
+    propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
 /// A specification that an operator wants to apply.
-pub(super) struct Proposed<'a> {
+pub(super) struct SpecProposal<'a> {
     /// The specification.
     pub wanted: &'a ClusterSpec,
     /// Whether it may undo earlier changes.
-    pub undoes: Undoes,
+    pub undoes: RevertPolicy,
 }
 
 /// How to treat changes that undo an earlier one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Undoes {
+pub(super) enum RevertPolicy {
     /// The operator intends to undo the change.
     OnPurpose,
     /// The file may be older than the change that it undoes.
@@ -48,22 +48,22 @@ pub(super) enum Undoes {
 }
 
 /// Shows the changes that a specification makes and commits them, unless this is a dry run.
-pub(super) async fn agree_on(
+pub(super) async fn propose_spec(
     client: &Client,
     arguments: &ClientArguments,
-    proposed: &Proposed<'_>,
+    proposed: &SpecProposal<'_>,
     dry_run: bool,
 ) -> Result<Exit, CliError> {
     let wanted = proposed.wanted;
-    let (former, revision) = agreed(client).await?;
+    let (former, revision) = committed_spec(client).await?;
     let found = changes(&former, wanted);
     // A JSON dry run keeps the same output format when there are no changes.
     if found.is_empty() && !(dry_run && arguments.json) {
         return done(arguments, revision, "nothing changes: this is what the cluster has agreed on");
     }
     let reverted = match proposed.undoes {
-        Undoes::OnPurpose => Vec::new(),
-        Undoes::ByAccident { .. } => reverted::find(&earlier(client).await, &former, &found),
+        RevertPolicy::OnPurpose => Vec::new(),
+        RevertPolicy::ByAccident { .. } => reverted::find(&earlier_specs(client).await, &former, &found),
     };
     let warnings: Vec<_> = validate::warnings(wanted).iter().map(ToString::to_string).collect();
     if dry_run {
@@ -72,17 +72,17 @@ pub(super) async fn agree_on(
     }
     if !arguments.json {
         list(&found, &reverted, &warnings)?;
-        let asks = proposed.undoes == Undoes::ByAccident { ask: true } && confirm::is_interactive();
+        let asks = proposed.undoes == RevertPolicy::ByAccident { ask: true } && confirm::is_interactive();
         if asks && !reverted.is_empty() && !confirm::ask("Apply it all the same?")? {
             return Err(CliError::Refused("nothing was applied".to_owned()));
         }
     }
     let applied = apply(client, &former, wanted, revision).await?;
-    done(arguments, applied, &format!("applied: {}", counted(&found)))
+    done(arguments, applied, &format!("applied: {}", format_change_count(&found)))
 }
 
 /// Returns the committed specification and the revision at which it was read.
-async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
+async fn committed_spec(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
     let state = client.state().await?.state.unwrap_or_default();
     let spec = spec::from_json(state.spec_json.as_bytes()).map_err(|error| {
         CliError::Usage(format!("the cluster's specification cannot be read here: {error}"))
@@ -92,11 +92,11 @@ async fn agreed(client: &Client) -> Result<(ClusterSpec, Revision), CliError> {
 
 /// Returns the earlier specifications that the cluster keeps and this version can parse. Errors are ignored,
 /// because the result only feeds a warning.
-async fn earlier(client: &Client) -> Vec<Earlier> {
+async fn earlier_specs(client: &Client) -> Vec<SpecHistoryEntry> {
     let specs = client.specs().await.unwrap_or_default();
     let read = |earlier: v1::EarlierSpec| {
         let spec = spec::from_json(earlier.spec_json.as_bytes()).ok()?;
-        Some(Earlier { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
+        Some(SpecHistoryEntry { spec, replaced_by: earlier.replaced_by, until: WallTime(earlier.until_ms) })
     };
     specs.earlier.into_iter().filter_map(read).collect()
 }
@@ -105,7 +105,7 @@ async fn earlier(client: &Client) -> Vec<Earlier> {
 struct Preview {
     revision: Revision,
     found: Vec<Change>,
-    reverted: Vec<Reverted>,
+    reverted: Vec<RevertedChange>,
     warnings: Vec<String>,
     refusal: Option<String>,
 }
@@ -132,19 +132,19 @@ fn preview(arguments: &ClientArguments, preview: &Preview) -> Result<Exit, CliEr
     if let Some(refusal) = refusal {
         return Err(CliError::Refused(format!("`apply` would refuse this: {refusal}")));
     }
-    output::line(&format!("{}; nothing was changed (--dry-run)", counted(found)))?;
+    output::line(&format!("{}; nothing was changed (--dry-run)", format_change_count(found)))?;
     Ok(Exit::Done)
 }
 
 /// Prints the changes and warnings as text.
-fn list(found: &[Change], reverted: &[Reverted], warnings: &[String]) -> Result<(), CliError> {
+fn list(found: &[Change], reverted: &[RevertedChange], warnings: &[String]) -> Result<(), CliError> {
     for change in found {
         output::line(&change.to_string())?;
     }
     for warning in warnings {
         anstream::eprintln!("warning: {warning}");
     }
-    for Reverted { by, at, keys } in reverted {
+    for RevertedChange { by, at, keys } in reverted {
         anstream::eprintln!("warning: this undoes what {by} applied {} ago: {}", ago(at.0), keys.join(", "));
     }
     if !reverted.is_empty() {
@@ -155,7 +155,7 @@ fn list(found: &[Change], reverted: &[Reverted], warnings: &[String]) -> Result<
     Ok(())
 }
 
-fn counted(found: &[Change]) -> String {
+fn format_change_count(found: &[Change]) -> String {
     match found.len() {
         1 => "1 change".to_owned(),
         more => format!("{more} changes"),
@@ -176,7 +176,7 @@ async fn apply(
             Err(error) if is_stale(&error) => {}
             applied => return Ok(applied?),
         }
-        let (now, at) = agreed(client).await?;
+        let (now, at) = committed_spec(client).await?;
         if now != *former {
             let problem = "somebody else has changed the specification meanwhile, and nothing of yours was applied; \
                            look at it with --dry-run and apply again";
@@ -194,5 +194,5 @@ fn json_of(spec: &ClusterSpec) -> String {
 
 /// Whether the request failed only because of a revision mismatch.
 fn is_stale(error: &ApiError) -> bool {
-    error.reason == Reason::RevisionMismatch
+    error.reason == ErrorReason::RevisionMismatch
 }

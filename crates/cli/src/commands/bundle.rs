@@ -115,13 +115,13 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
     let this = this.display().to_string();
     let config = arguments.config.display().to_string();
     let check: [&str; 4] = [&this, "check", "--config", &config];
-    bundle.add("check.txt", &asked(&check).await).map_err(failed)?;
+    bundle.add("check.txt", &command_output(&check).await).map_err(failed)?;
     for (name, words) in ASKED {
         let words: Vec<_> = [this.as_str()].iter().chain(words).copied().collect();
-        bundle.add(name, &asked(&words).await).map_err(failed)?;
+        bundle.add(name, &command_output(&words).await).map_err(failed)?;
     }
     for (name, words) in OF_SYSTEM {
-        bundle.add(name, &asked(words).await).map_err(failed)?;
+        bundle.add(name, &command_output(words).await).map_err(failed)?;
     }
     for name in ["node.toml", "cluster.toml"] {
         let path = arguments.config.with_file_name(name);
@@ -129,7 +129,7 @@ pub async fn run(arguments: &BundleArguments) -> Result<Exit, CliError> {
         bundle.add(&format!("configuration/{name}"), &text).map_err(failed)?;
     }
     if let Some(metrics) = metrics {
-        let page = tokio::task::spawn_blocking(move || page(metrics)).await;
+        let page = tokio::task::spawn_blocking(move || fetch_metrics(metrics)).await;
         let page = page.map_err(io::Error::other).flatten().unwrap_or_else(|error| format!("{error}\n"));
         bundle.add("metrics.txt", &page).map_err(failed)?;
     }
@@ -166,7 +166,7 @@ impl Bundle {
 }
 
 /// Runs a command and returns its output, including errors.
-async fn asked(words: &[&str]) -> String {
+async fn command_output(words: &[&str]) -> String {
     let Some((program, arguments)) = words.split_first() else { return String::new() };
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
@@ -185,7 +185,7 @@ async fn asked(words: &[&str]) -> String {
 }
 
 /// Fetches the local node's metrics page.
-fn page(metrics: SocketAddr) -> io::Result<String> {
+fn fetch_metrics(metrics: SocketAddr) -> io::Result<String> {
     let mut stream = TcpStream::connect_timeout(&metrics, PART_WITHIN)?;
     stream.set_read_timeout(Some(PART_WITHIN))?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
@@ -232,7 +232,7 @@ mod tests {
     use crate::commands::bundle::*;
 
     #[test]
-    fn passwords_in_addresses_stay_here() {
+    fn passwords_in_urls_are_masked() {
         let text =
             "url = \"redis://ada:se@cret@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://x:y@mail";
         let clean = "url = \"redis://***@10.3.0.9:6379/0\"\nsee https://example.org/a@b and smtps://***@mail";
@@ -253,8 +253,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_cannot_be_asked_says_so() {
-        assert!(asked(&["/no/such/program"]).await.contains("/no/such/program"));
-        assert!(asked(&["false"]).await.contains("ended with"));
+    async fn a_failed_command_is_recorded() {
+        assert!(command_output(&["/no/such/program"]).await.contains("/no/such/program"));
+        assert!(command_output(&["false"]).await.contains("ended with"));
     }
 }

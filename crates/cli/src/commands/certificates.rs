@@ -1,25 +1,25 @@
 //! `twinsite certificates`: renewal, withdrawal and listing.
 
 use super::certificates_arguments::{
-    CertificatesCommand, InstallArguments, ListArguments, RenewArguments, WithdrawArguments,
+    CertificateListArguments, CertificatesCommand, InstallArguments, RenewArguments, WithdrawArguments,
 };
 use super::connect::connect;
 use super::outcome::done;
+use crate::bootstrap::{ClusterFolder, RenewedCertificate};
 use crate::client_file::{ClientFile, client};
 use crate::error::{CliError, Exit};
-use crate::founding::{Folder, Renewed};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use std::path::Path;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_api::{Client, v1};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::certificate_status::{CertificateStatus, day};
 use twinsite_host::config::{read_cluster, read_node};
-use twinsite_host::identity::Credentials;
-use twinsite_host::live_credentials::{self, CertificateFiles};
+use twinsite_host::identity::TlsCredentials;
+use twinsite_host::live_credentials::{self, CredentialFiles};
 use twinsite_model::spec::{self, ClusterSpec};
-use twinsite_model::{Holder, WallTime};
+use twinsite_model::{Principal, WallTime};
 
 /// `twinsite certificates`.
 pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError> {
@@ -32,7 +32,7 @@ pub(super) async fn run(command: &CertificatesCommand) -> Result<Exit, CliError>
 }
 
 /// Returns the named client file, or else that of an admin in the cluster folder.
-pub(super) fn client_file(folder: &Folder, named: Option<&Path>) -> Result<ClientFile, CliError> {
+pub(super) fn client_file(folder: &ClusterFolder, named: Option<&Path>) -> Result<ClientFile, CliError> {
     match (named, folder.admin()) {
         (None, Some(admin)) => ClientFile::find(Some(&admin)),
         (named, _) => ClientFile::find(named),
@@ -47,7 +47,7 @@ pub(super) async fn agreed_spec(client: &Client) -> Result<ClusterSpec, CliError
 }
 
 async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
-    let folder = Folder::at(&arguments.folder);
+    let folder = ClusterFolder::at(&arguments.folder);
     let file = client_file(&folder, arguments.client.client.as_deref())?;
     // Nodes may have been added since the folder was last updated.
     let spec = match agreed_spec(&client(&file)?).await {
@@ -64,7 +64,7 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
     let mut outcomes = Vec::new();
     for one in &renewed {
         let taken = match &one.holder {
-            Holder::Node(id) => {
+            Principal::Node(id) => {
                 let files = v1::InstallCertificateRequest {
                     authority: authority.pem().to_owned(),
                     certificate: one.identity.certificate.clone(),
@@ -73,10 +73,10 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
                 let node = spec.node(*id).ok_or_else(|| CliError::Usage(format!("there is no node {id}")))?;
                 Some(cluster.install_certificate(node.api, &files).await.map(drop).map_err(|error| {
                     let home = folder.host(&node.name);
-                    format!("{error}; `{}`", by_hand(&home, &node.peer.ip().to_string()))
+                    format!("{error}; `{}`", manual_install_commands(&home, &node.peer.ip().to_string()))
                 }))
             }
-            Holder::Person(..) => None,
+            Principal::Person(..) => None,
         };
         outcomes.push((one, taken));
     }
@@ -84,15 +84,18 @@ async fn renew(arguments: &RenewArguments) -> Result<Exit, CliError> {
 }
 
 /// Returns the shell commands that copy the files to a host and install them in its running node.
-fn by_hand(home: &Path, host: &str) -> String {
+fn manual_install_commands(home: &Path, host: &str) -> String {
     let home = home.display().to_string();
     let home = shlex::try_quote(&home).map_or_else(|_| home.clone(), std::borrow::Cow::into_owned);
     format!("scp -r {home}/. root@{host}:/etc/twinsite/ && ssh root@{host} twinsite certificates install")
 }
 
-type Taken = Option<Result<(), String>>;
+type InstallResult = Option<Result<(), String>>;
 
-fn report(arguments: &RenewArguments, outcomes: &[(&Renewed, Taken)]) -> Result<Exit, CliError> {
+fn report(
+    arguments: &RenewArguments,
+    outcomes: &[(&RenewedCertificate, InstallResult)],
+) -> Result<Exit, CliError> {
     let failed = outcomes.iter().any(|(_, taken)| matches!(taken, Some(Err(_))));
     if arguments.client.json {
         let all = outcomes.iter().map(|(one, taken)| {
@@ -139,12 +142,12 @@ async fn withdraw(arguments: &WithdrawArguments) -> Result<Exit, CliError> {
 
 fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
     let node = read_node(&arguments.config)?;
-    let brought = Credentials::load(&node.tls)?;
+    let brought = TlsCredentials::load(&node.tls)?;
     if !node.data.exists() {
         output::line("no node has run here yet: it reads these files when it starts")?;
         return Ok(Exit::Done);
     }
-    let installed = CertificateFiles::of(&node).install(&brought, TokioRuntime::wall_now());
+    let installed = CredentialFiles::of(&node).install(&brought, TokioRuntime::wall_now());
     let status =
         installed.map_err(|error| CliError::Refused(format!("{}: {error}", node.tls.cert.display())))?;
     output::line(&format!(
@@ -156,19 +159,19 @@ fn install(arguments: &InstallArguments) -> Result<Exit, CliError> {
 }
 
 /// One row of the certificate list.
-struct Listed {
+struct CertificateRow {
     serial: String,
     holder: String,
     ends: Option<WallTime>,
     note: String,
 }
 
-async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
+async fn list(arguments: &CertificateListArguments) -> Result<Exit, CliError> {
     let known = connect(&arguments.client)?.certificates().await?;
     let mut listed: Vec<_> = known
         .nodes
         .iter()
-        .map(|node| Listed {
+        .map(|node| CertificateRow {
             serial: node.serial.clone(),
             holder: format!("node {}", node.node),
             ends: Some(WallTime(node.ends_ms)),
@@ -176,18 +179,18 @@ async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
         })
         .collect();
     if let Some(folder) = &arguments.folder {
-        let folder = Folder::at(folder);
+        let folder = ClusterFolder::at(folder);
         for issued in folder.issued(&read_cluster(&folder.spec_file())?)? {
             if !listed.iter().any(|known| known.serial == issued.serial) {
                 let (serial, holder, ends) = (issued.serial, issued.holder, Some(issued.ends));
-                listed.push(Listed { serial, holder, ends, note: String::new() });
+                listed.push(CertificateRow { serial, holder, ends, note: String::new() });
             }
         }
     }
     for withdrawn in &known.withdrawn {
         let note = format!(
             "WITHDRAWN {} by {}: {}",
-            words::time(withdrawn.since_ms),
+            format::time(withdrawn.since_ms),
             withdrawn.by,
             withdrawn.reason
         );
@@ -195,7 +198,7 @@ async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
             Some(known) => known.note = note,
             None => {
                 let (serial, holder) = (withdrawn.serial.clone(), "?".to_owned());
-                listed.push(Listed { serial, holder, ends: None, note });
+                listed.push(CertificateRow { serial, holder, ends: None, note });
             }
         }
     }
@@ -215,7 +218,7 @@ async fn list(arguments: &ListArguments) -> Result<Exit, CliError> {
 }
 
 /// Returns the `status` lines about node certificates and the caller's certificate that expire soon.
-pub(super) async fn due(client: &Client, file: Option<&Path>) -> Vec<String> {
+pub(super) async fn expiry_warnings(client: &Client, file: Option<&Path>) -> Vec<String> {
     let now = TokioRuntime::wall_now();
     // An older node lacks this call, and a node without a leader knows no other node's certificate.
     let known = client.certificates().await.unwrap_or_default();

@@ -12,7 +12,7 @@ pub enum CertificatesCommand {
     #[command(after_help = "Examples:
   twinsite certificates list
   twinsite certificates list --folder meet         include user certificates from the cluster folder")]
-    List(ListArguments),
+    List(CertificateListArguments),
     /// Renew the certificates of all nodes and users; running nodes load theirs without a restart
     Renew(RenewArguments),
     /// Revoke a certificate before it expires, so that every node rejects it
@@ -23,7 +23,7 @@ pub enum CertificatesCommand {
 
 /// `certificates list`.
 #[derive(Debug, Args)]
-pub struct ListArguments {
+pub struct CertificateListArguments {
     /// Connection options
     #[command(flatten)]
     pub client: ClientArguments,

@@ -10,16 +10,16 @@ use crate::error::{CliError, Exit};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
-use twinsite_floating_ip::routed::examine_routed;
-use twinsite_floating_ip::{HostFinding, examine, packets_are_not_forwarded};
-use twinsite_host::config::{self, Loaded};
-use twinsite_host::identity::Credentials;
+use twinsite_floating_ip::routed::preflight_check_routed;
+use twinsite_floating_ip::{HostFinding, packets_are_not_forwarded, preflight_check};
+use twinsite_host::config::{self, HostConfig};
+use twinsite_host::identity::TlsCredentials;
 use twinsite_host::{certificate_status, live_credentials};
 use twinsite_model::spec::validate;
 use twinsite_model::timing::Inequality;
 use twinsite_model::{FloatingIpName, Profile, Timing};
-use twinsite_node::tasks::{Customers, Handshake, destination, may_hold};
-use twinsite_proxy::{CertificateFinding, Descriptors, examine_certificates};
+use twinsite_node::tasks::{ProviderClients, TlsProbe, destination, may_hold};
+use twinsite_proxy::{CertificateFinding, Descriptors, check_certificates};
 
 /// Timeout for each provider call.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(15);
@@ -47,16 +47,16 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     };
     let loaded = config::load(path)?;
     let credentials = live_credentials::load(&loaded)?;
-    let mut found = of_certificate(&loaded, &credentials)?;
+    let mut found = check_certificate(&loaded, &credentials)?;
     let fits = found.problems.is_empty();
     found.warnings.extend(validate::warnings(&loaded.spec).iter().map(ToString::to_string));
-    for (ip, HostFinding { forbids, what }) in of_host(&loaded) {
+    for (ip, HostFinding { forbids, what }) in check_floating_ips(&loaded) {
         let list = if forbids { &mut found.problems } else { &mut found.warnings };
         list.push(format!("floating IP `{ip}`: {what}"));
     }
-    found.add(host::examine(&loaded, path));
-    found.add(of_providers(&loaded)?);
-    found.add(crate::runtime::runtime()?.block_on(redis::examine(&loaded, arguments.network)));
+    found.add(host::check_host(&loaded, path));
+    found.add(check_providers(&loaded)?);
+    found.add(crate::runtime::runtime()?.block_on(redis::check_redis(&loaded, arguments.network)));
     if loaded.spec.media.forward {
         let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(&loaded, ip));
         found.warnings.extend(held.filter_map(|ip| {
@@ -69,7 +69,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     }
     if loaded.me.kind.serves() {
         found.warnings.extend(Descriptors::raise().shortage(loaded.spec.proxy.connections_max));
-        for certificate in examine_certificates(&loaded.spec.certificates) {
+        for certificate in check_certificates(&loaded.spec.certificates) {
             match certificate {
                 CertificateFinding::Unusable(what) => found.problems.push(what),
                 CertificateFinding::EndsSoon(what) => found.warnings.push(what),
@@ -78,7 +78,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
     }
     let mut reached = None;
     if arguments.network {
-        let on_network = crate::runtime::runtime()?.block_on(network::try_all(&loaded, &credentials));
+        let on_network = crate::runtime::runtime()?.block_on(network::probe_all(&loaded, &credentials));
         found.add(Findings { problems: on_network.problems, warnings: on_network.warnings });
         reached = Some(on_network.well);
     }
@@ -88,7 +88,7 @@ pub(super) fn run(arguments: &CheckArguments) -> Result<Exit, CliError> {
 /// Prints the findings. `of` is the node, and whether its certificate is usable.
 fn show(
     arguments: &CheckArguments,
-    of: Option<(&Loaded, bool)>,
+    of: Option<(&HostConfig, bool)>,
     timing: &Timing,
     Findings { problems, warnings }: &Findings,
     reached: Option<usize>,
@@ -136,10 +136,10 @@ fn show(
 }
 
 /// Whether other nodes accept this one's certificate, and for how long.
-fn of_certificate(loaded: &Loaded, credentials: &Credentials) -> Result<Findings, CliError> {
+fn check_certificate(loaded: &HostConfig, credentials: &TlsCredentials) -> Result<Findings, CliError> {
     let mut found = Findings::default();
-    certificate_status::examine(loaded, &mut found.problems, &mut found.warnings)?;
-    if let Err(error) = Handshake::new(credentials, &loaded.spec.cluster) {
+    certificate_status::preflight_check(loaded, &mut found.problems, &mut found.warnings)?;
+    if let Err(error) = TlsProbe::new(credentials, &loaded.spec.cluster) {
         let (key, cert) = (loaded.node.tls.key.display(), loaded.node.tls.cert.display());
         found
             .problems
@@ -149,14 +149,19 @@ fn of_certificate(loaded: &Loaded, credentials: &Credentials) -> Result<Findings
 }
 
 /// Returns the host settings that interfere with the floating IPs that this node may hold.
-fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
+fn check_floating_ips(loaded: &HostConfig) -> Vec<(FloatingIpName, HostFinding)> {
     let held = loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip));
     let found = held.flat_map(|ip| {
         let found: Vec<_> = if ip.provider.is_routed() {
-            let lacks = examine_routed(ip.address, loaded.node.lasting_interface(ip).as_ref()).err();
+            let lacks =
+                preflight_check_routed(ip.address, loaded.node.permanent_interface(ip).as_ref()).err();
             lacks.map(|error| HostFinding { forbids: true, what: error.to_string() }).into_iter().collect()
         } else {
-            loaded.node.interface(ip).map(|interface| examine(ip.address, &interface)).unwrap_or_default()
+            loaded
+                .node
+                .interface(ip)
+                .map(|interface| preflight_check(ip.address, &interface))
+                .unwrap_or_default()
         };
         found.into_iter().map(move |finding| (ip.name.clone(), finding))
     });
@@ -164,13 +169,11 @@ fn of_host(loaded: &Loaded) -> Vec<(FloatingIpName, HostFinding)> {
 }
 
 /// Asks the providers where the addresses are routed and whether they can be moved. Read-only.
-fn of_providers(loaded: &Loaded) -> Result<Findings, CliError> {
-    let customers = Customers::new(&loaded.node.provider)?;
-    let ways = loaded
-        .spec
-        .floating_ips
-        .iter()
-        .filter_map(|ip| Some((&ip.name, customers.way(ip.provider, destination(&loaded.spec, ip))?)));
+fn check_providers(loaded: &HostConfig) -> Result<Findings, CliError> {
+    let provider_clients = ProviderClients::new(&loaded.node.provider)?;
+    let ways = loaded.spec.floating_ips.iter().filter_map(|ip| {
+        Some((&ip.name, provider_clients.routing_api(ip.provider, destination(&loaded.spec, ip))?))
+    });
     let ways: Vec<_> = ways.collect();
     let mut found = Findings::default();
     if ways.is_empty() {
@@ -180,7 +183,7 @@ fn of_providers(loaded: &Loaded) -> Result<Findings, CliError> {
         for (ip, way) in ways {
             match timeout(ANSWERS_WITHIN, way.routing()).await {
                 Ok(Ok(_)) => {
-                    let findings = timeout(ANSWERS_WITHIN, way.examine()).await.unwrap_or_default();
+                    let findings = timeout(ANSWERS_WITHIN, way.preflight_check()).await.unwrap_or_default();
                     found.warnings.extend(findings.iter().map(|what| format!("floating IP `{ip}`: {what}")));
                 }
                 Ok(Err(error)) => found.problems.push(format!("floating IP `{ip}`: {error}")),

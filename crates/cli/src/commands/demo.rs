@@ -3,7 +3,7 @@
 use super::arguments::DemoArguments;
 use crate::error::{CliError, Exit};
 use crate::local_cluster::{self, LocalCluster};
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::signals::Interrupts;
 use crate::{output, scenarios};
 use std::sync::Arc;
@@ -11,12 +11,12 @@ use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine;
 use twinsite_drill::scenario::Scenario;
 use twinsite_model::Profile;
-use twinsite_testbed::lab::Lab;
-use twinsite_testbed::layout::{Family, Ground, Shape};
+use twinsite_testbed::lab::LabNetwork;
+use twinsite_testbed::layout::{ClusterShape, Family, NetworkMode};
 use twinsite_testbed::process::{Cluster, ClusterOptions, Launcher};
 
 /// Creates the lab, if requested, and enters its client namespace. Must run before the runtime starts threads.
-pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<Lab>>, CliError> {
+pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<LabNetwork>>, CliError> {
     if !arguments.lab || arguments.list {
         return Ok(None);
     }
@@ -26,14 +26,14 @@ pub(super) fn enter_lab(arguments: &DemoArguments) -> Result<Option<Arc<Lab>>, C
 }
 
 /// Returns the cluster's size and address family.
-fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> Shape {
-    let shape = scenario.map_or_else(Shape::default, Scenario::shape);
+fn shape(arguments: &DemoArguments, scenario: Option<&Scenario>) -> ClusterShape {
+    let shape = scenario.map_or_else(ClusterShape::default, Scenario::shape);
     let family = if arguments.ipv6 { Family::Ipv6 } else { shape.family };
-    Shape { family, ..shape }
+    ClusterShape { family, ..shape }
 }
 
 /// Starts the cluster. Then prints its changes until Ctrl-C, or runs a scenario and exits.
-pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Result<Exit, CliError> {
+pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<LabNetwork>>) -> Result<Exit, CliError> {
     if arguments.list {
         return scenarios::list("EXERCISE", arguments.json);
     }
@@ -45,7 +45,7 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Resu
     let store = local_cluster::store(redis, embedded, scenario.as_ref(), &launcher)?;
     if let Some(scenario) = &scenario {
         // Reject an unsuitable scenario before any process starts.
-        let ground = if lab.is_some() { Ground::Lab } else { Ground::Loopback };
+        let ground = if lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
         engine::suits(scenario, ground, &store)?;
     }
     let options = ClusterOptions {
@@ -56,36 +56,36 @@ pub(super) async fn run(arguments: DemoArguments, lab: Option<Arc<Lab>>) -> Resu
         shape: shape(&arguments, scenario.as_ref()),
         lab,
     };
-    let progress = Progress::new();
+    let progress = ProgressLine::new();
     let mut interrupts = Interrupts::new();
     let mut local = tokio::select! {
         started = LocalCluster::start(options, &progress) => started?,
         () = interrupts.next() => return Ok(Exit::Refused), // dropping the future stops all started processes
     };
     let outcome = tokio::select! {
-        outcome = attend(&arguments, scenario.as_ref(), &mut local, &progress, &as_client) => outcome,
+        outcome = run_or_follow(&arguments, scenario.as_ref(), &mut local, &progress, &as_client) => outcome,
         () = interrupts.next() => Ok(Exit::Done),
     };
-    progress.say("ending all processes");
+    progress.show("ending all processes");
     local.stop().await;
     progress.end();
     outcome
 }
 
-async fn attend(
+async fn run_or_follow(
     arguments: &DemoArguments,
     scenario: Option<&Scenario>,
     local: &mut LocalCluster,
-    progress: &Progress,
+    progress: &ProgressLine,
     as_client: &str,
 ) -> Result<Exit, CliError> {
     let LocalCluster { cluster, api } = local;
     let Some(scenario) = scenario else {
         return follow(cluster, api, progress, as_client).await;
     };
-    let options = engine::Options { runs: arguments.runs, ..engine::Options::default() };
+    let options = engine::DrillOptions { runs: arguments.runs, ..engine::DrillOptions::default() };
     let mut tell = |at: engine::DrillProgress| {
-        progress.say(&format!("{} run {}/{}: {}", scenario.name.get_ref(), at.run, at.runs, at.now));
+        progress.show(&format!("{} run {}/{}: {}", scenario.name.get_ref(), at.run, at.runs, at.now));
     };
     let report = engine::run(scenario, cluster, api, &options, &mut tell).await?;
     progress.end();
@@ -102,7 +102,7 @@ async fn attend(
 async fn follow(
     cluster: &Cluster,
     api: &DrillApi,
-    progress: &Progress,
+    progress: &ProgressLine,
     as_client: &str,
 ) -> Result<Exit, CliError> {
     let mut changes = local_cluster::watch(api).await?;
@@ -129,9 +129,9 @@ fn introduction(cluster: &Cluster, as_client: &str) -> String {
          \x20 twinsite explain\n\
          or kill something: the processes' folders and logs are in {directory}\n\n\
          (`twinsite` is {program}.) Changes follow; Ctrl-C ends everything.\n",
-        cluster = local_cluster::in_words(layout),
+        cluster = local_cluster::describe(layout),
         floating = layout.floating,
-        elsewhere = local_cluster::elsewhere(layout),
+        elsewhere = local_cluster::other_site(layout),
         directory = cluster.directory().display(),
         program = local_cluster::this_program(),
     )

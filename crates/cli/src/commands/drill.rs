@@ -42,7 +42,7 @@ fn on_live(
     client: &ClientArguments,
     work: impl Future<Output = Result<Exit, CliError>>,
 ) -> Result<Exit, CliError> {
-    connect::enter_by(client)?;
+    connect::enter_cluster_namespace(client)?;
     let runtime = runtime()?;
     let outcome = runtime.block_on(work);
     runtime.shutdown_timeout(Duration::from_millis(200));

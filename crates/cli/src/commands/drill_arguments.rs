@@ -13,7 +13,7 @@ pub enum DrillCommand {
     #[command(after_help = "Examples:
   twinsite drill list
   twinsite drill list --json | jq -r '.[] | select(.needs_lab) | .name'")]
-    List(ListArguments),
+    List(DrillListArguments),
     /// Validate scenario files and report every error with file, line and key
     #[command(after_help = "Examples:
   twinsite drill check scenarios/*.toml
@@ -78,7 +78,7 @@ pub struct ArchiveArguments {
 
 /// `drill list`.
 #[derive(Debug, Args)]
-pub struct ListArguments {
+pub struct DrillListArguments {
     /// Print JSON
     #[arg(long)]
     pub json: bool,

@@ -6,8 +6,8 @@ use crate::output;
 use serde_json::json;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
-use twinsite_drill::archive::{self, Archive, Entry};
-use twinsite_drill::engine::{Report, RunReport};
+use twinsite_drill::archive::{self, Archive, ArchiveEntry};
+use twinsite_drill::engine::{DrillReport, RunReport};
 
 /// `twinsite drill history`.
 pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
@@ -43,7 +43,7 @@ pub(super) fn list(arguments: &HistoryArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-fn as_json(entry: &Entry) -> serde_json::Value {
+fn as_json(entry: &ArchiveEntry) -> serde_json::Value {
     match &entry.report {
         Ok(report) => json!({
             "id": entry.id,
@@ -64,7 +64,7 @@ fn as_json(entry: &Entry) -> serde_json::Value {
 }
 
 /// Returns the median over the runs that have the value. For an even count it is the upper middle value.
-fn median(report: &Report, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
+fn median(report: &DrillReport, number: fn(&RunReport) -> Option<u64>) -> Option<u64> {
     let mut numbers: Vec<_> = report.runs.iter().filter_map(number).collect();
     numbers.sort_unstable();
     numbers.get(numbers.len() / 2).copied()
@@ -73,11 +73,15 @@ fn median(report: &Report, number: fn(&RunReport) -> Option<u64>) -> Option<u64>
 /// `twinsite drill report`.
 pub(super) fn show(arguments: &ReportArguments) -> Result<Exit, CliError> {
     let (_, report) = archive(&arguments.archive)?.find(arguments.id.as_deref())?;
-    put(&report, arguments.format(), arguments.output.as_deref())
+    output_report(&report, arguments.format(), arguments.output.as_deref())
 }
 
 /// Prints a report, or writes it to a file.
-pub(super) fn put(report: &Report, format: ReportFormat, into: Option<&Path>) -> Result<Exit, CliError> {
+pub(super) fn output_report(
+    report: &DrillReport,
+    format: ReportFormat,
+    into: Option<&Path>,
+) -> Result<Exit, CliError> {
     let text = match format {
         ReportFormat::Text => {
             let Some(file) = into else {

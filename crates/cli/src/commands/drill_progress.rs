@@ -1,6 +1,6 @@
 //! Progress display for a running drill.
 
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::task::AbortHandle;
@@ -10,17 +10,17 @@ use twinsite_drill::engine::DrillProgress;
 const EVERY: Duration = Duration::from_millis(250);
 
 /// Shows the current step and client counters on a terminal. Without a terminal it prints one line per change.
-pub(super) struct Watching {
-    progress: Progress,
+pub(super) struct ProgressDisplay {
+    progress: ProgressLine,
     scenario: String,
     began: Instant,
     now: Arc<Mutex<Option<DrillProgress>>>,
     ticking: Option<AbortHandle>,
 }
 
-impl Watching {
+impl ProgressDisplay {
     /// Starts the display. Needs a tokio runtime.
-    pub(super) fn new(progress: Progress, scenario: &str) -> Self {
+    pub(super) fn new(progress: ProgressLine, scenario: &str) -> Self {
         let now: Arc<Mutex<Option<DrillProgress>>> = Arc::default();
         let mut watching =
             Self { progress, scenario: scenario.to_owned(), began: Instant::now(), now, ticking: None };
@@ -37,7 +37,7 @@ impl Watching {
                 tokio::time::sleep(EVERY).await;
                 let at = now.lock().unwrap_or_else(PoisonError::into_inner).clone();
                 if let Some(at) = at {
-                    progress.say(&with_clients(&scenario, &at));
+                    progress.show(&with_clients(&scenario, &at));
                 }
             }
         });
@@ -45,18 +45,18 @@ impl Watching {
     }
 
     /// Updates the display with the current step.
-    pub(super) fn now(&self, at: DrillProgress) {
+    pub(super) fn update(&self, at: DrillProgress) {
         let line = line(&self.scenario, &at);
         if self.progress.is_on_terminal() {
-            self.progress.say(&with_clients(&self.scenario, &at));
+            self.progress.show(&with_clients(&self.scenario, &at));
         } else {
-            self.progress.say(&format!("{:>6.1} s  {line}", self.began.elapsed().as_secs_f64()));
+            self.progress.show(&format!("{:>6.1} s  {line}", self.began.elapsed().as_secs_f64()));
         }
         *self.now.lock().unwrap_or_else(PoisonError::into_inner) = Some(at);
     }
 }
 
-impl Drop for Watching {
+impl Drop for ProgressDisplay {
     fn drop(&mut self) {
         if let Some(ticking) = &self.ticking {
             ticking.abort();
@@ -71,7 +71,7 @@ fn line(scenario: &str, at: &DrillProgress) -> String {
 fn with_clients(scenario: &str, at: &DrillProgress) -> String {
     let line = line(scenario, at);
     let Some(clients) = &at.clients else { return line };
-    let seen = clients.so_far();
+    let seen = clients.totals();
     format!("{line}; {} answers, {} failed", seen.answers, seen.failed)
 }
 
@@ -81,7 +81,7 @@ mod tests {
     use twinsite_testbed::measure::Recorder;
 
     #[test]
-    fn what_clients_see_is_said_as_soon_as_there_are_any() {
+    fn client_counters_appear_once_clients_exist() {
         let at = DrillProgress { run: 2, runs: 3, now: "clients begin".to_owned(), clients: None };
         assert_eq!(with_clients("switchover", &at), "switchover run 2/3: clients begin");
         let clients = Arc::new(Recorder::default());

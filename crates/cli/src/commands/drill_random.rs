@@ -1,12 +1,12 @@
 //! `twinsite drill random`: faults generated from a seed.
 
 use super::drill_arguments::RandomArguments;
-use super::drill_run::{Plan, conduct, ground};
+use super::drill_run::{DrillRunPlan, choose_network_mode, run_plan};
 use crate::error::{CliError, Exit};
-use crate::scenarios::Chosen;
+use crate::scenarios::LoadedScenario;
 use crate::{local_cluster, output};
-use twinsite_drill::random::{self, Wish};
-use twinsite_testbed::layout::{Shape, Store};
+use twinsite_drill::random::{self, RandomDrillOptions};
+use twinsite_testbed::layout::{ClusterShape, StoreChoice};
 use twinsite_testbed::process::Launcher;
 
 /// Upper bound of a generated seed, so that it is short enough to retype.
@@ -21,12 +21,12 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
         Some(seed) => seed,
         None => new_seed()?,
     };
-    let wish = Wish {
+    let wish = RandomDrillOptions {
         seed,
         minutes: arguments.minutes,
-        shape: Shape::default(),
-        ground: ground(cluster, None)?,
-        own_redis: store == Store::OwnRedis,
+        shape: ClusterShape::default(),
+        ground: choose_network_mode(cluster, None)?,
+        own_redis: store == StoreChoice::OwnRedis,
     };
     let drawn = random::scenario(&wish).map_err(|errors| {
         CliError::Usage(errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
@@ -36,9 +36,9 @@ pub(super) fn run(arguments: &RandomArguments) -> Result<Exit, CliError> {
     }
     anstream::eprintln!("seed {seed}: {} faults in about {} min", drawn.faults, wish.minutes);
     let text = drawn.text;
-    let chosen = Chosen { scenario: drawn.scenario, text };
-    let plan = Plan { chosen, runs: 1, ground: wish.ground, store, launcher };
-    conduct(plan, cluster, &arguments.outcome)
+    let chosen = LoadedScenario { scenario: drawn.scenario, text };
+    let plan = DrillRunPlan { chosen, runs: 1, ground: wish.ground, store, launcher };
+    run_plan(plan, cluster, &arguments.outcome)
 }
 
 fn new_seed() -> Result<u64, CliError> {

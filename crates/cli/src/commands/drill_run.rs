@@ -1,27 +1,27 @@
 //! `twinsite drill run` and `abort`: runs a scenario on a test cluster.
 
+use super::cleanup::CleanupProcess;
 use super::drill_arguments::{AbortDrillArguments, ClusterArguments, OutcomeArguments, RunArguments};
 use super::drill_history::archive;
-use super::drill_progress::Watching;
-use super::janitor::Janitor;
+use super::drill_progress::ProgressDisplay;
 use crate::error::{CliError, Exit};
 use crate::local_cluster::{self, LocalCluster};
 use crate::output;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::runtime::runtime;
-use crate::scenarios::{self, Chosen, needs_lab};
+use crate::scenarios::{self, LoadedScenario, needs_lab};
 use crate::signals::Interrupts;
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
-use twinsite_drill::archive::{self, Archive, Claim, PAGE};
-use twinsite_drill::engine::{self, Report};
+use twinsite_drill::archive::{self, Archive, DrillClaim, PAGE};
+use twinsite_drill::engine::{self, DrillReport};
 use twinsite_drill::scenario::Scenario;
 use twinsite_model::Profile;
 use twinsite_testbed::lab;
-use twinsite_testbed::layout::{Ground, Store};
+use twinsite_testbed::layout::{NetworkMode, StoreChoice};
 use twinsite_testbed::process::{ClusterOptions, Launcher};
 
 /// Polling interval for abort requests.
@@ -34,15 +34,15 @@ const MEMORY: &str = "/dev/shm";
 const MEMORY_MIN: u64 = 1 << 30;
 
 /// Parameters of a drill run.
-pub(super) struct Plan {
+pub(super) struct DrillRunPlan {
     /// The scenario.
-    pub chosen: Chosen,
+    pub chosen: LoadedScenario,
     /// Number of runs.
     pub runs: u32,
     /// Loopback addresses or a lab.
-    pub ground: Ground,
+    pub ground: NetworkMode,
     /// The session store.
-    pub store: Store,
+    pub store: StoreChoice,
     /// Starts the cluster's programs.
     pub launcher: Launcher,
 }
@@ -52,25 +52,28 @@ pub(super) fn run(arguments: &RunArguments) -> Result<Exit, CliError> {
     let chosen = scenarios::load(&arguments.scenario)?;
     let launcher = Launcher::new(std::env::current_exe().map_err(CliError::Output)?);
     let ClusterArguments { redis, embedded, .. } = &arguments.cluster;
-    let ground = ground(&arguments.cluster, Some(&chosen.scenario))?;
+    let ground = choose_network_mode(&arguments.cluster, Some(&chosen.scenario))?;
     let store = local_cluster::store(redis.as_deref(), *embedded, Some(&chosen.scenario), &launcher)?;
-    let plan = Plan { chosen, runs: arguments.runs, ground, store, launcher };
-    conduct(plan, &arguments.cluster, &arguments.outcome)
+    let plan = DrillRunPlan { chosen, runs: arguments.runs, ground, store, launcher };
+    run_plan(plan, &arguments.cluster, &arguments.outcome)
 }
 
 /// Chooses a lab if one is requested, required or possible. Prints a notice when it falls back to loopback addresses.
-pub(super) fn ground(arguments: &ClusterArguments, scenario: Option<&Scenario>) -> Result<Ground, CliError> {
+pub(super) fn choose_network_mode(
+    arguments: &ClusterArguments,
+    scenario: Option<&Scenario>,
+) -> Result<NetworkMode, CliError> {
     let needed = scenario.is_some_and(needs_lab);
     if arguments.lab {
         lab::require()?;
-        return Ok(Ground::Lab);
+        return Ok(NetworkMode::Lab);
     }
     if arguments.no_lab || arguments.redis.is_some() {
         // The engine rejects the scenario if it needs a lab.
-        return Ok(Ground::Loopback);
+        return Ok(NetworkMode::Loopback);
     }
     match lab::require() {
-        Ok(()) => Ok(Ground::Lab),
+        Ok(()) => Ok(NetworkMode::Lab),
         Err(error) if needed => {
             let name = scenario.map_or("it", Scenario::name);
             let problem = format!(
@@ -83,20 +86,20 @@ pub(super) fn ground(arguments: &ClusterArguments, scenario: Option<&Scenario>) 
             anstream::eprintln!(
                 "on loopback addresses; as root, with iproute2 and /dev/net/tun, it runs in a lab"
             );
-            Ok(Ground::Loopback)
+            Ok(NetworkMode::Loopback)
         }
     }
 }
 
 /// Runs a drill, then saves and prints its report. The process must not have started threads yet.
-pub(super) fn conduct(
-    plan: Plan,
+pub(super) fn run_plan(
+    plan: DrillRunPlan,
     cluster: &ClusterArguments,
     outcome: &OutcomeArguments,
 ) -> Result<Exit, CliError> {
     let scenario = &plan.chosen.scenario;
     engine::suits(scenario, plan.ground, &plan.store)?;
-    let mut reports = Reports::open(outcome)?;
+    let mut reports = ReportOutputs::open(outcome)?;
     let claim = reports.archive.claim(scenario.name())?;
     let shape = scenario.shape();
     let temporary = match &cluster.keep {
@@ -104,10 +107,10 @@ pub(super) fn conduct(
         None => Some(temporary_folder()?),
     };
     let folder = temporary.as_ref().map(tempfile::TempDir::path);
-    let janitor = Janitor::start(folder)?;
+    let janitor = CleanupProcess::start(folder)?;
     let lab = match plan.ground {
-        Ground::Loopback => None,
-        Ground::Lab => match local_cluster::enter_lab(&shape) {
+        NetworkMode::Loopback => None,
+        NetworkMode::Lab => match local_cluster::enter_lab(&shape) {
             Ok(lab) => Some(lab),
             // The lab was neither requested nor required.
             Err(error) if !cluster.lab && !needs_lab(scenario) => {
@@ -126,7 +129,7 @@ pub(super) fn conduct(
         lab: lab.clone(),
     };
     let runtime = runtime()?;
-    let ended = runtime.block_on(attend(&plan.chosen, plan.runs, options, &claim, &mut reports));
+    let ended = runtime.block_on(run_until_aborted(&plan.chosen, plan.runs, options, &claim, &mut reports));
     runtime.shutdown_timeout(Duration::from_millis(200));
     // Dropping the last reference removes the lab.
     drop(lab);
@@ -137,7 +140,7 @@ pub(super) fn conduct(
         return Err(CliError::Refused("aborted before there was anything to report".to_owned()));
     };
     print(&report, outcome.json)?;
-    reports.say_where();
+    reports.print_location();
     Ok(report.verdict.into())
 }
 
@@ -157,14 +160,14 @@ fn has_room(folder: &Path) -> bool {
 }
 
 /// Destinations of the report. They are opened early, so that a write error appears before the drill starts.
-pub(super) struct Reports {
+pub(super) struct ReportOutputs {
     archive: Archive,
     junit: Option<ReportFile>,
     html: Option<ReportFile>,
     kept: Option<PathBuf>,
 }
 
-impl Reports {
+impl ReportOutputs {
     /// Opens the archive and the output files.
     pub(super) fn open(outcome: &OutcomeArguments) -> Result<Self, CliError> {
         let archive = archive(&outcome.archive)?;
@@ -174,7 +177,7 @@ impl Reports {
     }
 
     /// Saves a report in the archive and writes it to the output files.
-    pub(super) fn keep(&mut self, report: &Report, scenario: &str) -> Result<(), CliError> {
+    pub(super) fn keep(&mut self, report: &DrillReport, scenario: &str) -> Result<(), CliError> {
         self.kept = Some(self.archive.keep(report, Some(scenario))?);
         if let Some(file) = &mut self.junit {
             file.write(&archive::junit(report))?;
@@ -186,7 +189,7 @@ impl Reports {
     }
 
     /// Prints the path of the saved report.
-    pub(super) fn say_where(&self) {
+    pub(super) fn print_location(&self) {
         if let Some(folder) = &self.kept {
             anstream::eprintln!("report: {}", folder.join(PAGE).display());
         }
@@ -194,14 +197,14 @@ impl Reports {
 }
 
 /// Runs the drill and handles abort requests. Returns no report after an abort during start-up or a forced stop.
-async fn attend(
-    chosen: &Chosen,
+async fn run_until_aborted(
+    chosen: &LoadedScenario,
     runs: u32,
     options: ClusterOptions,
-    claim: &Claim,
-    reports: &mut Reports,
-) -> Result<Option<Report>, CliError> {
-    let progress = Progress::new();
+    claim: &DrillClaim,
+    reports: &mut ReportOutputs,
+) -> Result<Option<DrillReport>, CliError> {
+    let progress = ProgressLine::new();
     let abort = CancellationToken::new();
     let mut interrupts = Interrupts::new();
     let work = perform(chosen, runs, options, &progress, &abort, reports);
@@ -214,11 +217,11 @@ async fn attend(
                     // Dropping the future stops all started processes.
                     break Ok(None);
                 }
-                progress.say("aborting: first the way back; Ctrl-C again ends everything at once");
+                progress.show("aborting: first the way back; Ctrl-C again ends everything at once");
                 abort.cancel();
             }
-            () = wish(claim), if !abort.is_cancelled() => {
-                progress.say("aborting, as was asked for: first the way back");
+            () = wait_for_abort(claim), if !abort.is_cancelled() => {
+                progress.show("aborting, as was asked for: first the way back");
                 abort.cancel();
             }
         }
@@ -228,27 +231,27 @@ async fn attend(
 }
 
 /// Waits for an abort request.
-async fn wish(claim: &Claim) {
+async fn wait_for_abort(claim: &DrillClaim) {
     while !claim.abort_is_wanted() {
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
 
 async fn perform(
-    Chosen { scenario, text }: &Chosen,
+    LoadedScenario { scenario, text }: &LoadedScenario,
     runs: u32,
     options: ClusterOptions,
-    progress: &Progress,
+    progress: &ProgressLine,
     abort: &CancellationToken,
-    reports: &mut Reports,
-) -> Result<Option<Report>, CliError> {
+    reports: &mut ReportOutputs,
+) -> Result<Option<DrillReport>, CliError> {
     let Some(started) = abort.run_until_cancelled(LocalCluster::start(options, progress)).await else {
         return Ok(None);
     };
     let mut local = started?;
-    let watching = Watching::new(progress.clone(), scenario.name());
-    let options = engine::Options { runs, abort: abort.clone() };
-    let mut tell = |at: engine::DrillProgress| watching.now(at);
+    let watching = ProgressDisplay::new(progress.clone(), scenario.name());
+    let options = engine::DrillOptions { runs, abort: abort.clone() };
+    let mut tell = |at: engine::DrillProgress| watching.update(at);
     let report = engine::run(scenario, &mut local.cluster, &local.api, &options, &mut tell).await;
     drop(watching);
     // Save the report before stopping the cluster, so that it survives a failure during shutdown.
@@ -256,12 +259,12 @@ async fn perform(
         reports.keep(&report, text)?;
         Ok(Some(report))
     });
-    progress.say("ending all processes");
+    progress.show("ending all processes");
     local.stop().await;
     kept
 }
 
-fn print(report: &Report, json: bool) -> Result<(), CliError> {
+fn print(report: &DrillReport, json: bool) -> Result<(), CliError> {
     if json {
         output::line(&report.to_json().map_err(|error| CliError::Output(error.into()))?)?;
     } else {
@@ -299,8 +302,8 @@ pub(super) fn abort(arguments: &AbortDrillArguments) -> Result<Exit, CliError> {
         )));
     };
     archive.ask_to_abort(&running)?;
-    let progress = Progress::new();
-    progress.say(&format!("`{}` goes its way back", running.scenario));
+    let progress = ProgressLine::new();
+    progress.show(&format!("`{}` goes its way back", running.scenario));
     let deadline = Instant::now() + WAY_BACK_MAX;
     while archive.running().as_ref() == Some(&running) {
         if Instant::now() > deadline {

@@ -4,36 +4,36 @@ use super::arguments::{QueryArguments, WatchArguments};
 use super::connect::connect;
 use super::quorum::read;
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
-use twinsite_api::describe::{Names, told};
+use twinsite_api::describe::{NodeNames, describe_event};
 use twinsite_api::{WatchMessage, v1};
-use twinsite_drill::engine::WatchItem;
+use twinsite_drill::engine::DrillEvent;
 use twinsite_model::{Event, Revision, WallTime};
 
 /// Formats a change as one line.
-pub(super) fn line(names: &Names, item: &WatchItem) -> String {
-    format!("{}  r{:<6} {}", item.at, item.revision, told(names, &item.event))
+pub(super) fn line(names: &NodeNames, item: &DrillEvent) -> String {
+    format!("{}  r{:<6} {}", item.at, item.revision, describe_event(names, &item.event))
 }
 
 /// `twinsite watch`.
 pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
     let mut names = match client.state().await {
-        Ok(answer) => answer.state.as_ref().map(Names::of).unwrap_or_default(),
-        Err(_) => Names::default(),
+        Ok(answer) => answer.state.as_ref().map(NodeNames::of).unwrap_or_default(),
+        Err(_) => NodeNames::default(),
     };
     let mut messages = client.watch(arguments.since.map(Revision)).await?;
     while let Some(message) = messages.recv().await {
         match message {
             WatchMessage::Snapshot(state) => {
-                names = Names::of(&state);
+                names = NodeNames::of(&state);
                 if arguments.client.json {
                     output::json(&json!({ "snapshot": { "revision": state.revision } }))?;
                 } else {
                     output::line(&format!(
                         "{}  r{:<6} watching",
-                        words::time(state.wall_ms),
+                        format::time(state.wall_ms),
                         state.revision
                     ))?;
                 }
@@ -52,17 +52,17 @@ pub(super) async fn watch(arguments: &WatchArguments) -> Result<Exit, CliError> 
     Err(CliError::Unreachable("the watch ended: this certificate may not watch any more".to_owned()))
 }
 
-fn print(names: &Names, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
+fn print(names: &NodeNames, revision: Revision, at: WallTime, events: Vec<Event>) -> Result<(), CliError> {
     for event in events {
-        output::line(&line(names, &WatchItem { revision, at, event }))?;
+        output::line(&line(names, &DrillEvent { revision, at, event }))?;
     }
     Ok(())
 }
 
-fn event_json(names: &Names, event: &Event) -> Value {
+fn event_json(names: &NodeNames, event: &Event) -> Value {
     let kind = format!("{event:?}");
     let kind = kind.split([' ', '(', '{']).next().unwrap_or_default().to_owned();
-    let mut value = json!({ "type": kind, "text": told(names, event) });
+    let mut value = json!({ "type": kind, "text": describe_event(names, event) });
     if let Event::OwnerChanged { ip, owner } = event {
         value["floating_ip"] = json!(ip.as_str());
         value["owner"] = json!({ "node": names.name(owner.node), "token": owner.token.to_string() });
@@ -93,13 +93,13 @@ pub(super) fn operation_text(operation: &v1::Operation) -> String {
     let by = if operation.by.is_empty() { String::new() } else { format!(" by {}", operation.by) };
     let mut text = format!(
         "{}  {} {} of {}: {from} -> {} ({}{by}), {}",
-        words::time(operation.steps.first().map_or(0, |step| step.started_ms)),
-        words::kind(operation.kind()),
+        format::time(operation.steps.first().map_or(0, |step| step.started_ms)),
+        format::kind(operation.kind()),
         operation.id,
         operation.floating_ip,
         operation.target_name,
-        words::reason(operation.reason()),
-        words::outcome(operation.outcome()),
+        format::reason(operation.reason()),
+        format::outcome(operation.outcome()),
     );
     for line in &operation.evidence {
         text.push_str(&format!("\n    saw      {line}"));
@@ -109,10 +109,10 @@ pub(super) fn operation_text(operation: &v1::Operation) -> String {
         let finished = if step.finished_ms > 0 { step.finished_ms } else { operation.ended_ms };
         let took = finished.checked_sub(step.started_ms);
         let took = took.map_or_else(|| "...".to_owned(), |took| format!("{took} ms"));
-        let result = words::result(step.result());
+        let result = format::result(step.result());
         text.push_str(&format!(
             "\n    {:<9}{took:>8}  {result:<9} {}",
-            words::step(step.step()),
+            format::step(step.step()),
             step.detail
         ));
     }
@@ -123,26 +123,26 @@ pub(super) fn operation_text(operation: &v1::Operation) -> String {
 pub(super) fn operation_json(operation: &v1::Operation) -> Value {
     let steps = operation.steps.iter().map(|step| {
         json!({
-            "step": words::step(step.step()),
+            "step": format::step(step.step()),
             "started_ms": step.started_ms,
             "finished_ms": (step.finished_ms > 0).then_some(step.finished_ms),
-            "result": words::result(step.result()),
+            "result": format::result(step.result()),
             "detail": step.detail,
         })
     });
     json!({
         "id": operation.id,
         "floating_ip": operation.floating_ip,
-        "kind": words::kind(operation.kind()),
-        "reason": words::reason(operation.reason()),
+        "kind": format::kind(operation.kind()),
+        "reason": format::reason(operation.reason()),
         "evidence": operation.evidence,
         "from": operation.from.as_ref().map(|owner| owner.node_name.clone()),
         "to": operation.target_name,
         "by": operation.by,
         "overrides": operation.overrides,
-        "fence": words::fence(operation.fence()),
-        "token": operation.token.as_ref().map(|token| words::token(Some(token))),
-        "outcome": words::outcome(operation.outcome()),
+        "fence": format::fence(operation.fence()),
+        "token": operation.token.as_ref().map(|token| format::token(Some(token))),
+        "outcome": format::outcome(operation.outcome()),
         "ended_ms": (operation.ended_ms > 0).then_some(operation.ended_ms),
         "steps": steps.collect::<Vec<_>>(),
     })

@@ -4,7 +4,7 @@ use super::arguments::ExplainArguments;
 use super::connect::connect;
 use super::quorum::read;
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use std::fmt::Write;
 use twinsite_api::v1;
@@ -50,11 +50,11 @@ fn text(explained: &v1::Explanation) -> String {
                     "{} at {}, token {}",
                     owner.node_name,
                     owner.site,
-                    words::token(owner.token.as_ref())
+                    format::token(owner.token.as_ref())
                 ),
             );
             if why.operation > 0 {
-                let (kind, reason) = (words::kind(why.kind()), words::reason(why.reason()));
+                let (kind, reason) = (format::kind(why.kind()), format::reason(why.reason()));
                 say("because", format!("{kind} {} made it so: {reason}", why.operation));
             }
             let lease = match why.last_grant_age_ms {
@@ -67,7 +67,7 @@ fn text(explained: &v1::Explanation) -> String {
         }
     }
     if let Some(moving) = &explained.moving {
-        let (kind, step) = (words::kind(moving.kind()), words::step(moving.step()));
+        let (kind, step) = (format::kind(moving.kind()), format::step(moving.step()));
         let waiting = &moving.waiting_for;
         say(
             "moving",
@@ -88,9 +88,9 @@ fn text(explained: &v1::Explanation) -> String {
                     "{} would take over: about {} ms after a crash ({}), {} ms after silence ({})",
                     forecast.target_name,
                     forecast.after_crash_ms,
-                    words::rests_on(forecast.after_crash_moves),
+                    format::prediction_basis(forecast.after_crash_moves),
                     forecast.after_silence_ms,
-                    words::rests_on(forecast.after_silence_moves)
+                    format::prediction_basis(forecast.after_silence_moves)
                 ),
             ),
             Some(false) => {
@@ -124,7 +124,7 @@ fn announced_text(upstreams: &[v1::UpstreamState]) -> String {
             ("", _) => "not known: it does not say".to_owned(),
             (announced, expected) => {
                 let since =
-                    if *announced_since_ms > 0 { words::ago(*announced_since_ms) } else { "?".to_owned() };
+                    if *announced_since_ms > 0 { format::ago(*announced_since_ms) } else { "?".to_owned() };
                 let differs = !expected.is_empty() && announced != expected;
                 let wrong = if differs { format!(", and SHOULD BE {expected}") } else { String::new() };
                 format!("{announced} for {since}{wrong}")
@@ -141,17 +141,17 @@ fn to_json(explained: &v1::Explanation) -> Value {
         "by_leader": explained.by_leader,
         "owner": explained.owner.as_ref().map(|why| json!({
             "node": why.owner.as_ref().map(|owner| &owner.node_name),
-            "token": why.owner.as_ref().map(|owner| words::token(owner.token.as_ref())),
+            "token": why.owner.as_ref().map(|owner| format::token(owner.token.as_ref())),
             "operation": (why.operation > 0).then_some(why.operation),
-            "reason": words::reason(why.reason()),
+            "reason": format::reason(why.reason()),
             "last_grant_age_ms": why.last_grant_age_ms,
             "heard": why.heard,
         })),
         "moving": explained.moving.as_ref().map(|moving| json!({
             "operation": moving.operation,
-            "kind": words::kind(moving.kind()),
+            "kind": format::kind(moving.kind()),
             "to": moving.target_name,
-            "step": words::step(moving.step()),
+            "step": format::step(moving.step()),
             "waiting_for": moving.waiting_for,
         })),
         "quiet": explained.quiet.iter().map(|quiet| json!({

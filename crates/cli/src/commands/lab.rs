@@ -13,11 +13,11 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_drill::standing::{
-    ANSWER_PATIENCE, Answer, ControlError, Found, LabName, LinkChange, ProcessAct, Record, Register,
-    RegisterError, Wish, ask,
+use twinsite_drill::persistent_lab::{
+    ANSWER_PATIENCE, ControlError, LabName, LabRegistry, LabRegistryError, LabRequest, LabResponse,
+    LinkChange, ProcessAction, Record, RegisteredLab, ask,
 };
-use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::lab::process_identity::ProcessIdentity;
 use twinsite_testbed::lab::{self, leftovers};
 
 /// Time allowed for a lab to acknowledge a shutdown request.
@@ -39,10 +39,10 @@ pub(super) fn run(command: &LabCommand) -> Result<Exit, CliError> {
         LabCommand::Shell(arguments) => shell(arguments),
         LabCommand::Link(arguments) => link(arguments),
         LabCommand::Cut(arguments) => cut(arguments),
-        LabCommand::Kill(arguments) => act(arguments, ProcessAct::Kill),
-        LabCommand::Freeze(arguments) => act(arguments, ProcessAct::Freeze),
-        LabCommand::Thaw(arguments) => act(arguments, ProcessAct::Thaw),
-        LabCommand::Start(arguments) => act(arguments, ProcessAct::Start),
+        LabCommand::Kill(arguments) => act(arguments, ProcessAction::Kill),
+        LabCommand::Freeze(arguments) => act(arguments, ProcessAction::Freeze),
+        LabCommand::Thaw(arguments) => act(arguments, ProcessAction::Thaw),
+        LabCommand::Start(arguments) => act(arguments, ProcessAction::Start),
         LabCommand::Down(arguments) => down(arguments),
     }
 }
@@ -50,15 +50,15 @@ pub(super) fn run(command: &LabCommand) -> Result<Exit, CliError> {
 fn up(arguments: &UpArguments) -> Result<Exit, CliError> {
     lab::require()?;
     if arguments.foreground || arguments.detached {
-        crate::commands::lab_keeper::keep(arguments)
+        crate::commands::lab_supervisor::supervise(arguments)
     } else {
         lab_up::run(arguments)
     }
 }
 
 /// Returns the named lab, or the only one.
-pub(super) fn find(name: Option<&LabName>) -> Result<Found, CliError> {
-    let register = Register::default();
+pub(super) fn find(name: Option<&LabName>) -> Result<RegisteredLab, CliError> {
+    let register = LabRegistry::default();
     if let Some(name) = name {
         return Ok(register.find(name)?);
     }
@@ -74,13 +74,13 @@ pub(super) fn find(name: Option<&LabName>) -> Result<Found, CliError> {
 }
 
 /// Returns the lab's record, if its supervisor is running.
-fn kept(found: &Found) -> Result<&Record, CliError> {
-    let record = found.record.as_ref().filter(|_| found.is_kept());
-    record.ok_or_else(|| CliError::Unreachable(nobody_keeps(found)))
+fn running_record(found: &RegisteredLab) -> Result<&Record, CliError> {
+    let record = found.record.as_ref().filter(|_| found.is_supervised());
+    record.ok_or_else(|| CliError::Unreachable(supervisor_gone_message(found)))
 }
 
 /// Returns the error text for a lab whose supervisor has exited.
-pub(super) fn nobody_keeps(found: &Found) -> String {
+pub(super) fn supervisor_gone_message(found: &RegisteredLab) -> String {
     let name = &found.name;
     let pid = found.record.as_ref().map_or_else(String::new, |record| format!(" {}", record.keeper.pid));
     format!(
@@ -90,8 +90,8 @@ pub(super) fn nobody_keeps(found: &Found) -> String {
 }
 
 /// Sends a request to the lab's supervisor.
-pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> {
-    let record = kept(found)?;
+pub(super) fn ask_supervisor(found: &RegisteredLab, wish: LabRequest) -> Result<LabResponse, CliError> {
+    let record = running_record(found)?;
     if !found.control().exists() {
         let (name, pid) = (&found.name, record.keeper.pid);
         let problem = format!("the lab `{name}` is starting or going down (process {pid}); try again");
@@ -101,7 +101,7 @@ pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> 
         Ok(answer) => Ok(answer),
         // A supervisor that was just killed refuses connections before its process is gone.
         Err(ControlError::Silent { .. }) if record.keeper.wait(DYING_MAX) => {
-            Err(CliError::Unreachable(nobody_keeps(found)))
+            Err(CliError::Unreachable(supervisor_gone_message(found)))
         }
         Err(error @ ControlError::Silent { .. }) => Err(CliError::Unreachable(error.to_string())),
         Err(error @ ControlError::Strange { .. }) => Err(CliError::Refused(error.to_string())),
@@ -109,21 +109,23 @@ pub(super) fn ask_keeper(found: &Found, wish: Wish) -> Result<Answer, CliError> 
 }
 
 /// Sends a change request and prints the resulting state.
-fn have_done(name: Option<&LabName>, wish: Wish) -> Result<Exit, CliError> {
-    match ask_keeper(&find(name)?, wish)? {
-        Answer::Done(said) => output::line(&said).map(|()| Exit::Done),
-        Answer::Refused(why) => Err(CliError::Refused(why)),
-        Answer::Status(_) => Err(CliError::Refused("an answer to another question came back".to_owned())),
+fn request_change(name: Option<&LabName>, wish: LabRequest) -> Result<Exit, CliError> {
+    match ask_supervisor(&find(name)?, wish)? {
+        LabResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
+        LabResponse::Refused(why) => Err(CliError::Refused(why)),
+        LabResponse::Status(_) => {
+            Err(CliError::Refused("an answer to another question came back".to_owned()))
+        }
     }
 }
 
-fn act(arguments: &ProcessArguments, act: ProcessAct) -> Result<Exit, CliError> {
-    have_done(arguments.name.as_ref(), Wish::Process { name: arguments.process.clone(), act })
+fn act(arguments: &ProcessArguments, act: ProcessAction) -> Result<Exit, CliError> {
+    request_change(arguments.name.as_ref(), LabRequest::Process { name: arguments.process.clone(), act })
 }
 
 fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
     let wish = match (&arguments.from, &arguments.to) {
-        (Some(from), Some(to)) if arguments.heal => Wish::Heal { from: from.clone(), to: to.clone() },
+        (Some(from), Some(to)) if arguments.heal => LabRequest::Heal { from: from.clone(), to: to.clone() },
         (Some(from), Some(to)) => {
             let change = &arguments.change;
             if change.is_empty() {
@@ -131,7 +133,7 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
                     "say what becomes of the link: --delay, --jitter, --loss, --rate, --cut or --heal";
                 return Err(CliError::Usage(problem.to_owned()));
             }
-            Wish::Link(LinkChange {
+            LabRequest::Link(LinkChange {
                 from: from.clone(),
                 to: to.clone(),
                 cut: change.cut,
@@ -141,19 +143,22 @@ fn link(arguments: &LinkArguments) -> Result<Exit, CliError> {
                 loss_percent: change.loss,
             })
         }
-        _ => Wish::HealAll,
+        _ => LabRequest::HealAll,
     };
-    have_done(arguments.name.as_ref(), wish)
+    request_change(arguments.name.as_ref(), wish)
 }
 
 fn cut(arguments: &CutArguments) -> Result<Exit, CliError> {
-    have_done(arguments.name.as_ref(), Wish::Host { name: arguments.host.clone(), cut: !arguments.heal })
+    request_change(
+        arguments.name.as_ref(),
+        LabRequest::Host { name: arguments.host.clone(), cut: !arguments.heal },
+    )
 }
 
 /// Replaces this process with a shell or command on a lab host.
 fn shell(arguments: &ShellArguments) -> Result<Exit, CliError> {
     let found = find(arguments.name.as_ref())?;
-    let record = kept(&found)?;
+    let record = running_record(&found)?;
     let Some(host) = record.host(&arguments.host) else {
         let names: Vec<_> = record.hosts.iter().map(|host| host.name.as_str()).collect();
         let problem = format!("there is no host `{}`; there are: {}", arguments.host, names.join(", "));
@@ -198,13 +203,15 @@ fn path_with_this_program() -> OsString {
 }
 
 fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
-    let register = Register::default();
+    let register = LabRegistry::default();
     let labs = match &arguments.name {
         None if arguments.all => register.labs()?,
         name => match find(name.as_ref()) {
             Ok(found) => vec![found],
             // The lab is already down.
-            Err(CliError::Register(RegisterError::Unknown { .. }) | CliError::Unreachable(_)) => Vec::new(),
+            Err(CliError::Register(LabRegistryError::Unknown { .. }) | CliError::Unreachable(_)) => {
+                Vec::new()
+            }
             Err(error) => return Err(error),
         },
     };
@@ -224,17 +231,17 @@ fn down(arguments: &DownArguments) -> Result<Exit, CliError> {
     Ok(Exit::Done)
 }
 
-fn take_down(found: &Found) -> Result<(), CliError> {
+fn take_down(found: &RegisteredLab) -> Result<(), CliError> {
     let name = &found.name;
-    if let Some(place) = leftovers::own_place(&found.namespaces()) {
+    if let Some(place) = leftovers::own_namespace(&found.namespaces()) {
         let problem = format!(
             "this is within the lab `{name}`, in {place}: leave the shell first, which would end too"
         );
         return Err(CliError::Usage(problem));
     }
-    let was_kept = found.is_kept();
+    let was_kept = found.is_supervised();
     if let Some(record) = found.record.as_ref().filter(|_| was_kept) {
-        end_keeper(found, record.keeper)?;
+        stop_supervisor(found, record.keeper)?;
     }
     let removed = found.remove()?;
     client_file::forget_demo(&found.client_file());
@@ -251,9 +258,9 @@ fn take_down(found: &Found) -> Result<(), CliError> {
 }
 
 /// Asks the supervisor to shut the lab down, and kills it on timeout. The caller removes any leftovers.
-fn end_keeper(found: &Found, keeper: Life) -> Result<(), CliError> {
+fn stop_supervisor(found: &RegisteredLab, keeper: ProcessIdentity) -> Result<(), CliError> {
     let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
-    let patience = match ask(&found.control(), Wish::Down, HEARING_MAX) {
+    let patience = match ask(&found.control(), LabRequest::Down, HEARING_MAX) {
         Ok(_) => GOING_DOWN_MAX,
         // The supervisor is starting, hung, or already shutting down.
         Err(_) => {

@@ -3,11 +3,11 @@
 use super::arguments::{ProfileArgument, duration};
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
-use twinsite_drill::standing::LabName;
+use twinsite_drill::persistent_lab::LabName;
 use twinsite_model::SiteName;
 use twinsite_model::spec::HumanDuration;
-use twinsite_testbed::process::Words;
-use twinsite_testbed::wan::Percent;
+use twinsite_testbed::process::ProgramCommand;
+use twinsite_testbed::wan::LossPercent;
 
 /// `lab`.
 #[derive(Debug, Subcommand)]
@@ -106,7 +106,7 @@ pub struct UpArguments {
     pub managed_redis: bool,
     /// Program and arguments to run as each meeting instance [default: a sample server]
     #[arg(long, value_name = "COMMAND")]
-    pub meeting_program: Option<Words>,
+    pub meeting_program: Option<ProgramCommand>,
     /// Name of the lab and its cluster
     #[arg(long, value_name = "NAME", default_value = "lab")]
     pub name: LabName,
@@ -187,7 +187,7 @@ pub struct ShapeArguments {
     pub jitter: Option<HumanDuration>,
     /// Drop this percentage of packets
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
-    pub loss: Option<Percent>,
+    pub loss: Option<LossPercent>,
     /// Limit the bandwidth to this many bytes per second
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     pub rate: Option<u64>,
@@ -249,8 +249,8 @@ pub struct DownArguments {
     pub all: bool,
 }
 
-fn percent(text: &str) -> Result<Percent, String> {
+fn percent(text: &str) -> Result<LossPercent, String> {
     let number: u8 =
         text.trim_end_matches('%').parse().map_err(|_| "write a whole number, as in 20".to_owned())?;
-    Percent::try_from(number).map_err(|error| error.to_string())
+    LossPercent::try_from(number).map_err(|error| error.to_string())
 }

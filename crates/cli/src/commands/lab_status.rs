@@ -1,34 +1,34 @@
 //! `twinsite lab status`.
 
-use super::lab::{ask_keeper, find, nobody_keeps};
+use super::lab::{ask_supervisor, find, supervisor_gone_message};
 use super::lab_arguments::LabQueryArguments;
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::{Value, json};
 use std::time::{Duration, SystemTime};
-use twinsite_drill::standing::{Answer, Found, LabStatus, ProcessStatus, Wish};
-use twinsite_testbed::lab::holding::{Gate, Holding};
+use twinsite_drill::persistent_lab::{LabRequest, LabResponse, LabStatus, ProcessStatus, RegisteredLab};
+use twinsite_testbed::lab::host_kernel::{FirewallState, HostAddressState};
 use twinsite_testbed::lab::leftovers;
 
 /// `twinsite lab status`.
 pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
     let found = find(arguments.name.as_ref())?;
-    if !found.is_kept() {
-        return remains(&found, arguments.json);
+    if !found.is_supervised() {
+        return print_leftovers(&found, arguments.json);
     }
-    let answer = match ask_keeper(&found, Wish::Status) {
-        Err(_) if !found.is_kept() => return remains(&found, arguments.json),
+    let answer = match ask_supervisor(&found, LabRequest::Status) {
+        Err(_) if !found.is_supervised() => return print_leftovers(&found, arguments.json),
         answer => answer?,
     };
     match answer {
-        Answer::Status(status) if arguments.json => {
+        LabResponse::Status(status) if arguments.json => {
             let mut value = serde_json::to_value(&status).map_err(|error| CliError::Output(error.into()))?;
             value["state"] = Value::from("up");
             output::json(&value)?;
         }
-        Answer::Status(status) => output::line(&text(&status))?,
-        Answer::Refused(why) => return Err(CliError::Refused(why)),
-        Answer::Done(_) => {
+        LabResponse::Status(status) => output::line(&text(&status))?,
+        LabResponse::Refused(why) => return Err(CliError::Refused(why)),
+        LabResponse::Done(_) => {
             return Err(CliError::Refused("an answer to another question came back".to_owned()));
         }
     }
@@ -36,9 +36,9 @@ pub(super) fn run(arguments: &LabQueryArguments) -> Result<Exit, CliError> {
 }
 
 /// Prints the leftovers of a lab whose supervisor has exited.
-fn remains(found: &Found, json: bool) -> Result<Exit, CliError> {
+fn print_leftovers(found: &RegisteredLab, json: bool) -> Result<Exit, CliError> {
     let namespaces = found.namespaces();
-    let processes = leftovers::inhabitants(&namespaces);
+    let processes = leftovers::processes_in(&namespaces);
     if json {
         output::json(&json!({
             "name": found.name,
@@ -54,7 +54,7 @@ fn remains(found: &Found, json: bool) -> Result<Exit, CliError> {
         output::line(&format!("left: {} namespaces; processes: {}", namespaces.len(), or_none(&numbers)))?;
         output::line(&format!("logs: {}, {}", found.files().display(), found.log().display()))?;
     }
-    Err(CliError::Unreachable(nobody_keeps(found)))
+    Err(CliError::Unreachable(supervisor_gone_message(found)))
 }
 
 fn text(status: &LabStatus) -> String {
@@ -88,7 +88,8 @@ fn text(status: &LabStatus) -> String {
     }
     let holders = status.hosts.iter().filter_map(|host| Some((host.place.name.as_str(), host.floating?)));
     let holders = holders.filter(|(_, holding)| holding.present);
-    let holders: Vec<_> = holders.map(|(name, holding)| format!("{name} ({})", in_words(holding))).collect();
+    let holders: Vec<_> =
+        holders.map(|(name, holding)| format!("{name} ({})", format_holding(holding))).collect();
     let ended = status
         .links_ended
         .as_ref()
@@ -110,11 +111,11 @@ fn text(status: &LabStatus) -> String {
     )
 }
 
-fn in_words(holding: Holding) -> String {
+fn format_holding(holding: HostAddressState) -> String {
     let gate = match holding.gate {
-        Gate::Dark => "dark",
-        Gate::Light => "light",
-        Gate::Missing => "WITHOUT RULES",
+        FirewallState::Dark => "dark",
+        FirewallState::Light => "light",
+        FirewallState::Missing => "WITHOUT RULES",
     };
     let listening = match holding.listening {
         Some(true) => ", listening",

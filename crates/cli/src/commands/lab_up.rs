@@ -1,18 +1,18 @@
 //! `twinsite lab up`: starts the lab's supervisor and shows progress until the lab is ready.
 
 use super::lab_arguments::UpArguments;
-use super::lab_keeper::{self, Word};
+use super::lab_supervisor::{self, StartupMessage};
 use crate::error::{CliError, Exit};
 use crate::local_cluster;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use crate::signals::Interrupts;
 use std::process::Stdio;
 use std::time::Duration;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
-use twinsite_drill::standing::Register;
-use twinsite_testbed::layout::Store;
+use twinsite_drill::persistent_lab::LabRegistry;
+use twinsite_testbed::layout::StoreChoice;
 use twinsite_testbed::process::Launcher;
 
 /// Maximum number of bytes read from the supervisor during start-up.
@@ -25,11 +25,11 @@ const TAIL_BYTES: usize = 2_000;
 /// `twinsite lab up`, in the background.
 pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
     let program = std::env::current_exe().map_err(CliError::Output)?;
-    let store = lab_keeper::store(arguments, &Launcher::new(&program))?;
-    if store == Store::Embedded && !arguments.embedded {
+    let store = lab_supervisor::store(arguments, &Launcher::new(&program))?;
+    if store == StoreChoice::Embedded && !arguments.embedded {
         anstream::eprintln!("{}", local_cluster::NO_REDIS);
     }
-    let log = Register::default().open_log(&arguments.name)?;
+    let log = LabRegistry::default().open_log(&arguments.name)?;
     let mut command = Command::new(program);
     command.args(std::env::args_os().skip(1)).arg("--detached");
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
@@ -42,7 +42,7 @@ pub(super) fn run(arguments: &UpArguments) -> Result<Exit, CliError> {
 }
 
 async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliError> {
-    let progress = Progress::new();
+    let progress = ProgressLine::new();
     progress.hint("making the network");
     // The supervisor aborts if this pipe closes before the lab is ready, however this process exits.
     let wanted = keeper.stdin.take();
@@ -53,7 +53,7 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
         let line = tokio::select! {
             line = words.next_line() => line,
             () = interrupts.next() => {
-                progress.say("ending all processes");
+                progress.show("ending all processes");
                 drop(wanted);
                 drop(timeout(END_MAX, keeper.wait()).await);
                 progress.end();
@@ -62,32 +62,32 @@ async fn wait(arguments: &UpArguments, mut keeper: Child) -> Result<Exit, CliErr
         };
         let word = line.ok().flatten().and_then(|line| serde_json::from_str(&line).ok());
         match word {
-            Some(Word::Waiting { stage, done, of }) => progress.starting(&stage, done, of),
-            Some(Word::Ready(ready)) => {
+            Some(StartupMessage::Waiting { stage, done, of }) => progress.starting(&stage, done, of),
+            Some(StartupMessage::Ready(ready)) => {
                 progress.end();
-                return lab_keeper::print(&ready, arguments.json).map(|()| Exit::Done);
+                return lab_supervisor::print(&ready, arguments.json).map(|()| Exit::Done);
             }
-            Some(Word::Failed { why, code }) => {
+            Some(StartupMessage::Failed { why, code }) => {
                 drop(timeout(END_MAX, keeper.wait()).await);
                 progress.end();
                 return Err(CliError::OfLab { why, code });
             }
             None => {
                 progress.end();
-                return Err(without_a_word(arguments, keeper).await?);
+                return Err(handle_unexpected_exit(arguments, keeper).await?);
             }
         }
     }
 }
 
 /// Handles a supervisor that exited or sent an invalid message: removes the lab and returns the error.
-async fn without_a_word(arguments: &UpArguments, mut keeper: Child) -> Result<CliError, CliError> {
+async fn handle_unexpected_exit(arguments: &UpArguments, mut keeper: Child) -> Result<CliError, CliError> {
     let failed = |source| CliError::System { what: "end the process that keeps the lab", source };
     keeper.start_kill().map_err(failed)?;
     let status = keeper.wait().await.map_err(failed)?;
-    let tail = match Register::default().find(&arguments.name) {
+    let tail = match LabRegistry::default().find(&arguments.name) {
         // Another supervisor owns the lab of this name.
-        Ok(found) if found.is_kept() => String::new(),
+        Ok(found) if found.is_supervised() => String::new(),
         Ok(found) => {
             let log = std::fs::read(found.log()).unwrap_or_default();
             found.remove()?;

@@ -6,33 +6,33 @@ use super::drill_arguments::{
     AbortDrillArguments, LiveRunArguments, ReportArguments, ReportFormat, RunArguments,
 };
 use super::drill_history;
-use super::drill_run::Reports;
+use super::drill_run::ReportOutputs;
 use super::live_drill_text::{drill_json, history_text, preview_json, preview_text, progress_text};
 use super::outcome::done;
 use crate::error::{CliError, Exit};
-use crate::progress::Progress;
-use crate::{output, scenarios, words};
+use crate::progress::ProgressLine;
+use crate::{format, output, scenarios};
 use serde_json::{Value, json};
 use std::net::SocketAddr;
 use std::path::Path;
-use twinsite_api::client::WantedDrill;
+use twinsite_api::client::DrillSubmission;
 use twinsite_api::v1::{self, run_drill_response::Message};
 use twinsite_api::{ApiError, Client};
-use twinsite_drill::engine::Report;
+use twinsite_drill::engine::DrillReport;
 use twinsite_model::{DrillId, FloatingIpName};
 
 /// `twinsite drill run --live`.
 pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> Result<Exit, CliError> {
     let chosen = scenarios::load(&arguments.scenario)?;
     let LiveRunArguments { plan, ip, on, .. } = &arguments.live;
-    let mut reports = Reports::open(&arguments.outcome)?;
+    let mut reports = ReportOutputs::open(&arguments.outcome)?;
     let json = client.json;
     let client = connect(client)?;
     let on = match on {
         Some(node) => Some(api_address(&client, node).await?),
         None => None,
     };
-    let wanted = WantedDrill {
+    let wanted = DrillSubmission {
         scenario: chosen.text.clone(),
         file: file_name(&arguments.scenario),
         ip: ip.as_ref().map(FloatingIpName::to_string),
@@ -40,7 +40,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
         on,
     };
     let mut messages = client.run_drill(&wanted).await?;
-    let progress = Progress::new();
+    let progress = ProgressLine::new();
     let (mut begun, mut said) = (None, (String::new(), String::new()));
     loop {
         let message = messages.message().await;
@@ -52,7 +52,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             }
             return Err(watching_ended(
                 begun,
-                ApiError::new(twinsite_api::Reason::Unavailable, "it ended early"),
+                ApiError::new(twinsite_api::ErrorReason::Unavailable, "it ended early"),
             ));
         };
         match message {
@@ -64,8 +64,8 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             Message::Accepted(accepted) => {
                 begun = Some(accepted.drill);
                 if !json {
-                    let until = words::time(accepted.until_ms);
-                    progress.say(&format!("drill {} begins; it ends until {until}", accepted.drill));
+                    let until = format::time(accepted.until_ms);
+                    progress.show(&format!("drill {} begins; it ends until {until}", accepted.drill));
                 }
             }
             Message::Progress(seen) if !json => {
@@ -74,7 +74,7 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
                 if new == said {
                     progress.hint(&progress_text(&seen));
                 } else {
-                    progress.say(&progress_text(&seen));
+                    progress.show(&progress_text(&seen));
                     said = new;
                 }
             }
@@ -82,11 +82,11 @@ pub(super) async fn run(arguments: &RunArguments, client: &ClientArguments) -> R
             Message::Finished(finished) => {
                 progress.end();
                 let drill = finished.drill.unwrap_or_default();
-                let report: Option<Report> = serde_json::from_str(&drill.report_json).ok();
+                let report: Option<DrillReport> = serde_json::from_str(&drill.report_json).ok();
                 show_report(&drill, json)?;
                 if let Some(report) = report {
                     reports.keep(&report, &chosen.text)?;
-                    reports.say_where();
+                    reports.print_location();
                 }
                 let good = drill.outcome() == v1::DrillOutcome::Passed;
                 return Ok(if good { Exit::Done } else { Exit::Refused });
@@ -171,7 +171,7 @@ pub(super) async fn report(arguments: &ReportArguments, client: &ClientArguments
     let report = serde_json::from_str(&drill.report_json).map_err(|error| {
         CliError::Refused(format!("drill {} has no report that this program can read: {error}", drill.id))
     })?;
-    drill_history::put(&report, arguments.format(), arguments.output.as_deref())
+    drill_history::output_report(&report, arguments.format(), arguments.output.as_deref())
 }
 
 /// Prints the drill and its report, if it has one.
@@ -184,7 +184,7 @@ fn show_report(drill: &v1::Drill, json: bool) -> Result<(), CliError> {
     }
     output::line(&history_text(std::slice::from_ref(drill)))?;
     // A report from a newer version is printed unparsed.
-    match report.map(serde_json::from_value::<Report>) {
+    match report.map(serde_json::from_value::<DrillReport>) {
         Some(Ok(report)) => {
             output::line("")?;
             report.write_text(&mut anstream::stdout()).map_err(CliError::Output)

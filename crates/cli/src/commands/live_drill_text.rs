@@ -1,6 +1,6 @@
 //! Text and JSON output for drills on the live cluster.
 
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use std::time::Duration;
 use twinsite_api::{convert, v1};
@@ -91,7 +91,7 @@ pub(super) fn history_text(drills: &[v1::Drill]) -> String {
         );
         table.add_row([
             drill.id.to_string(),
-            words::time(drill.since_ms),
+            format::time(drill.since_ms),
             took,
             drill.name.clone(),
             outcome(drill).to_owned(),
@@ -133,7 +133,7 @@ pub(super) fn status_line(state: &v1::State) -> Option<String> {
             drill.name,
             drill.runner_name,
             drill.by,
-            words::time(drill.until_ms)
+            format::time(drill.until_ms)
         ));
     }
     let last = state.last_drill.as_ref()?;
@@ -142,7 +142,7 @@ pub(super) fn status_line(state: &v1::State) -> Option<String> {
             "the last drill, {} ({}), was abandoned at {}: nobody said how it ended",
             last.id,
             last.name,
-            words::time(last.ended_ms)
+            format::time(last.ended_ms)
         )
     })
 }

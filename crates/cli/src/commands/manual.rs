@@ -65,11 +65,11 @@ fn section(text: &str) -> String {
     if is_example {
         roff.control("EE", []);
     }
-    typewriter(roff.to_roff())
+    escape_typographic(roff.to_roff())
 }
 
 /// Escapes the characters that `groff` would print as typographic ones, which no shell understands.
-fn typewriter(page: String) -> String {
+fn escape_typographic(page: String) -> String {
     [("'", r"\*(Aq"), ("`", r"\(ga"), ("^", r"\(ha"), ("~", r"\(ti")]
         .iter()
         .fold(page, |page, (character, escape)| page.replace(character, escape))
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn every_command_has_a_page_and_no_page_shows_the_mark() {
         let folder = tempfile::tempdir().unwrap();
-        write(super::super::tree::Arguments::command(), folder.path()).unwrap();
+        write(super::super::tree::CliArguments::command(), folder.path()).unwrap();
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(read("twinsite-init.1").contains(".EX\n  twinsite init \\-\\-site gra=10.1.0.1"));
         let pages: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|page| page.unwrap()).collect();

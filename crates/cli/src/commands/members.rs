@@ -1,23 +1,23 @@
 //! `twinsite members`: lists, adds, removes and replaces members.
 
 use super::arguments::QueryArguments;
+use super::bootstrap::{hand_over_files, read_folder_spec, sync_folder};
 use super::certificates::{agreed_spec, client_file};
 use super::confirm::confirm;
 use super::connect::connect;
-use super::founding::{agreed, hand_over_files, keep_agreed};
+use super::maintenance_arguments::{AddArguments, MembersCommand, RemoveArguments, ReplaceArguments};
 use super::outcome::{done, node_id};
 use super::quorum::read;
-use super::upkeep_arguments::{AddArguments, MembersCommand, RemoveArguments, ReplaceArguments};
+use crate::bootstrap::ClusterFolder;
 use crate::client_file::client;
 use crate::error::{CliError, Exit};
-use crate::founding::Folder;
 use crate::output;
 use serde_json::{Value, json};
 use std::fs;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use twinsite_api::client::Begun;
+use twinsite_api::client::MoveReceipt;
 use twinsite_api::{Client, v1};
 use twinsite_model::spec::NodeSpec;
 use twinsite_model::{MoveKind, NodeId, Revision};
@@ -61,7 +61,8 @@ async fn owned_by(client: &Client, node: NodeId) -> Result<Vec<String>, CliError
 /// move does not block the removal.
 async fn move_away(client: &Client, ip: &str) {
     let wanted = v1::Move { floating_ip: ip.to_owned(), to: None, overrides: Vec::new(), plan_only: false };
-    let Ok(Begun { operation: Some(operation), .. }) = client.move_ip(MoveKind::Switchover, wanted).await
+    let Ok(MoveReceipt { operation: Some(operation), .. }) =
+        client.move_ip(MoveKind::Switchover, wanted).await
     else {
         return;
     };
@@ -101,14 +102,14 @@ async fn is_member(client: &Client, node: NodeId) -> bool {
 
 /// `twinsite members replace`.
 pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliError> {
-    let folder = Folder::at(&arguments.folder);
+    let folder = ClusterFolder::at(&arguments.folder);
     // Check the CA key before changing the cluster, because the new certificate needs it.
-    folder.present_authority(&agreed(&folder)?)?;
+    folder.existing_authority(&read_folder_spec(&folder)?)?;
     let client = client(&client_file(&folder, arguments.client.client.as_deref())?)?;
     let known = agreed_spec(&client).await?;
     let former = known.node_named(&arguments.node).cloned();
     // A node removed by an interrupted run of this command is still in the folder.
-    let of_folder = || agreed(&folder).ok()?.node_named(&arguments.node).cloned();
+    let of_folder = || read_folder_spec(&folder).ok()?.node_named(&arguments.node).cloned();
     let Some(model) = former.clone().or_else(of_folder) else {
         let names: Vec<_> = known.nodes.iter().map(|node| node.name.as_str()).collect();
         let problem = format!("there is no node `{}`; there are: {}", arguments.node, names.join(", "));
@@ -127,8 +128,8 @@ pub(super) async fn replace(arguments: &ReplaceArguments) -> Result<Exit, CliErr
             new
         }
     };
-    let (spec, _) = keep_agreed(&folder, &client).await?;
-    folder.found_hosts(&spec, &fs::read_to_string(folder.spec_file()).unwrap_or_default())?;
+    let (spec, _) = sync_folder(&folder, &client).await?;
+    folder.generate_hosts(&spec, &fs::read_to_string(folder.spec_file()).unwrap_or_default())?;
     folder.join_only(&new.name)?;
     match arguments.listen {
         Some(listen) => hand_over_files(&folder, &spec, &new.name, listen, arguments.patience).await,

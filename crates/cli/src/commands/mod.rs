@@ -4,10 +4,12 @@ mod adapt;
 mod apply;
 pub mod arguments;
 mod automation;
+pub mod bootstrap;
 pub mod bundle;
 mod certificates;
 mod certificates_arguments;
 mod check;
+mod cleanup;
 mod confirm;
 mod connect;
 mod demo;
@@ -20,15 +22,14 @@ mod drill_random;
 mod drill_run;
 mod events;
 mod explain;
-pub mod founding;
-mod janitor;
 mod lab;
 pub mod lab_arguments;
-mod lab_keeper;
 mod lab_status;
+mod lab_supervisor;
 mod lab_up;
 mod live_drill;
 mod live_drill_text;
+mod maintenance_arguments;
 mod manual;
 mod members;
 mod moves;
@@ -39,6 +40,7 @@ mod recover;
 mod redis;
 mod redis_arguments;
 mod render;
+mod restore_guard;
 mod reverted;
 mod rto;
 mod schema;
@@ -51,25 +53,23 @@ pub mod simulate_provider_arguments;
 pub mod spec_arguments;
 mod specs;
 mod status;
-mod still_alive;
 pub mod tools;
 pub mod tree;
-mod upkeep_arguments;
 mod upstreams;
 
+use crate::bootstrap::ClusterFolder;
 use crate::error::{CODE_DISTURBED, CliError, Exit};
-use crate::founding::Folder;
 use crate::runtime::runtime;
 use certificates_arguments::CertificatesCommand;
 use clap::CommandFactory;
+use maintenance_arguments::MembersCommand;
 use std::io;
 use std::process::ExitCode;
 use std::sync::Arc;
-use tree::{Arguments, Command};
+use tree::{CliArguments, CliCommand};
 use twinsite_model::MoveKind;
-use twinsite_testbed::lab::Lab;
+use twinsite_testbed::lab::LabNetwork;
 use twinsite_testbed::meeting::{self, MeetingConfig};
-use upkeep_arguments::MembersCommand;
 
 impl From<Exit> for ExitCode {
     fn from(exit: Exit) -> Self {
@@ -84,42 +84,42 @@ impl From<Exit> for ExitCode {
 }
 
 /// Runs the parsed command.
-pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
+pub fn run(arguments: CliArguments) -> Result<Exit, CliError> {
     match arguments.command {
-        Command::Adapt(arguments) => adapt::run(&arguments),
-        Command::Init(arguments) => founding::init(&arguments),
-        Command::Certify(arguments) => founding::certify(&arguments),
-        Command::Restore(arguments) => {
-            still_alive::refuse(&arguments.folder)?;
-            founding::restore(&arguments)
+        CliCommand::Adapt(arguments) => adapt::run(&arguments),
+        CliCommand::Init(arguments) => bootstrap::init(&arguments),
+        CliCommand::Certify(arguments) => bootstrap::certify(&arguments),
+        CliCommand::Restore(arguments) => {
+            restore_guard::refuse(&arguments.folder)?;
+            bootstrap::restore(&arguments)
         }
-        Command::Check(arguments) => check::run(&arguments),
-        Command::Completion { shell } => {
-            clap_complete::generate(shell, &mut Arguments::command(), "twinsite", &mut io::stdout());
+        CliCommand::Check(arguments) => check::run(&arguments),
+        CliCommand::Completion { shell } => {
+            clap_complete::generate(shell, &mut CliArguments::command(), "twinsite", &mut io::stdout());
             Ok(Exit::Done)
         }
-        Command::Manual { folder } => manual::write(Arguments::command(), &folder)
+        CliCommand::Manual { folder } => manual::write(CliArguments::command(), &folder)
             .map(|()| Exit::Done)
             .map_err(|source| CliError::Write { path: folder, source }),
-        Command::Node(arguments) => {
+        CliCommand::Node(arguments) => {
             Ok(twinsite_node::tasks::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }
-        Command::Guardian(arguments) => {
+        CliCommand::Guardian(arguments) => {
             Ok(twinsite_node::guardian::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }
-        Command::RedisEndpoint(arguments) => {
+        CliCommand::RedisEndpoint(arguments) => {
             Ok(twinsite_node::redis_endpoint::run(&arguments.config, arguments.log).map(|()| Exit::Done)?)
         }
-        Command::Sim(_) | Command::CompareFailover(_) => Err(tools::exec()),
-        Command::Lab(command) => lab::run(&command),
-        Command::Drill(command) => drill::run(&command),
-        Command::Schema(arguments) => schema::run(&arguments),
-        Command::Render(command) => render::run(&command),
-        Command::Janitor(arguments) => Ok(janitor::run(&arguments)),
+        CliCommand::Sim(_) | CliCommand::CompareFailover(_) => Err(tools::exec()),
+        CliCommand::Lab(command) => lab::run(&command),
+        CliCommand::Drill(command) => drill::run(&command),
+        CliCommand::Schema(arguments) => schema::run(&arguments),
+        CliCommand::Render(command) => render::run(&command),
+        CliCommand::Janitor(arguments) => Ok(cleanup::run(&arguments)),
         command => {
             enter_cluster_network(&command)?;
             let lab = match &command {
-                Command::Demo(arguments) => demo::enter_lab(arguments)?,
+                CliCommand::Demo(arguments) => demo::enter_lab(arguments)?,
                 _ => None,
             };
             let runtime = runtime()?;
@@ -131,49 +131,49 @@ pub fn run(arguments: Arguments) -> Result<Exit, CliError> {
 }
 
 /// Enters the network namespace of the command's cluster. A command with a cluster's folder must not end up in an unrelated lab.
-fn enter_cluster_network(command: &Command) -> Result<(), CliError> {
+fn enter_cluster_network(command: &CliCommand) -> Result<(), CliError> {
     let (folder, client) = match command {
-        Command::Certificates(CertificatesCommand::Renew(arguments)) => {
+        CliCommand::Certificates(CertificatesCommand::Renew(arguments)) => {
             (&arguments.folder, &arguments.client)
         }
-        Command::Members(MembersCommand::Replace(arguments)) => (&arguments.folder, &arguments.client),
-        other => return tree::client_of(other).map_or(Ok(()), connect::enter_by),
+        CliCommand::Members(MembersCommand::Replace(arguments)) => (&arguments.folder, &arguments.client),
+        other => return tree::client_of(other).map_or(Ok(()), connect::enter_cluster_namespace),
     };
     // The command itself reports an unusable file.
-    certificates::client_file(&Folder::at(folder), client.client.as_deref())
+    certificates::client_file(&ClusterFolder::at(folder), client.client.as_deref())
         .map_or(Ok(()), |file| file.enter())
 }
 
-async fn run_async(command: Command, lab: Option<Arc<Lab>>) -> Result<Exit, CliError> {
+async fn run_async(command: CliCommand, lab: Option<Arc<LabNetwork>>) -> Result<Exit, CliError> {
     match command {
-        Command::Demo(arguments) => demo::run(arguments, lab).await,
-        Command::Status(arguments) => status::run(&arguments).await,
-        Command::Watch(arguments) => events::watch(&arguments).await,
-        Command::Events(arguments) => events::list(&arguments).await,
-        Command::Rto(arguments) => rto::run(&arguments).await,
-        Command::Explain(arguments) => explain::run(&arguments).await,
-        Command::Switchover(arguments) => moves::run(MoveKind::Switchover, &arguments).await,
-        Command::Failover(arguments) => moves::run(MoveKind::Failover, &arguments).await,
-        Command::Abort(arguments) => moves::abort(&arguments).await,
-        Command::Breaker(command) => automation::breaker(&command).await,
-        Command::Redis(command) => redis::run(&command).await,
-        Command::Backup(arguments) => founding::backup(&arguments).await,
-        Command::Invite(arguments) => founding::invite(&arguments).await,
-        Command::Join(arguments) => founding::join(&arguments).await,
-        Command::Bundle(arguments) => bundle::run(&arguments).await,
-        Command::Shadow(arguments) => shadow::run(&arguments).await,
-        Command::Notify(command) => notify::run(&command).await,
-        Command::Apply(arguments) => apply::run(&arguments).await,
-        Command::Spec(command) => specs::run(&command).await,
-        Command::Pause(arguments) => automation::pause(&arguments).await,
-        Command::Resume(arguments) => automation::resume(&arguments).await,
-        Command::Upstream(command) => upstreams::upstream(&command).await,
-        Command::Sessions(arguments) => sessions::run(&arguments).await,
-        Command::Members(command) => members::members(&command).await,
-        Command::Certificates(command) => certificates::run(&command).await,
-        Command::Recover(arguments) => recover::run(&arguments).await,
-        Command::SimulateProvider(arguments) => simulate_provider::run(&arguments).await,
-        Command::MeetingInstance(arguments) => {
+        CliCommand::Demo(arguments) => Box::pin(demo::run(arguments, lab)).await,
+        CliCommand::Status(arguments) => status::run(&arguments).await,
+        CliCommand::Watch(arguments) => events::watch(&arguments).await,
+        CliCommand::Events(arguments) => events::list(&arguments).await,
+        CliCommand::Rto(arguments) => rto::run(&arguments).await,
+        CliCommand::Explain(arguments) => explain::run(&arguments).await,
+        CliCommand::Switchover(arguments) => moves::run(MoveKind::Switchover, &arguments).await,
+        CliCommand::Failover(arguments) => moves::run(MoveKind::Failover, &arguments).await,
+        CliCommand::Abort(arguments) => moves::abort(&arguments).await,
+        CliCommand::Breaker(command) => automation::breaker(&command).await,
+        CliCommand::Redis(command) => redis::run(&command).await,
+        CliCommand::Backup(arguments) => bootstrap::backup(&arguments).await,
+        CliCommand::Invite(arguments) => bootstrap::invite(&arguments).await,
+        CliCommand::Join(arguments) => bootstrap::join(&arguments).await,
+        CliCommand::Bundle(arguments) => bundle::run(&arguments).await,
+        CliCommand::Shadow(arguments) => shadow::run(&arguments).await,
+        CliCommand::Notify(command) => notify::run(&command).await,
+        CliCommand::Apply(arguments) => apply::run(&arguments).await,
+        CliCommand::Spec(command) => specs::run(&command).await,
+        CliCommand::Pause(arguments) => automation::pause(&arguments).await,
+        CliCommand::Resume(arguments) => automation::resume(&arguments).await,
+        CliCommand::Upstream(command) => upstreams::upstream(&command).await,
+        CliCommand::Sessions(arguments) => sessions::run(&arguments).await,
+        CliCommand::Members(command) => members::members(&command).await,
+        CliCommand::Certificates(command) => certificates::run(&command).await,
+        CliCommand::Recover(arguments) => recover::run(&arguments).await,
+        CliCommand::SimulateProvider(arguments) => simulate_provider::run(&arguments).await,
+        CliCommand::MeetingInstance(arguments) => {
             twinsite_node::exit::exit_with_stdin(arguments.exit_with_stdin);
             let config = MeetingConfig {
                 listen: arguments.listen,
@@ -185,23 +185,23 @@ async fn run_async(command: Command, lab: Option<Arc<Lab>>) -> Result<Exit, CliE
             meeting::run(config).await?;
             Ok(Exit::Done)
         }
-        Command::Adapt(_)
-        | Command::Check(_)
-        | Command::Init(_)
-        | Command::Certify(_)
-        | Command::Restore(_)
-        | Command::Completion { .. }
-        | Command::Manual { .. }
-        | Command::Node(_)
-        | Command::Guardian(_)
-        | Command::RedisEndpoint(_)
-        | Command::Lab(_)
-        | Command::Drill(_)
-        | Command::Render(_)
-        | Command::Schema(_)
-        | Command::Janitor(_)
-        | Command::CompareFailover(_)
-        | Command::Sim(_) => {
+        CliCommand::Adapt(_)
+        | CliCommand::Check(_)
+        | CliCommand::Init(_)
+        | CliCommand::Certify(_)
+        | CliCommand::Restore(_)
+        | CliCommand::Completion { .. }
+        | CliCommand::Manual { .. }
+        | CliCommand::Node(_)
+        | CliCommand::Guardian(_)
+        | CliCommand::RedisEndpoint(_)
+        | CliCommand::Lab(_)
+        | CliCommand::Drill(_)
+        | CliCommand::Render(_)
+        | CliCommand::Schema(_)
+        | CliCommand::Janitor(_)
+        | CliCommand::CompareFailover(_)
+        | CliCommand::Sim(_) => {
             unreachable!("handled without a shared runtime")
         }
     }

@@ -6,11 +6,11 @@ use super::events::{operation_json, operation_text};
 use super::explain::rule_json;
 use super::outcome::done;
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::json;
 use std::time::Duration;
 use tokio::time::Instant;
-use twinsite_api::client::Begun;
+use twinsite_api::client::MoveReceipt;
 use twinsite_api::v1::r#move::To;
 use twinsite_api::{Client, v1};
 use twinsite_model::{FloatingIpName, MoveKind, OperationId};
@@ -33,7 +33,7 @@ pub(super) async fn run(kind: MoveKind, arguments: &MoveArguments) -> Result<Exi
     if let Some(plan) = &begun.plan {
         return show_plan(plan, arguments.client.json);
     }
-    let Begun { operation: Some(operation), .. } = begun else {
+    let MoveReceipt { operation: Some(operation), .. } = begun else {
         if arguments.client.json {
             output::json(&json!({ "operation": null, "revision": begun.revision.0 }))?;
         } else {
@@ -93,7 +93,7 @@ async fn follow(client: &Client, id: OperationId, json: bool) -> Result<Exit, Cl
             }
             Ok(operation) => {
                 for step in operation.steps.iter().skip(told).filter(|_| !json) {
-                    anstream::eprintln!("{} ...", words::step(step.step()));
+                    anstream::eprintln!("{} ...", format::step(step.step()));
                 }
                 told = operation.steps.len();
             }
@@ -113,11 +113,11 @@ fn show_plan(plan: &v1::Plan, json: bool) -> Result<Exit, CliError> {
     if json {
         output::json(&json!({
             "floating_ip": plan.floating_ip,
-            "kind": words::kind(plan.kind()),
+            "kind": format::kind(plan.kind()),
             "from": plan.from_name,
             "to": plan.target_name,
             "steps": plan.steps.iter().map(|step| json!({
-                "step": words::step(step.step()),
+                "step": format::step(step.step()),
                 "what": step.what,
                 "at_most_ms": step.at_most_ms,
             })).collect::<Vec<_>>(),
@@ -138,13 +138,13 @@ fn plan_text(plan: &v1::Plan) -> String {
     let or_nobody = |name: &str| if name.is_empty() { "nobody".to_owned() } else { name.to_owned() };
     let mut lines = vec![format!(
         "{} of {}: {} -> {} (a plan: nothing is done)",
-        words::kind(plan.kind()),
+        format::kind(plan.kind()),
         plan.floating_ip,
         or_nobody(&plan.from_name),
         or_nobody(&plan.target_name)
     )];
     for step in &plan.steps {
-        let (step_word, what, at_most) = (words::step(step.step()), &step.what, step.at_most_ms);
+        let (step_word, what, at_most) = (format::step(step.step()), &step.what, step.at_most_ms);
         lines.push(format!("  {step_word:<10}{what} (at most {at_most} ms)"));
     }
     for rule in &plan.rules {
@@ -158,7 +158,7 @@ fn plan_text(plan: &v1::Plan) -> String {
     lines.push(format!(
         "  outage    about {} ms for new connections ({})",
         plan.predicted_outage_ms,
-        words::rests_on(plan.predicted_from_moves)
+        format::prediction_basis(plan.predicted_from_moves)
     ));
     if let (Some(rooms), Some(tunnels)) = (plan.rooms, plan.tunnels) {
         lines.push(format!("  people    {tunnels} connections in {rooms} rooms would reconnect"));

@@ -5,7 +5,7 @@ use crate::output;
 use clap::{Args, Subcommand};
 use std::path::PathBuf;
 use twinsite_host::config;
-use twinsite_notify::{Target, beat};
+use twinsite_notify::{NotificationTarget, send_heartbeat};
 
 /// `notify`.
 #[derive(Debug, Subcommand)]
@@ -32,7 +32,7 @@ pub struct NotifyArguments {
 pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
     let NotifyCommand::Test(arguments) = command;
     let loaded = config::load(&arguments.config)?;
-    let targets = Target::all(&loaded.node.notify);
+    let targets = NotificationTarget::all(&loaded.node.notify);
     let heartbeat = &loaded.node.notify.heartbeat;
     if targets.is_empty() && heartbeat.is_none() {
         return Err(CliError::Refused(format!(
@@ -40,7 +40,7 @@ pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
             arguments.config.display()
         )));
     }
-    let message = twinsite_node::tasks::trial(loaded.spec.cluster.clone(), loaded.me.name.clone());
+    let message = twinsite_node::tasks::test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
     let mut exit = Exit::Done;
     let mut tell = |whom: &str, told: Result<(), String>| {
         if told.is_err() {
@@ -56,7 +56,7 @@ pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
     }
     if let Some(heartbeat) = heartbeat {
         let name = format!("the watcher in {}", heartbeat.url_file.display());
-        tell(&name, beat(heartbeat).await.map_err(|error| error.to_string()))?;
+        tell(&name, send_heartbeat(heartbeat).await.map_err(|error| error.to_string()))?;
     }
     Ok(exit)
 }

@@ -6,20 +6,20 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::sleep;
-use twinsite_api::{ApiError, Client, Reason, v1};
+use twinsite_api::{ApiError, Client, ErrorReason, v1};
 
 /// Time after which a pending query triggers a survey of the nodes' local states.
 const DOUBT_AFTER: Duration = Duration::from_secs(1);
 
 /// Local states of all nodes that answer.
-pub(super) struct Survey {
+pub(super) struct NodeSurvey {
     /// The newest state, and the address of the node that has it.
     pub best: (SocketAddr, v1::GetStateResponse),
     /// Nodes known to be up, because they responded to this client or to another node.
     present: BTreeSet<u64>,
 }
 
-impl Survey {
+impl NodeSurvey {
     /// Queries all nodes concurrently.
     pub(super) async fn take(client: &Client) -> Result<Self, CliError> {
         let mut silent = Vec::new();
@@ -47,13 +47,13 @@ impl Survey {
     }
 
     /// Whether any surveyed node reports this node as up.
-    pub(super) fn hears(&self, node: u64) -> bool {
+    pub(super) fn is_up(&self, node: u64) -> bool {
         self.present.contains(&node)
     }
 
     /// Names of the voters that answer neither this client nor a surveyed node.
     pub(super) fn missing(&self) -> Vec<&str> {
-        self.voters().filter(|voter| !self.hears(voter.id)).map(|voter| voter.name.as_str()).collect()
+        self.voters().filter(|voter| !self.is_up(voter.id)).map(|voter| voter.name.as_str()).collect()
     }
 
     fn voters(&self) -> impl Iterator<Item = &v1::Member> {
@@ -99,16 +99,16 @@ pub(super) async fn read<T>(
     let survey = match ask(client, &question).await {
         Ok(Ok(answer)) => return Ok((answer, Exit::Done)),
         Ok(Err(error)) if !is_out_of_reach(&error) => return Err(error.into()),
-        Ok(Err(_)) => Survey::take(client).await?,
+        Ok(Err(_)) => NodeSurvey::take(client).await?,
         Err(survey) => survey,
     };
     let Some(local) = client.local(survey.best.0) else {
-        return Err(ApiError::new(Reason::NoQuorum, survey.notice()).into());
+        return Err(ApiError::new(ErrorReason::NoQuorum, survey.notice()).into());
     };
     let answer = question(&local).await.map_err(|error| match error.reason {
         // An older version serves only `status` from local state.
-        Reason::NotLeader | Reason::NoQuorum => {
-            ApiError::new(Reason::NoQuorum, survey.notice().replace("\n  ", "; "))
+        ErrorReason::NotLeader | ErrorReason::NoQuorum => {
+            ApiError::new(ErrorReason::NoQuorum, survey.notice().replace("\n  ", "; "))
         }
         _ => error,
     })?;
@@ -120,19 +120,19 @@ pub(super) async fn read<T>(
 pub(super) async fn ask<T>(
     client: &Client,
     question: impl AsyncFn(&Client) -> Result<T, ApiError>,
-) -> Result<Result<T, ApiError>, Survey> {
+) -> Result<Result<T, ApiError>, NodeSurvey> {
     tokio::select! {
         biased;
         answer = question(client) => Ok(answer),
-        survey = lost(client) => Err(survey),
+        survey = wait_for_quorum_loss(client) => Err(survey),
     }
 }
 
 /// Completes when no node reports a quorum.
-async fn lost(client: &Client) -> Survey {
+async fn wait_for_quorum_loss(client: &Client) -> NodeSurvey {
     loop {
         sleep(DOUBT_AFTER).await;
-        if let Ok(survey) = Survey::take(client).await
+        if let Ok(survey) = NodeSurvey::take(client).await
             && !survey.has_quorum()
         {
             return survey;
@@ -172,10 +172,11 @@ mod tests {
     #[test]
     fn without_a_quorum_the_missing_voters_are_named() {
         // Node 3 does not answer here, but it answers node 2.
-        let survey = Survey::of(vec![answer(1, &[2], 7, false), answer(2, &[1, 3, 6], 9, false)]).unwrap();
+        let survey =
+            NodeSurvey::of(vec![answer(1, &[2], 7, false), answer(2, &[1, 3, 6], 9, false)]).unwrap();
         assert_eq!(survey.best.1.revision, 9);
         assert_eq!(survey.missing(), ["node-4", "node-5"]);
-        let survey = Survey::of(vec![answer(1, &[2], 7, false)]).unwrap();
+        let survey = NodeSurvey::of(vec![answer(1, &[2], 7, false)]).unwrap();
         let notice = survey.notice();
         let lines: Vec<_> = notice.lines().collect();
         assert_eq!(lines[0], "NO QUORUM: this is what node-1 knows by itself, 12.3 s old");
@@ -183,12 +184,12 @@ mod tests {
             lines[1].contains("node-3 node-4 node-5: 2 of 5 voters are there, and 3 are needed"),
             "{notice}"
         );
-        assert!(Survey::of(Vec::new()).is_none());
+        assert!(NodeSurvey::of(Vec::new()).is_none());
     }
 
     #[test]
-    fn a_leader_that_is_not_reached_from_here_is_no_lost_quorum() {
-        let survey = Survey::of(vec![answer(1, &[], 9, false), answer(2, &[1, 3], 7, true)]).unwrap();
+    fn an_unreachable_leader_is_not_a_lost_quorum() {
+        let survey = NodeSurvey::of(vec![answer(1, &[], 9, false), answer(2, &[1, 3], 7, true)]).unwrap();
         let notice = survey.notice();
         assert!(
             notice.starts_with("the leader is not reached from here: this is what node-2 knows"),

@@ -8,15 +8,15 @@ use futures_util::future::join_all;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use twinsite_agents::{LostNode, Peers as _, RecoveryNote};
-use twinsite_consensus::{Contents, Disk, Identity, RedbDisk};
-use twinsite_host::config::{self, Loaded};
-use twinsite_host::identity::Credentials;
+use twinsite_agents::{LostNode, PeerRpc as _, RecoveryNote};
+use twinsite_consensus::{Disk, DiskContents, DiskIdentity, RedbDisk};
+use twinsite_host::config::{self, HostConfig};
+use twinsite_host::identity::TlsCredentials;
 use twinsite_host::telemetry::without_panic_messages;
 use twinsite_host::{live_credentials, recovery_note};
 use twinsite_model::{Generation, NodeId, NodeName};
 use twinsite_node::NodeError;
-use twinsite_node::peer::Peers;
+use twinsite_node::peer::PeerClient;
 
 /// Timeout of the ping that checks whether a node named as lost is still up.
 const PING_WITHIN: Duration = Duration::from_secs(2);
@@ -26,8 +26,8 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
     let loaded = config::load(&arguments.config)?;
     let credentials = live_credentials::load(&loaded)?;
 
-    let generation = Generation(present(&loaded)?.generation.0 + 1);
-    let lost = lost(&loaded, &arguments.lost)?;
+    let generation = Generation(read_disk(&loaded)?.generation.0 + 1);
+    let lost = lost_nodes(&loaded, &arguments.lost)?;
     let attested = attested(&arguments.lost, &arguments.attest_power_off)?;
     refuse_if_a_quorum_answers(&loaded, &credentials).await?;
     // Write the note before rewriting the disk, so that a crash in between cannot leave an unrecorded
@@ -71,11 +71,14 @@ pub(super) async fn run(arguments: &RecoverArguments) -> Result<Exit, CliError> 
 
 /// Refuses the recovery if this node and the reachable voters still form a quorum. A recovery splits the
 /// cluster permanently: every other live node stops at its next contact with the survivor.
-async fn refuse_if_a_quorum_answers(loaded: &Loaded, credentials: &Credentials) -> Result<(), CliError> {
+async fn refuse_if_a_quorum_answers(
+    loaded: &HostConfig,
+    credentials: &TlsCredentials,
+) -> Result<(), CliError> {
     let tls = credentials
         .peer_tls()
         .map_err(|error| CliError::Usage(format!("{}: {error}", loaded.node.tls.cert.display())))?;
-    let peers = Peers::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone());
+    let peers = PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone());
     let voters: Vec<_> = loaded.spec.nodes.iter().filter(|node| node.kind.votes()).collect();
     let others = voters.iter().filter(|node| node.id != loaded.me.id);
     let pings = others.map(async |node| (&node.name, peers.ping(node.id, PING_WITHIN).await.is_ok()));
@@ -94,9 +97,9 @@ async fn refuse_if_a_quorum_answers(loaded: &Loaded, credentials: &Credentials) 
 }
 
 /// Reads the current contents of the survivor's disk.
-fn present(loaded: &Loaded) -> Result<Contents, CliError> {
+fn read_disk(loaded: &HostConfig) -> Result<DiskContents, CliError> {
     let (cluster, node) = (loaded.spec.cluster.clone(), loaded.me.id);
-    let identity = Identity { cluster, node, new_disk: 0, new_generation: Generation(1) };
+    let identity = DiskIdentity { cluster, node, new_disk: 0, new_generation: Generation(1) };
     let disk = without_panic_messages(|| RedbDisk::open_existing(&loaded.node.data, &identity))?;
     let contents = disk.load();
     disk.close();
@@ -104,7 +107,7 @@ fn present(loaded: &Loaded) -> Result<Contents, CliError> {
 }
 
 /// Resolves the lost nodes. Every other voter must be named, so that the operator knows which nodes are given up.
-fn lost(loaded: &Loaded, named: &[String]) -> Result<BTreeMap<NodeId, NodeName>, CliError> {
+fn lost_nodes(loaded: &HostConfig, named: &[String]) -> Result<BTreeMap<NodeId, NodeName>, CliError> {
     let mut lost = BTreeMap::new();
     for name in named {
         let known = NodeName::new(name.as_str()).ok().and_then(|name| loaded.spec.node_named(&name).cloned());

@@ -4,18 +4,18 @@ use super::arguments::QueryArguments;
 use super::connect::connect;
 use super::outcome::{done, node_id};
 use super::quorum::read;
-use super::redis_arguments::{RedisCommand, RedisSwitchArguments};
+use super::redis_arguments::{RedisSubcommand, RedisSwitchArguments};
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use twinsite_api::convert::redis_loss;
 use twinsite_api::v1;
 
 /// Runs `twinsite redis`.
-pub(super) async fn run(command: &RedisCommand) -> Result<Exit, CliError> {
+pub(super) async fn run(command: &RedisSubcommand) -> Result<Exit, CliError> {
     match command {
-        RedisCommand::Show(arguments) => show(arguments).await,
-        RedisCommand::Switch(arguments) => switch(arguments).await,
+        RedisSubcommand::Show(arguments) => show(arguments).await,
+        RedisSubcommand::Switch(arguments) => switch(arguments).await,
     }
 }
 
@@ -53,7 +53,7 @@ async fn show(arguments: &QueryArguments) -> Result<Exit, CliError> {
             let took = change.ended_ms.saturating_sub(change.began_ms);
             let loss = change.loss.as_ref().map(|loss| redis_loss(loss).to_string());
             table.add_row([
-                words::time(change.began_ms),
+                format::time(change.began_ms),
                 change.from.clone(),
                 change.to.clone(),
                 format!("{took} ms"),
@@ -111,7 +111,7 @@ fn line(redis: &v1::Redis) -> String {
         || "no Redis is primary yet".to_owned(),
         |primary| {
             let pair = if primary.paired { "with a replica" } else { "ALONE" };
-            let (token, since) = (words::token(primary.token.as_ref()), words::ago(primary.since_ms));
+            let (token, since) = (format::token(primary.token.as_ref()), format::ago(primary.since_ms));
             format!(
                 "primary beside {} at {}, {pair} (token {token}, for {since})",
                 primary.node_name, primary.site
@@ -130,7 +130,7 @@ pub(super) fn redis_json(redis: &v1::Redis) -> Value {
         json!({
             "node": primary.node_name,
             "site": primary.site,
-            "token": words::token(primary.token.as_ref()),
+            "token": format::token(primary.token.as_ref()),
             "since_ms": primary.since_ms,
             "paired": primary.paired,
         })
@@ -141,7 +141,7 @@ pub(super) fn redis_json(redis: &v1::Redis) -> Value {
             json!({ "last_ms": last_ms, "bytes": loss.bytes })
         });
         json!({
-            "token": words::token(change.token.as_ref()),
+            "token": format::token(change.token.as_ref()),
             "from": change.from,
             "to": change.to,
             "why": change.why,

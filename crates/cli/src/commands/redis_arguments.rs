@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 
 /// `redis`.
 #[derive(Debug, Subcommand)]
-pub enum RedisCommand {
+pub enum RedisSubcommand {
     /// Show the current primary and earlier changes of primary
     #[command(after_help = "Examples:
   twinsite redis show

@@ -7,7 +7,7 @@ use twinsite_model::{ClusterSpec, WallTime};
 
 /// A specification that was in force before.
 #[derive(Debug, Clone)]
-pub(super) struct Earlier {
+pub(super) struct SpecHistoryEntry {
     /// The specification.
     pub spec: ClusterSpec,
     /// Name of the person who replaced it.
@@ -18,7 +18,7 @@ pub(super) struct Earlier {
 
 /// An applied specification with at least one change that is undone.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Reverted {
+pub(super) struct RevertedChange {
     /// Name of the person who applied it.
     pub by: String,
     /// Time at which it was applied.
@@ -29,7 +29,11 @@ pub(super) struct Reverted {
 
 /// Returns the earlier changes that `wanted` reverts, newest first. `wanted` holds the changes to the current
 /// specification, and `earlier` is ordered oldest first.
-pub(super) fn find(earlier: &[Earlier], current: &ClusterSpec, wanted: &[Change]) -> Vec<Reverted> {
+pub(super) fn find(
+    earlier: &[SpecHistoryEntry],
+    current: &ClusterSpec,
+    wanted: &[Change],
+) -> Vec<RevertedChange> {
     let mut left: Vec<&Change> = wanted.iter().collect();
     let mut found = BTreeMap::new();
     for (age, earlier) in earlier.iter().rev().enumerate() {
@@ -39,7 +43,7 @@ pub(super) fn find(earlier: &[Earlier], current: &ClusterSpec, wanted: &[Change]
         let back = changes(current, &earlier.spec);
         for change in left.extract_if(.., |change| back.contains(change)) {
             let (by, at) = (earlier.replaced_by.clone(), earlier.until);
-            let reverted = found.entry(age).or_insert_with(|| Reverted { by, at, keys: Vec::new() });
+            let reverted = found.entry(age).or_insert_with(|| RevertedChange { by, at, keys: Vec::new() });
             reverted.keys.push(change.key.clone());
         }
     }
@@ -59,13 +63,13 @@ mod tests {
         spec
     }
 
-    fn replaced(spec: ClusterSpec, by: &str, at: u64) -> Earlier {
-        Earlier { spec, replaced_by: by.to_owned(), until: WallTime(at) }
+    fn replaced(spec: ClusterSpec, by: &str, at: u64) -> SpecHistoryEntry {
+        SpecHistoryEntry { spec, replaced_by: by.to_owned(), until: WallTime(at) }
     }
 
     /// Bob adds an upstream. Ada's file is older than that, and has a change of her own.
     #[test]
-    fn an_older_file_takes_back_the_change_of_a_colleague() {
+    fn a_stale_file_reverts_a_colleagues_change() {
         let old = with(|_| ());
         let current = with(|spec| {
             let mut new = spec.upstreams[0].clone();
@@ -76,11 +80,11 @@ mod tests {
         let earlier = [replaced(with(|spec| spec.health.fall += 1), "ada", 10), replaced(old, "bob", 20)];
         let reverted = find(&earlier, &current, &changes(&current, &file));
         let keys = vec!["upstream (new)".to_owned()];
-        assert_eq!(reverted, [Reverted { by: "bob".to_owned(), at: WallTime(20), keys }]);
+        assert_eq!(reverted, [RevertedChange { by: "bob".to_owned(), at: WallTime(20), keys }]);
     }
 
     #[test]
-    fn a_new_value_takes_nothing_back() {
+    fn a_new_value_is_not_a_revert() {
         let (old, current) = (with(|_| ()), with(|spec| spec.health.rise = 7));
         let earlier = [replaced(old, "bob", 20)];
         let file = with(|spec| spec.health.rise = 8);

@@ -4,14 +4,14 @@ use super::arguments::QueryArguments;
 use super::connect::connect;
 use super::quorum::read;
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use twinsite_api::v1;
 
 /// `twinsite rto`.
 pub(super) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
     let client = connect(&arguments.client)?;
-    let (rows, exit) = read(&client, async |client| client.ledger().await).await?;
+    let (rows, exit) = read(&client, async |client| client.failover_stats().await).await?;
     if arguments.client.json {
         output::json(&Value::Array(rows.iter().map(row_json).collect()))?;
     } else if rows.is_empty() {
@@ -25,11 +25,11 @@ pub(super) async fn run(arguments: &QueryArguments) -> Result<Exit, CliError> {
 fn row_json(row: &v1::LedgerRow) -> Value {
     let steps = row.steps.iter().map(|step| {
         let mut value = spread_json(step.spread.as_ref());
-        value["step"] = json!(words::step(step.step()));
+        value["step"] = json!(format::step(step.step()));
         value
     });
     json!({
-        "way": words::way(row.way()),
+        "way": format::trigger(row.way()),
         "steps": steps.collect::<Vec<_>>(),
         "handover": spread_json(row.handover.as_ref()),
         "whole": spread_json(row.whole.as_ref()),
@@ -52,8 +52,8 @@ fn spread_json(spread: Option<&v1::Spread>) -> Value {
 fn text(rows: &[v1::LedgerRow]) -> String {
     let mut table = output::table(&["MOVES", "PHASE", "COUNT", "MEDIAN", "P90", "P99", "LONGEST"]);
     for row in rows {
-        let way = words::way(row.way());
-        let steps = row.steps.iter().map(|step| (words::step(step.step()), step.spread.as_ref()));
+        let way = format::trigger(row.way());
+        let steps = row.steps.iter().map(|step| (format::step(step.step()), step.spread.as_ref()));
         let sums = [("= handover", row.handover.as_ref()), ("= whole", row.whole.as_ref())];
         for (phase, spread) in steps.chain(sums) {
             let Some(spread) = spread else { continue };

@@ -20,12 +20,12 @@ editors.")]
 pub struct SchemaArguments {
     /// File format whose schema to print
     #[arg(value_enum)]
-    pub format: Format,
+    pub format: SchemaFormat,
 }
 
 /// A file format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Format {
+pub enum SchemaFormat {
     /// Cluster specification (cluster.toml)
     Cluster,
     /// Configuration of one node (node.toml)
@@ -37,9 +37,9 @@ pub enum Format {
 /// `twinsite schema`.
 pub(super) fn run(arguments: &SchemaArguments) -> Result<Exit, CliError> {
     match arguments.format {
-        Format::Cluster => output::line(&format!("{:#}", of_cluster().as_value())),
-        Format::Node => output::line(&format!("{:#}", of_node().as_value())),
-        Format::Scenario => output::line(scenario::json_schema().trim_end()),
+        SchemaFormat::Cluster => output::line(&format!("{:#}", of_cluster().as_value())),
+        SchemaFormat::Node => output::line(&format!("{:#}", of_node().as_value())),
+        SchemaFormat::Scenario => output::line(scenario::json_schema().trim_end()),
     }
     .map(|()| Exit::Done)
 }
@@ -58,13 +58,13 @@ mod tests {
     use serde_json::Value;
 
     /// Checks that the schema has every key of a file. Returns the number of keys.
-    fn known(root: &Value, schema: &Value, file: &Value, at: &str) -> usize {
+    fn check_keys(root: &Value, schema: &Value, file: &Value, at: &str) -> usize {
         if let Some(reference) = schema["$ref"].as_str() {
-            return known(root, root.pointer(&reference[1..]).unwrap(), file, at);
+            return check_keys(root, root.pointer(&reference[1..]).unwrap(), file, at);
         }
         let choices = schema["anyOf"].as_array().into_iter().flatten();
         if let Some(one) = choices.clone().find(|one| one["type"] != "null") {
-            return known(root, one, file, at);
+            return check_keys(root, one, file, at);
         }
         match file {
             Value::Object(table) => table
@@ -73,16 +73,16 @@ mod tests {
                     let at = format!("{at}.{key}");
                     let schema = schema["properties"].get(key).or(schema.get("additionalProperties"));
                     let schema = schema.unwrap_or_else(|| panic!("{at} is not in the schema"));
-                    1 + known(root, schema, value, &at)
+                    1 + check_keys(root, schema, value, &at)
                 })
                 .sum(),
-            Value::Array(list) => list.iter().map(|one| known(root, &schema["items"], one, at)).sum(),
+            Value::Array(list) => list.iter().map(|one| check_keys(root, &schema["items"], one, at)).sum(),
             _ => 0,
         }
     }
 
     #[test]
-    fn the_examples_are_right_by_their_schemas() {
+    fn the_examples_match_their_schemas() {
         let examples = [
             (of_cluster(), include_str!("../../../../deploy/example/cluster.toml")),
             (of_node(), include_str!("../../../../deploy/example/node.toml")),
@@ -92,7 +92,7 @@ mod tests {
             assert_eq!(schema["additionalProperties"], false, "a misspelt key must not pass");
             let file: toml::Table = toml::from_str(text).unwrap();
             let file = serde_json::to_value(file).unwrap();
-            assert!(known(&schema, &schema, &file, "") > 10);
+            assert!(check_keys(&schema, &schema, &file, "") > 10);
         }
     }
 }

@@ -6,7 +6,7 @@ use super::outcome::done;
 use super::sessions_arguments::{SessionsArguments, SessionsCommand};
 use super::sessions_move;
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,13 +26,13 @@ pub(super) async fn run(arguments: &SessionsArguments) -> Result<Exit, CliError>
 pub(super) async fn set_drains(
     client: &Client,
     upstreams: &[&v1::UpstreamState],
-    within: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Result<Option<Revision>, CliError> {
     let mut revision = None;
     for upstream in upstreams {
         let name =
             UpstreamName::new(upstream.name.as_str()).map_err(|why| CliError::Usage(why.to_string()))?;
-        revision = Some(client.set_drain(&name, within.is_some(), within).await?);
+        revision = Some(client.set_drain(&name, timeout.is_some(), timeout).await?);
     }
     Ok(revision)
 }
@@ -58,7 +58,7 @@ async fn list(arguments: &ClientArguments) -> Result<Exit, CliError> {
     let key = |room: &[u8]| room.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
     if arguments.json {
         let rooms = pins.iter().map(|pin| {
-            let token = words::token(pin.token.as_ref());
+            let token = format::token(pin.token.as_ref());
             json!({
                 "room": key(&pin.room),
                 "upstream": pin.upstream,

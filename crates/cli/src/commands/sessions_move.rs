@@ -5,7 +5,7 @@ use super::sessions::set_drains;
 use super::sessions_arguments::SessionsMoveArguments;
 use crate::error::{CliError, Exit};
 use crate::output;
-use crate::progress::Progress;
+use crate::progress::ProgressLine;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,11 +18,11 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const BACK_WITHIN: Duration = Duration::from_secs(20);
 
 /// The key of a room.
-type Room = Vec<u8>;
+type RoomKeyBytes = Vec<u8>;
 
 /// Counts of rooms by outcome, and of moved participants.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Outcome {
+struct EvacuationSummary {
     /// Rooms that ended before the deadline.
     ended: usize,
     /// Moved rooms that participants rejoined.
@@ -50,14 +50,14 @@ pub(super) async fn run(arguments: &SessionsMoveArguments) -> Result<Exit, CliEr
     let taking: Vec<_> = leaving.iter().copied().filter(|upstream| upstream.drain.is_none()).collect();
     set_drains(&client, &taking, Some(arguments.within.0)).await?;
     let leaving = leaving.into_iter().map(|upstream| upstream.name.clone()).collect();
-    let mut evacuation = Evacuation { client, leaving, targets, progress: Progress::new() };
-    let outcome = evacuation.carry_out(arguments).await?;
+    let mut evacuation = Evacuation { client, leaving, targets, progress: ProgressLine::new() };
+    let outcome = evacuation.execute(arguments).await?;
     evacuation.progress.end();
-    tell(&outcome, arguments)
+    print_summary(&outcome, arguments)
 }
 
-fn tell(outcome: &Outcome, arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
-    let Outcome { ended, moved, lost, left, people } = outcome;
+fn print_summary(outcome: &EvacuationSummary, arguments: &SessionsMoveArguments) -> Result<Exit, CliError> {
+    let EvacuationSummary { ended, moved, lost, left, people } = outcome;
     if arguments.client.json {
         output::json(
             &json!({ "ended": ended, "moved": moved, "lost": lost, "left": left, "people_moved": people }),
@@ -82,30 +82,30 @@ struct Evacuation {
     client: Client,
     leaving: BTreeSet<String>,
     targets: Vec<String>,
-    progress: Progress,
+    progress: ProgressLine,
 }
 
 impl Evacuation {
-    async fn carry_out(&mut self, arguments: &SessionsMoveArguments) -> Result<Outcome, CliError> {
+    async fn execute(&mut self, arguments: &SessionsMoveArguments) -> Result<EvacuationSummary, CliError> {
         let seen = self.wait_until_empty(arguments.within.0).await?;
         let rest = self.occupied().await?;
         let ended = seen.iter().filter(|room| !rest.contains_key(*room)).count();
-        let mut outcome = Outcome { ended, ..Outcome::default() };
+        let mut outcome = EvacuationSummary { ended, ..EvacuationSummary::default() };
         let moved = self.move_all(&rest, arguments, &mut outcome).await?;
         self.wait_until_back(moved, &mut outcome).await?;
         Ok(outcome)
     }
 
     /// Returns the occupied rooms on the draining instances, with their instance and participant count.
-    async fn occupied(&self) -> Result<BTreeMap<Room, (String, u32)>, ApiError> {
+    async fn occupied(&self) -> Result<BTreeMap<RoomKeyBytes, (String, u32)>, ApiError> {
         let pins = self.client.pins().await?.into_iter();
         let concerned = pins.filter(|pin| pin.participants > 0 && self.leaving.contains(&pin.upstream));
         Ok(concerned.map(|pin| (pin.room, (pin.upstream, pin.participants))).collect())
     }
 
     /// Waits for the meetings to end. Returns every room that was seen.
-    async fn wait_until_empty(&self, within: Duration) -> Result<BTreeSet<Room>, CliError> {
-        let deadline = Instant::now() + within;
+    async fn wait_until_empty(&self, timeout: Duration) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
+        let deadline = Instant::now() + timeout;
         let (mut seen, mut said) = (BTreeSet::new(), usize::MAX);
         loop {
             match self.occupied().await {
@@ -115,7 +115,7 @@ impl Evacuation {
                     if rooms.len() != said || self.progress.is_on_terminal() {
                         let left = humantime::format_duration(Duration::from_secs(left.as_secs()));
                         let text = format!("{} rooms with {people} people; moved in {left}", rooms.len());
-                        self.progress.say(&text);
+                        self.progress.show(&text);
                     }
                     said = rooms.len();
                     seen.extend(rooms.into_keys());
@@ -134,10 +134,10 @@ impl Evacuation {
     /// Moves the rooms one at a time, each to the instance with the fewest participants.
     async fn move_all(
         &self,
-        rest: &BTreeMap<Room, (String, u32)>,
+        rest: &BTreeMap<RoomKeyBytes, (String, u32)>,
         arguments: &SessionsMoveArguments,
-        outcome: &mut Outcome,
-    ) -> Result<BTreeSet<Room>, CliError> {
+        outcome: &mut EvacuationSummary,
+    ) -> Result<BTreeSet<RoomKeyBytes>, CliError> {
         let mut load: BTreeMap<&str, u32> = self.targets.iter().map(|name| (name.as_str(), 0)).collect();
         for pin in self.client.pins().await? {
             if let Some(people) = load.get_mut(pin.upstream.as_str()) {
@@ -165,7 +165,11 @@ impl Evacuation {
         Ok(moved)
     }
 
-    async fn wait_until_back(&self, moved: BTreeSet<Room>, outcome: &mut Outcome) -> Result<(), CliError> {
+    async fn wait_until_back(
+        &self,
+        moved: BTreeSet<RoomKeyBytes>,
+        outcome: &mut EvacuationSummary,
+    ) -> Result<(), CliError> {
         let deadline = Instant::now() + BACK_WITHIN;
         let all = moved.len();
         let mut away = moved;

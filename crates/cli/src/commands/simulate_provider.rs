@@ -9,9 +9,10 @@ use crate::signals::Interrupts;
 use std::path::{Path, PathBuf};
 use twinsite_host::telemetry;
 use twinsite_node::NodeError;
-use twinsite_provider_simulator::control::{Outcome, Wish, ask};
+use twinsite_provider_simulator::control::{SimulatorRequest, SimulatorResponse, ask};
 use twinsite_provider_simulator::{
-    Config, EXAMPLE, Provider, Scheduled, ServerName, Simulator, StartError, TaskId, View,
+    Config, EXAMPLE, ScheduledApiFault, ServerName, SimulatedProvider, Simulator, SimulatorStartError,
+    TaskId, View,
 };
 
 /// Name of the simulator's folder.
@@ -25,19 +26,24 @@ pub(super) async fn run(arguments: &SimulateProviderArguments) -> Result<Exit, C
         None => usual_directory()?,
     };
     match &arguments.command {
-        SimulateProviderCommand::Ovh(arguments) => simulate(Provider::Ovh, arguments, &directory).await,
+        SimulateProviderCommand::Ovh(arguments) => {
+            simulate(SimulatedProvider::Ovh, arguments, &directory).await
+        }
         SimulateProviderCommand::HetznerRobot(arguments) => {
-            simulate(Provider::HetznerRobot, arguments, &directory).await
+            simulate(SimulatedProvider::HetznerRobot, arguments, &directory).await
         }
         SimulateProviderCommand::Status { json } => status(&directory, *json),
         SimulateProviderCommand::Trouble { kind, details } => {
-            let trouble = Scheduled::from_words(kind, details).map_err(CliError::Usage)?;
-            have_done(&directory, &Wish::Trouble(trouble))
+            let trouble = ScheduledApiFault::from_words(kind, details).map_err(CliError::Usage)?;
+            request_change(&directory, &SimulatorRequest::Trouble(trouble))
         }
-        SimulateProviderCommand::Heal { number } => have_done(&directory, &Wish::Heal(*number)),
-        SimulateProviderCommand::EndTask { task, status } => {
-            have_done(&directory, &Wish::EndTask { task: TaskId(*task), status: (*status).into() })
+        SimulateProviderCommand::Heal { number } => {
+            request_change(&directory, &SimulatorRequest::Heal(*number))
         }
+        SimulateProviderCommand::EndTask { task, status } => request_change(
+            &directory,
+            &SimulatorRequest::EndTask { task: TaskId(*task), status: (*status).into() },
+        ),
     }
 }
 
@@ -53,7 +59,7 @@ fn usual_directory() -> Result<PathBuf, CliError> {
 }
 
 async fn simulate(
-    provider: Provider,
+    provider: SimulatedProvider,
     arguments: &SimulatorArguments,
     directory: &Path,
 ) -> Result<Exit, CliError> {
@@ -63,7 +69,7 @@ async fn simulate(
     telemetry::start(arguments.log);
     // Install the signal handlers before announcing that the simulator runs.
     let mut interrupts = Interrupts::new();
-    let usage = |error: twinsite_provider_simulator::ConfigError| CliError::Usage(error.to_string());
+    let usage = |error: twinsite_provider_simulator::SimulatorConfigError| CliError::Usage(error.to_string());
     let mut config = match &arguments.config {
         Some(file) => Config::read(file).map_err(usage)?,
         None => EXAMPLE.parse().map_err(usage)?,
@@ -73,7 +79,7 @@ async fn simulate(
     config.seed = arguments.seed.unwrap_or(config.seed);
     let simulator =
         Simulator::start(provider, config, Some(directory)).await.map_err(|error| match error {
-            StartError::Config(error) => CliError::Usage(error.to_string()),
+            SimulatorStartError::Config(error) => CliError::Usage(error.to_string()),
             other => CliError::Refused(other.to_string()),
         })?;
     if arguments.json {
@@ -92,33 +98,37 @@ async fn simulate(
     Ok(Exit::Done)
 }
 
-fn asked(directory: &Path, wish: &Wish) -> Result<Outcome, CliError> {
+fn send_request(directory: &Path, wish: &SimulatorRequest) -> Result<SimulatorResponse, CliError> {
     ask(directory, wish).map_err(|error| CliError::Unreachable(error.to_string()))
 }
 
-fn have_done(directory: &Path, wish: &Wish) -> Result<Exit, CliError> {
-    match asked(directory, wish)? {
-        Outcome::Done(said) => output::line(&said).map(|()| Exit::Done),
-        Outcome::Refused(why) => Err(CliError::Refused(why)),
-        Outcome::View(_) => Err(CliError::Refused("an answer to another question came back".to_owned())),
+fn request_change(directory: &Path, wish: &SimulatorRequest) -> Result<Exit, CliError> {
+    match send_request(directory, wish)? {
+        SimulatorResponse::Done(said) => output::line(&said).map(|()| Exit::Done),
+        SimulatorResponse::Refused(why) => Err(CliError::Refused(why)),
+        SimulatorResponse::View(_) => {
+            Err(CliError::Refused("an answer to another question came back".to_owned()))
+        }
     }
 }
 
 fn status(directory: &Path, json: bool) -> Result<Exit, CliError> {
-    let view = match asked(directory, &Wish::View)? {
-        Outcome::View(view) => view,
-        Outcome::Done(said) | Outcome::Refused(said) => return Err(CliError::Refused(said)),
+    let view = match send_request(directory, &SimulatorRequest::View)? {
+        SimulatorResponse::View(view) => view,
+        SimulatorResponse::Done(said) | SimulatorResponse::Refused(said) => {
+            return Err(CliError::Refused(said));
+        }
     };
     if json {
         output::json(&serde_json::json!(view))?;
     } else {
-        output::line(&told(&view))?;
+        output::line(&format_view(&view))?;
     }
     Ok(Exit::Done)
 }
 
 /// Formats the simulator's state as text.
-fn told(view: &View) -> String {
+fn format_view(view: &View) -> String {
     let place =
         |server: Option<&ServerName>| server.map_or_else(|| "nowhere".to_owned(), ToString::to_string);
     let mut addresses = output::table(&["ADDRESS", "ROUTED TO", ""]);
@@ -165,7 +175,7 @@ mod tests {
         introduction.split("\n\n").find(|part| part.starts_with("[provider.")).unwrap()
     }
 
-    async fn lines_for_node_toml(provider: Provider, config: &str) -> ProvidersConfig {
+    async fn lines_for_node_toml(provider: SimulatedProvider, config: &str) -> ProvidersConfig {
         let folder = tempfile::tempdir().unwrap();
         let mut config: Config = config.parse().unwrap();
         config.listen = "127.0.0.1:0".parse().unwrap();
@@ -177,11 +187,13 @@ mod tests {
 
     #[tokio::test]
     async fn node_toml_accepts_the_printed_lines() {
-        let ovh = lines_for_node_toml(Provider::Ovh, EXAMPLE).await;
+        let ovh = lines_for_node_toml(SimulatedProvider::Ovh, EXAMPLE).await;
         assert!(ovh.ovh().unwrap().is_some());
         let account = "[[ovh.account]]\nclient_id = \"EU.1\"\nclient_secret = \"secret\"\n";
-        let ovh = lines_for_node_toml(Provider::Ovh, &format!("{EXAMPLE}\n{account}")).await;
+        let ovh = lines_for_node_toml(SimulatedProvider::Ovh, &format!("{EXAMPLE}\n{account}")).await;
         assert!(ovh.ovh().unwrap().is_some());
-        assert!(lines_for_node_toml(Provider::HetznerRobot, EXAMPLE).await.hetzner_robot().is_some());
+        assert!(
+            lines_for_node_toml(SimulatedProvider::HetznerRobot, EXAMPLE).await.hetzner_robot().is_some()
+        );
     }
 }

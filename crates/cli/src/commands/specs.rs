@@ -1,13 +1,13 @@
 //! `twinsite spec`: shows the committed specification and its history, and rolls it back.
 
-use super::apply::{Proposed, Undoes, agree_on};
+use super::apply::{RevertPolicy, SpecProposal, propose_spec};
 use super::arguments::QueryArguments;
 use super::connect::connect;
 use super::quorum::read;
 use super::spec_arguments::{RollbackArguments, SpecArguments, SpecCommand};
 use crate::error::{CliError, Exit};
+use crate::format::ago;
 use crate::output;
-use crate::words::ago;
 use serde_json::{Value, json};
 use twinsite_api::v1;
 use twinsite_model::ClusterSpec;
@@ -85,8 +85,8 @@ async fn rollback(arguments: &RollbackArguments) -> Result<Exit, CliError> {
             )
         })?,
     };
-    let proposed = Proposed { wanted: &parse(&wanted.spec_json)?, undoes: Undoes::OnPurpose };
-    agree_on(&client, &arguments.client, &proposed, arguments.dry_run).await
+    let proposed = SpecProposal { wanted: &parse(&wanted.spec_json)?, undoes: RevertPolicy::OnPurpose };
+    propose_spec(&client, &arguments.client, &proposed, arguments.dry_run).await
 }
 
 fn find(specs: &v1::ListSpecsResponse, revision: u64) -> Result<&v1::EarlierSpec, CliError> {

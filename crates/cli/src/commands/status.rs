@@ -3,9 +3,9 @@
 use super::arguments::StatusArguments;
 use super::connect::{connect, is_out_of_reach};
 use super::live_drill_text;
-use super::quorum::{Survey, ask};
+use super::quorum::{NodeSurvey, ask};
 use crate::error::{CliError, Exit};
-use crate::{output, words};
+use crate::{format, output};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: &StatusArguments) -> Result<Exit, CliError> {
 }
 
 async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliError> {
-    let look = look(client, arguments.local, arguments.client.client.as_deref()).await?;
+    let look = fetch_snapshot(client, arguments.local, arguments.client.client.as_deref()).await?;
     if arguments.client.json {
         output::json(&look.json())?;
     } else {
@@ -45,25 +45,29 @@ async fn show(client: &Client, arguments: &StatusArguments) -> Result<Exit, CliE
 }
 
 /// The data that `status` prints, with its source.
-struct Look {
+struct StatusSnapshot {
     answer: v1::GetStateResponse,
     state: v1::State,
     health: v1::ClusterHealth,
     explanations: Vec<v1::Explanation>,
     /// Local states of all nodes, if the cluster did not answer.
-    survey: Option<Survey>,
+    survey: Option<NodeSurvey>,
     /// Warnings about certificates that expire soon.
     certificates: Vec<String>,
 }
 
-async fn look(client: &Client, local: bool, file: Option<&Path>) -> Result<Look, CliError> {
+async fn fetch_snapshot(
+    client: &Client,
+    local: bool,
+    file: Option<&Path>,
+) -> Result<StatusSnapshot, CliError> {
     let agreed = if local { None } else { Some(ask(client, async |client| client.state().await).await) };
     let (answer, survey) = match agreed {
         Some(Ok(Ok(answer))) => (answer, None),
         Some(Ok(Err(error))) if !is_out_of_reach(&error) => return Err(error.into()),
         Some(Err(survey)) => (survey.best.1.clone(), Some(survey)),
         Some(Ok(Err(_))) | None => {
-            let survey = Survey::take(client).await?;
+            let survey = NodeSurvey::take(client).await?;
             (survey.best.1.clone(), Some(survey))
         }
     };
@@ -71,17 +75,17 @@ async fn look(client: &Client, local: bool, file: Option<&Path>) -> Result<Look,
     let health = answer.health.clone().unwrap_or_default();
     let (mut explanations, mut certificates) = (Vec::new(), Vec::new());
     if answer.has_quorum && (local || survey.is_none()) {
-        certificates = crate::commands::certificates::due(client, file).await;
+        certificates = crate::commands::certificates::expiry_warnings(client, file).await;
         for ip in &state.floating_ips {
             // The explanation is optional, so it is omitted during a leader change.
             explanations.extend(client.explain(Some(&ip.name)).await.ok());
         }
     }
     let survey = survey.filter(|survey| !local || !survey.has_quorum());
-    Ok(Look { answer, state, health, explanations, survey, certificates })
+    Ok(StatusSnapshot { answer, state, health, explanations, survey, certificates })
 }
 
-impl Look {
+impl StatusSnapshot {
     fn json(&self) -> Value {
         json!({
             "cluster": self.state.cluster,
@@ -92,7 +96,7 @@ impl Look {
             "quorum": self.answer.has_quorum,
             "age_ms": self.answer.quorum_age_ms,
             "answered_by": self.health.node_name,
-            "missing": self.survey.as_ref().map(Survey::missing).unwrap_or_default(),
+            "missing": self.survey.as_ref().map(NodeSurvey::missing).unwrap_or_default(),
             "tolerated_failures": self.health.tolerated_failures,
             "paused_until_ms": self.state.pause.as_ref().map(|pause| pause.until_ms),
             "certificates_due": self.certificates,
@@ -115,17 +119,17 @@ impl Look {
             "owner": ip.owner.as_ref().map(|owner| json!({
                 "node": owner.node_name,
                 "site": owner.site,
-                "token": words::token(owner.token.as_ref()),
+                "token": format::token(owner.token.as_ref()),
                 "since_ms": owner.since_ms,
             })),
             "held_by": truth.held_by.iter().map(|holder| json!({
                 "node": holder.node_name,
-                "token": words::token(holder.token.as_ref()),
+                "token": format::token(holder.token.as_ref()),
             })).collect::<Vec<_>>(),
             "outside": truth.outside.iter().map(|probe| json!({
                 "asked_by": probe.asked_by,
                 "node": probe.node.map(|_| &probe.node_name),
-                "token": probe.token.as_ref().map(|token| words::token(Some(token))),
+                "token": probe.token.as_ref().map(|token| format::token(Some(token))),
                 "silent": (!probe.silent.is_empty()).then_some(&probe.silent),
             })).collect::<Vec<_>>(),
             "provider": truth.provider.iter().map(provider_json).collect::<Vec<_>>(),
@@ -165,14 +169,14 @@ impl Look {
             "incarnation": node.incarnation,
             "votes": member.is_some_and(|member| member.votes),
             "leads": member.is_some_and(|member| member.leads),
-            "heard": self.heard(node.id),
+            "heard": self.is_up(node.id),
         })
     }
 
     /// Whether a node is up, according to the leader or else to the surveyed nodes.
-    fn heard(&self, node: u64) -> Option<bool> {
+    fn is_up(&self, node: u64) -> Option<bool> {
         let by_leader = || self.health.members.iter().find(|member| member.id == node)?.heard;
-        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.hears(node)))
+        self.survey.as_ref().map_or_else(by_leader, |survey| Some(survey.is_up(node)))
     }
 
     fn truth(&self, ip: &str) -> v1::FloatingIpTruth {
@@ -227,7 +231,7 @@ impl Look {
             ));
         }
         if let Some(pause) = &self.state.pause {
-            let until = words::time(pause.until_ms);
+            let until = format::time(pause.until_ms);
             text.push_str(&format!("\nPAUSED until {until} by {}: {}\n", pause.by, pause.reason));
         }
         if let Some(drill) = live_drill_text::status_line(&self.state) {
@@ -246,12 +250,12 @@ impl Look {
         let owner = ip.owner.as_ref().map_or_else(
             || "nobody".to_owned(),
             |owner| {
-                let token = words::token(owner.token.as_ref());
+                let token = format::token(owner.token.as_ref());
                 format!(
                     "{} at {} (token {token}, for {})",
                     owner.node_name,
                     owner.site,
-                    words::ago(owner.since_ms)
+                    format::ago(owner.since_ms)
                 )
             },
         );
@@ -263,12 +267,12 @@ impl Look {
         let held = truth
             .held_by
             .iter()
-            .map(|holder| format!("{} (token {})", holder.node_name, words::token(holder.token.as_ref())));
+            .map(|holder| format!("{} (token {})", holder.node_name, format::token(holder.token.as_ref())));
         text.push_str(&format!("  kernel     {}\n", list(held.collect(), unknown)));
         let mut seen = std::collections::BTreeMap::<String, Vec<&str>>::new();
         for probe in &truth.outside {
             let what = if probe.node.is_some() {
-                format!("{} (token {})", probe.node_name, words::token(probe.token.as_ref()))
+                format!("{} (token {})", probe.node_name, format::token(probe.token.as_ref()))
             } else {
                 probe.silent.clone()
             };
@@ -319,11 +323,11 @@ impl Look {
                 (forecast, true) => format!(
                     "  failover   possible now, to {}{}: about {} ms after a crash ({}), {} ms after silence ({})\n",
                     forecast.target_name,
-                    self.site_in_words(forecast.target),
+                    self.site_suffix(forecast.target),
                     forecast.after_crash_ms,
-                    words::rests_on(forecast.after_crash_moves),
+                    format::prediction_basis(forecast.after_crash_moves),
                     forecast.after_silence_ms,
-                    words::rests_on(forecast.after_silence_moves),
+                    format::prediction_basis(forecast.after_silence_moves),
                 ),
                 (forecast, false) => {
                     format!("  FAILOVER   NOT POSSIBLE NOW: {}\n", forecast.why_not.join("; "))
@@ -334,7 +338,7 @@ impl Look {
     }
 
     /// Returns ` at SITE` for a known node, or an empty string.
-    fn site_in_words(&self, node: u64) -> String {
+    fn site_suffix(&self, node: u64) -> String {
         let node = self.state.nodes.iter().find(|known| known.id == node);
         node.map_or_else(String::new, |node| format!(" at {}", node.site))
     }
@@ -373,12 +377,12 @@ impl Look {
                 Some(_) => "learner",
                 None => "no member",
             };
-            let heard = match self.heard(node.id) {
+            let heard = match self.is_up(node.id) {
                 Some(true) => "yes",
                 Some(false) => "NO",
                 None => "?",
             };
-            let up = words::ago(node.since_ms);
+            let up = format::ago(node.since_ms);
             table.add_row([&*node.name, &node.site, &node.kind, part, heard, &node.version, &up]);
         }
         table.to_string()
@@ -427,15 +431,15 @@ pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
     let mut table =
         output::table(&["UPSTREAM", "SITE", "ADDRESS", "VERDICT", "FOR", "ANNOUNCES", "EVIDENCE"]);
     for upstream in upstreams {
-        let verdict = words::verdict(upstream.verdict());
-        let since = words::ago(upstream.since_ms);
+        let verdict = format::verdict(upstream.verdict());
+        let since = format::ago(upstream.since_ms);
         // Without the leader, the evidence is that of the last change of the verdict.
         let age =
             upstream.evidence_age_ms.map_or_else(|| since.clone(), |age| format!("{}s", age.div_ceil(1_000)));
         let evidence = if upstream.evidence.is_empty() {
             String::new()
         } else {
-            format!("{} [{age} ago]", by_opinion(&upstream.evidence))
+            format!("{} [{age} ago]", group_evidence(&upstream.evidence))
         };
         table.add_row([
             &*upstream.name,
@@ -451,7 +455,7 @@ pub(super) fn upstreams_text(upstreams: &[v1::UpstreamState]) -> String {
 }
 
 /// Groups the observers by their result: `good (answers): gra-1 gra-2`. Lines in another format are kept.
-fn by_opinion(evidence: &[String]) -> String {
+fn group_evidence(evidence: &[String]) -> String {
     let mut opinions: Vec<(&str, Vec<&str>)> = Vec::new();
     for line in evidence {
         let (who, opinion) = line.split_once(": ").unwrap_or(("", line));
@@ -470,7 +474,7 @@ pub(super) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
         "name": upstream.name,
         "site": upstream.site,
         "address": upstream.address,
-        "verdict": words::verdict(upstream.verdict()),
+        "verdict": format::verdict(upstream.verdict()),
         "since_ms": upstream.since_ms,
         "evidence": upstream.evidence,
         "evidence_age_ms": upstream.evidence_age_ms,
@@ -484,11 +488,11 @@ pub(super) fn upstream_json(upstream: &v1::UpstreamState) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::status::{by_opinion, provider_text};
+    use crate::commands::status::{group_evidence, provider_text};
     use twinsite_api::v1::ProviderSight;
 
     #[test]
-    fn who_asks_a_provider_says_what_it_saw_and_what_is_wrong() {
+    fn provider_lines_show_routing_and_errors() {
         let sight = |asked_by: &str, node: Option<u64>, trouble: &str| ProviderSight {
             asked_by: asked_by.to_owned(),
             node,
@@ -510,10 +514,10 @@ mod tests {
     }
 
     #[test]
-    fn the_same_opinion_is_shown_once() {
+    fn identical_evidence_is_grouped() {
         let evidence =
             ["gra-1: good (answers)", "gra-2: bad (503)", "sbg-1: good (answers)"].map(str::to_owned);
-        assert_eq!(by_opinion(&evidence), "good (answers): gra-1 sbg-1; bad (503): gra-2");
-        assert_eq!(by_opinion(&[]), "");
+        assert_eq!(group_evidence(&evidence), "good (answers): gra-1 sbg-1; bad (503): gra-2");
+        assert_eq!(group_evidence(&[]), "");
     }
 }

@@ -6,23 +6,23 @@ use super::arguments::{
     ExplainArguments, MeetingArguments, MoveArguments, NodeArguments, PauseArguments, QueryArguments,
     RecoverArguments, SimArguments, StatusArguments, WatchArguments,
 };
-use super::bundle::BundleArguments;
-use super::certificates_arguments::CertificatesCommand;
-use super::drill_arguments::DrillCommand;
-use super::founding::{
+use super::bootstrap::{
     BackupArguments, CertifyArguments, InitArguments, InviteArguments, JoinArguments, RestoreArguments,
 };
-use super::janitor::JanitorArguments;
+use super::bundle::BundleArguments;
+use super::certificates_arguments::CertificatesCommand;
+use super::cleanup::CleanupArguments;
+use super::drill_arguments::DrillCommand;
 use super::lab_arguments::LabCommand;
+use super::maintenance_arguments::{MembersCommand, UpstreamCommand};
 use super::notify::NotifyCommand;
-use super::redis_arguments::RedisCommand;
+use super::redis_arguments::RedisSubcommand;
 use super::render::RenderCommand;
 use super::schema::SchemaArguments;
 use super::sessions_arguments::SessionsArguments;
 use super::shadow::ShadowArguments;
 use super::simulate_provider_arguments::SimulateProviderArguments;
 use super::spec_arguments::{ApplyArguments, SpecCommand};
-use super::upkeep_arguments::{MembersCommand, UpstreamCommand};
 use clap::{Parser, Subcommand};
 use clap_complete::Shell;
 use std::path::PathBuf;
@@ -43,15 +43,15 @@ use std::path::PathBuf;
 Exit codes: 0 success; 1 refused or failed; 2 invalid usage; 3 no quorum (the output is one node's stale
 view); 4 no node responded; 5 the machine stalled during a drill: run it again."
 )]
-pub struct Arguments {
+pub struct CliArguments {
     /// Command to run
     #[command(subcommand)]
-    pub command: Command,
+    pub command: CliCommand,
 }
 
 /// The top-level commands.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+pub enum CliCommand {
     /// Start a demo cluster on this machine: two sites, a witness, meeting instances and Redis
     Demo(DemoArguments),
     /// Run a persistent test cluster on a virtual network, to inspect and to inject faults into
@@ -125,7 +125,7 @@ pub enum Command {
     Breaker(BreakerCommand),
     /// Show or change the primary of the managed Redis
     #[command(subcommand)]
-    Redis(RedisCommand),
+    Redis(RedisSubcommand),
     /// Convert a Caddyfile to routes and upstreams, with warnings where twinsite behaves differently
     Adapt(AdaptArguments),
     /// Observe your current setup read-only and report how a twinsite cluster would have acted
@@ -189,71 +189,71 @@ pub enum Command {
     MeetingInstance(MeetingArguments),
     /// Clean up after a killed drill (started by the drill)
     #[command(hide = true)]
-    Janitor(JanitorArguments),
+    Janitor(CleanupArguments),
     /// Compare failover times with keepalived in a lab (used by `cargo xtask bench failover`)
     #[command(hide = true)]
     CompareFailover(CompareArguments),
 }
 
 /// Returns the connection options of a command that contacts a cluster.
-pub(super) fn client_of(command: &Command) -> Option<&ClientArguments> {
+pub(super) fn client_of(command: &CliCommand) -> Option<&ClientArguments> {
     Some(match command {
-        Command::Status(arguments) => &arguments.client,
-        Command::Watch(arguments) => &arguments.client,
-        Command::Explain(arguments) => &arguments.client,
-        Command::Switchover(arguments) | Command::Failover(arguments) => &arguments.client,
-        Command::Abort(arguments) => &arguments.client,
-        Command::Apply(arguments) => &arguments.client,
-        Command::Pause(arguments) => &arguments.client,
-        Command::Backup(arguments) => &arguments.client,
-        Command::Events(arguments)
-        | Command::Rto(arguments)
-        | Command::Resume(arguments)
-        | Command::Redis(RedisCommand::Show(arguments))
-        | Command::Breaker(BreakerCommand::Reset(arguments))
-        | Command::Spec(SpecCommand::History(arguments))
-        | Command::Upstream(UpstreamCommand::List(arguments))
-        | Command::Members(MembersCommand::List(arguments)) => &arguments.client,
-        Command::Redis(RedisCommand::Switch(arguments)) => &arguments.client,
-        Command::Sessions(arguments) => arguments.client(),
-        Command::Upstream(UpstreamCommand::Drain(arguments) | UpstreamCommand::Undrain(arguments)) => {
+        CliCommand::Status(arguments) => &arguments.client,
+        CliCommand::Watch(arguments) => &arguments.client,
+        CliCommand::Explain(arguments) => &arguments.client,
+        CliCommand::Switchover(arguments) | CliCommand::Failover(arguments) => &arguments.client,
+        CliCommand::Abort(arguments) => &arguments.client,
+        CliCommand::Apply(arguments) => &arguments.client,
+        CliCommand::Pause(arguments) => &arguments.client,
+        CliCommand::Backup(arguments) => &arguments.client,
+        CliCommand::Events(arguments)
+        | CliCommand::Rto(arguments)
+        | CliCommand::Resume(arguments)
+        | CliCommand::Redis(RedisSubcommand::Show(arguments))
+        | CliCommand::Breaker(BreakerCommand::Reset(arguments))
+        | CliCommand::Spec(SpecCommand::History(arguments))
+        | CliCommand::Upstream(UpstreamCommand::List(arguments))
+        | CliCommand::Members(MembersCommand::List(arguments)) => &arguments.client,
+        CliCommand::Redis(RedisSubcommand::Switch(arguments)) => &arguments.client,
+        CliCommand::Sessions(arguments) => arguments.client(),
+        CliCommand::Upstream(UpstreamCommand::Drain(arguments) | UpstreamCommand::Undrain(arguments)) => {
             &arguments.client
         }
-        Command::Spec(SpecCommand::Show(arguments)) => &arguments.client,
-        Command::Spec(SpecCommand::Rollback(arguments)) => &arguments.client,
-        Command::Members(MembersCommand::Add(arguments)) => &arguments.client,
-        Command::Members(MembersCommand::Remove(arguments)) => &arguments.client,
-        Command::Members(MembersCommand::Replace(arguments)) => &arguments.client,
-        Command::Members(MembersCommand::Lead(arguments)) => &arguments.client,
-        Command::Certificates(CertificatesCommand::List(arguments)) => &arguments.client,
-        Command::Certificates(CertificatesCommand::Renew(arguments)) => &arguments.client,
-        Command::Certificates(CertificatesCommand::Withdraw(arguments)) => &arguments.client,
-        Command::Demo(_)
-        | Command::Adapt(_)
-        | Command::Init(_)
-        | Command::Invite(_)
-        | Command::Join(_)
-        | Command::Certify(_)
-        | Command::Restore(_)
-        | Command::Lab(_)
-        | Command::Drill(_)
-        | Command::Render(_)
-        | Command::Schema(_)
-        | Command::Janitor(_)
-        | Command::Certificates(CertificatesCommand::Install(_))
-        | Command::Sim(_)
-        | Command::SimulateProvider(_)
-        | Command::Node(_)
-        | Command::Notify(_)
-        | Command::Bundle(_)
-        | Command::Guardian(_)
-        | Command::RedisEndpoint(_)
-        | Command::Check(_)
-        | Command::Recover(_)
-        | Command::CompareFailover(_)
-        | Command::Completion { .. }
-        | Command::Manual { .. }
-        | Command::MeetingInstance(_)
-        | Command::Shadow(_) => return None,
+        CliCommand::Spec(SpecCommand::Show(arguments)) => &arguments.client,
+        CliCommand::Spec(SpecCommand::Rollback(arguments)) => &arguments.client,
+        CliCommand::Members(MembersCommand::Add(arguments)) => &arguments.client,
+        CliCommand::Members(MembersCommand::Remove(arguments)) => &arguments.client,
+        CliCommand::Members(MembersCommand::Replace(arguments)) => &arguments.client,
+        CliCommand::Members(MembersCommand::Lead(arguments)) => &arguments.client,
+        CliCommand::Certificates(CertificatesCommand::List(arguments)) => &arguments.client,
+        CliCommand::Certificates(CertificatesCommand::Renew(arguments)) => &arguments.client,
+        CliCommand::Certificates(CertificatesCommand::Withdraw(arguments)) => &arguments.client,
+        CliCommand::Demo(_)
+        | CliCommand::Adapt(_)
+        | CliCommand::Init(_)
+        | CliCommand::Invite(_)
+        | CliCommand::Join(_)
+        | CliCommand::Certify(_)
+        | CliCommand::Restore(_)
+        | CliCommand::Lab(_)
+        | CliCommand::Drill(_)
+        | CliCommand::Render(_)
+        | CliCommand::Schema(_)
+        | CliCommand::Janitor(_)
+        | CliCommand::Certificates(CertificatesCommand::Install(_))
+        | CliCommand::Sim(_)
+        | CliCommand::SimulateProvider(_)
+        | CliCommand::Node(_)
+        | CliCommand::Notify(_)
+        | CliCommand::Bundle(_)
+        | CliCommand::Guardian(_)
+        | CliCommand::RedisEndpoint(_)
+        | CliCommand::Check(_)
+        | CliCommand::Recover(_)
+        | CliCommand::CompareFailover(_)
+        | CliCommand::Completion { .. }
+        | CliCommand::Manual { .. }
+        | CliCommand::MeetingInstance(_)
+        | CliCommand::Shadow(_) => return None,
     })
 }

@@ -1,10 +1,10 @@
 //! `twinsite upstream`.
 
 use super::connect::connect;
+use super::maintenance_arguments::{DrainArguments, UpstreamCommand};
 use super::outcome::done;
 use super::quorum::read;
 use super::status::{upstream_json, upstreams_text};
-use super::upkeep_arguments::{DrainArguments, UpstreamCommand};
 use crate::error::{CliError, Exit};
 use crate::output;
 use serde_json::Value;

@@ -1,28 +1,28 @@
 //! `twinsite shadow`: predicts a cluster's decisions while observing the existing setup.
 //!
-//! * `looking.rs` probes the hosts, instances and addresses.
-//! * `would_be.rs` runs the controller on those results, with ideal nodes.
+//! * `probes.rs` probes the hosts, instances and addresses.
+//! * `shadow_cluster.rs` runs the controller on those results, with ideal nodes.
 //! * `outages.rs` measures each address's downtime, both real and predicted.
-//! * `story.rs` prints the observations, the predictions and the comparison.
+//! * `report.rs` prints the observations, the predictions and the comparison.
 //!
 //! The command opens connections like any client, and does not listen, write or change anything. It observes
 //! from one location, whereas a cluster would observe from all of its nodes.
 
-mod looking;
 mod outages;
-mod story;
-mod would_be;
+mod probes;
+mod report;
+mod shadow_cluster;
 
-use looking::Doors;
-use outages::{Change, Outages};
+use outages::{OutageEvent, OutageTracker};
+use probes::HostProbes;
+use report::{DowntimeComparison, ShadowReporter};
+use shadow_cluster::ShadowCluster;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use story::{Account, Story};
 use tokio::time::{MissedTickBehavior, interval};
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{ClusterSpec, FloatingIpName};
-use would_be::WouldBe;
 
 use crate::error::CliError;
 
@@ -35,44 +35,47 @@ pub(crate) async fn run(
     json: bool,
     ended: impl Future<Output = ()>,
 ) -> Result<(), CliError> {
-    let mut story = Story::new(&spec, json);
-    let mut doors = Doors::open(&spec);
-    let mut would_be = WouldBe::new(spec.clone(), TokioRuntime::boot_now(), TokioRuntime::wall_now());
-    let mut accounts: BTreeMap<FloatingIpName, Account> = BTreeMap::new();
+    let mut story = ShadowReporter::new(&spec, json);
+    let mut address_listeners = HostProbes::start(&spec);
+    let mut shadow_cluster =
+        ShadowCluster::new(spec.clone(), TokioRuntime::boot_now(), TokioRuntime::wall_now());
+    let mut accounts: BTreeMap<FloatingIpName, DowntimeComparison> = BTreeMap::new();
     let mut steps = interval(STEP);
     steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
     tokio::pin!(ended);
     let began = TokioRuntime::boot_now();
-    let mut blind = Outages::default();
-    story.begins()?;
+    let mut blind = OutageTracker::default();
+    story.print_start()?;
     loop {
         tokio::select! {
             () = &mut ended => break,
             _ = steps.tick() => {}
         }
         let now = TokioRuntime::boot_now();
-        let Some(seen) = doors.look() else { continue };
-        story.seen(&seen)?;
-        for said in would_be.step(now, TokioRuntime::wall_now(), &seen) {
-            story.said(now, &said, would_be.state())?;
+        let Some(seen) = address_listeners.snapshot() else { continue };
+        story.print_observation(&seen)?;
+        for said in shadow_cluster.step(now, TokioRuntime::wall_now(), &seen) {
+            story.print_prediction(now, &said, shadow_cluster.state())?;
         }
-        let sees = would_be.hears_a_quorum();
-        if let Some(change) = blind.see(now, sees) {
-            story.blind(change)?;
+        let sees = shadow_cluster.reaches_quorum();
+        if let Some(change) = blind.observe(now, sees) {
+            story.print_quorum_change(change)?;
         }
         for (ip, answers) in &seen.addresses {
             let account = accounts.entry(ip.clone()).or_default();
             if !sees {
                 // If most hosts are unreachable, the likely cause is this host's own network.
                 account.today.forget();
-                account.would_be.forget();
+                account.shadow_cluster.forget();
                 continue;
             }
-            if let Some(change) = account.today.see(now, *answers) {
-                story.today(ip, change)?;
+            if let Some(change) = account.today.observe(now, *answers) {
+                story.print_real_outage(ip, change)?;
             }
-            if let Some(Change::Over(away)) = account.would_be.see(now, would_be.answers(now, ip)) {
-                story.would_answer(ip, away)?;
+            if let Some(OutageEvent::Over(away)) =
+                account.shadow_cluster.observe(now, shadow_cluster.answers(now, ip))
+            {
+                story.print_predicted_recovery(ip, away)?;
             }
         }
     }
@@ -80,7 +83,7 @@ pub(crate) async fn run(
     blind.end(now);
     for account in accounts.values_mut() {
         account.today.end(now);
-        account.would_be.end(now);
+        account.shadow_cluster.end(now);
     }
-    story.ends(now.since(began), blind.sum(), &accounts)
+    story.print_summary(now.since(began), blind.sum(), &accounts)
 }

@@ -5,15 +5,15 @@ use twinsite_model::BootTime;
 
 /// Tracks the outages of one target, starting from its first response.
 #[derive(Debug, Default)]
-pub(super) struct Outages {
+pub(super) struct OutageTracker {
     has_answered: bool,
     since: Option<BootTime>,
-    sum: Sum,
+    sum: OutageTotals,
 }
 
 /// Totals over all outages.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Sum {
+pub(super) struct OutageTotals {
     /// Number of outages that have ended.
     pub count: u32,
     /// Duration of the longest outage.
@@ -24,21 +24,21 @@ pub(super) struct Sum {
 
 /// The start or end of an outage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum OutageEvent {
     /// The target stopped responding.
     Began,
     /// The target responds again, after an outage of this length.
     Over(Duration),
 }
 
-impl Outages {
+impl OutageTracker {
     /// Records whether the target responds now.
-    pub(super) fn see(&mut self, now: BootTime, answers: bool) -> Option<Change> {
+    pub(super) fn observe(&mut self, now: BootTime, answers: bool) -> Option<OutageEvent> {
         self.has_answered |= answers;
         match (self.since, answers) {
             (None, false) if self.has_answered => {
                 self.since = Some(now);
-                Some(Change::Began)
+                Some(OutageEvent::Began)
             }
             (Some(since), true) => {
                 let away = now.since(since);
@@ -46,7 +46,7 @@ impl Outages {
                 self.sum.count += 1;
                 self.sum.longest = self.sum.longest.max(away);
                 self.sum.together += away;
-                Some(Change::Over(away))
+                Some(OutageEvent::Over(away))
             }
             _ => None,
         }
@@ -55,7 +55,7 @@ impl Outages {
     /// Ends the observation. An ongoing outage counts as lasting until now.
     pub(super) fn end(&mut self, now: BootTime) {
         if self.since.is_some() {
-            self.see(now, true);
+            self.observe(now, true);
         }
     }
 
@@ -65,7 +65,7 @@ impl Outages {
     }
 
     /// Returns the totals of the outages that have ended.
-    pub(super) const fn sum(&self) -> Sum {
+    pub(super) const fn sum(&self) -> OutageTotals {
         self.sum
     }
 }
@@ -75,21 +75,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_never_answered_was_not_away_and_what_is_forgotten_does_not_count() {
+    fn outages_count_after_the_first_response_unless_discarded() {
         let at = |seconds| BootTime::default() + Duration::from_secs(seconds);
-        let mut outages = Outages::default();
-        assert_eq!(outages.see(at(0), false), None);
-        assert_eq!(outages.see(at(1), true), None);
-        assert_eq!(outages.see(at(2), false), Some(Change::Began));
-        assert_eq!(outages.see(at(5), true), Some(Change::Over(Duration::from_secs(3))));
-        assert_eq!(outages.see(at(6), false), Some(Change::Began));
+        let mut outages = OutageTracker::default();
+        assert_eq!(outages.observe(at(0), false), None);
+        assert_eq!(outages.observe(at(1), true), None);
+        assert_eq!(outages.observe(at(2), false), Some(OutageEvent::Began));
+        assert_eq!(outages.observe(at(5), true), Some(OutageEvent::Over(Duration::from_secs(3))));
+        assert_eq!(outages.observe(at(6), false), Some(OutageEvent::Began));
         outages.forget();
-        assert_eq!(outages.see(at(90), false), None);
-        assert_eq!(outages.see(at(99), true), None);
+        assert_eq!(outages.observe(at(90), false), None);
+        assert_eq!(outages.observe(at(99), true), None);
         outages.end(at(100));
         let once = Duration::from_secs(3);
-        assert_eq!(outages.sum(), Sum { count: 1, longest: once, together: once });
-        outages.see(at(101), false);
+        assert_eq!(outages.sum(), OutageTotals { count: 1, longest: once, together: once });
+        outages.observe(at(101), false);
         outages.end(at(105));
         assert_eq!(outages.sum().longest, Duration::from_secs(4), "it lasted until the end");
     }

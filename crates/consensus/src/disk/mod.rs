@@ -3,9 +3,9 @@
 //! [`RedbDisk`] is the production implementation. [`MemoryDisk`] keeps everything in memory and fails only on
 //! request. The simulation has its own implementation.
 
+mod checksum;
 mod memory;
 mod redb_disk;
-mod seal;
 mod watermark;
 
 pub use memory::MemoryDisk;
@@ -19,7 +19,7 @@ pub(crate) const FORMAT: u64 = 1;
 
 /// Identifies the owner of a data directory. Checked on every open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
+pub struct DiskIdentity {
     /// The cluster.
     pub cluster: ClusterName,
     /// The node.
@@ -114,7 +114,7 @@ pub enum DiskError {
 impl DiskError {
     /// Whether the error is permanent, because the directory is damaged or does not fit this node. A
     /// supervisor must not restart the node then.
-    pub const fn is_lasting(&self) -> bool {
+    pub const fn is_permanent(&self) -> bool {
         matches!(
             self,
             Self::Damaged { .. }
@@ -127,7 +127,7 @@ impl DiskError {
 
 /// The complete contents of a disk at the time it was opened.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Contents {
+pub struct DiskContents {
     /// The random disk ID.
     pub disk: u64,
     /// The number of forced recoveries that the disk knows of, plus one.
@@ -150,7 +150,7 @@ pub struct Contents {
 
 /// One change of a disk's content.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Write {
+pub enum DiskWrite {
     /// Adds or replaces an entry.
     Entry {
         /// Its index.
@@ -185,7 +185,7 @@ pub enum Write {
 
 /// When a batch must be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Urgency {
+pub enum WritePriority {
     /// As soon as possible, because a caller is waiting.
     Now,
     /// With the next urgent batch, or after a short delay. Losing the batch in a crash is harmless.
@@ -193,7 +193,7 @@ pub enum Urgency {
 }
 
 /// Callback for when a batch is durable or has failed. It may run on any thread.
-pub type Done = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
+pub type WriteCallback = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 
 /// A store for one node's log, vote and snapshot.
 ///
@@ -201,21 +201,21 @@ pub type Done = Box<dyn FnOnce(Result<(), DiskError>) + Send>;
 /// fails too, so that no gap can arise.
 pub trait Disk: Send + Sync + 'static {
     /// Returns the contents. Called once, before the first [`Self::submit`].
-    fn load(&self) -> Result<Contents, DiskError>;
+    fn load(&self) -> Result<DiskContents, DiskError>;
 
     /// Queues a batch and returns immediately.
-    fn submit(&self, batch: Vec<Write>, urgency: Urgency, done: Done);
+    fn submit(&self, batch: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback);
 
     /// Waits until everything submitted is durable, and releases the directory.
     fn close(&self);
 }
 
 /// Submits a batch and waits until it is durable.
-pub(crate) async fn write(disk: &dyn Disk, batch: Vec<Write>) -> Result<(), DiskError> {
+pub(crate) async fn write(disk: &dyn Disk, batch: Vec<DiskWrite>) -> Result<(), DiskError> {
     let (done, is_done) = tokio::sync::oneshot::channel();
     disk.submit(
         batch,
-        Urgency::Now,
+        WritePriority::Now,
         Box::new(move |result| {
             let _nobody_waits_any_more = done.send(result);
         }),

@@ -5,9 +5,9 @@
 //!   the newest commit or fails; it never silently falls back to the previous one.
 //! * After the first failure, all writes are rejected.
 
-use super::seal::{seal, unseal};
+use super::checksum::{seal, unseal};
 use super::watermark::Watermark;
-use super::{Contents, Disk, DiskError, Done, FORMAT, Identity, Urgency, Write};
+use super::{Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, FORMAT, WriteCallback, WritePriority};
 use bytes::Bytes;
 use redb::{
     Builder, Database, Durability, ReadableDatabase, ReadableTable, ReadableTableMetadata, StorageBackend,
@@ -53,7 +53,7 @@ const CACHE_BYTES: usize = 16 << 20;
 
 /// A data directory.
 pub struct RedbDisk {
-    contents: Mutex<Option<Contents>>,
+    contents: Mutex<Option<DiskContents>>,
     writer: Mutex<Option<Writer>>,
 }
 
@@ -63,9 +63,9 @@ struct Writer {
 }
 
 struct Job {
-    batch: Vec<Write>,
-    urgency: Urgency,
-    done: Done,
+    batch: Vec<DiskWrite>,
+    urgency: WritePriority,
+    done: WriteCallback,
 }
 
 /// File mode that restricts access to the node's user.
@@ -78,8 +78,8 @@ impl RedbDisk {
     pub const WATERMARK_FILE: &'static str = "consensus.commits";
 
     /// Opens the data directory, and creates it if it is missing or empty.
-    pub fn open(directory: &Path, identity: &Identity) -> Result<Self, DiskError> {
-        Self::open_by(directory, identity, |path| {
+    pub fn open(directory: &Path, identity: &DiskIdentity) -> Result<Self, DiskError> {
+        Self::open_with_backend(directory, identity, |path| {
             let mut options = File::options();
             options.read(true).write(true).create(true).truncate(false).mode(PRIVATE);
             let file = options.open(path)?;
@@ -92,7 +92,7 @@ impl RedbDisk {
     }
 
     /// Opens a data directory that must exist.
-    pub fn open_existing(directory: &Path, identity: &Identity) -> Result<Self, DiskError> {
+    pub fn open_existing(directory: &Path, identity: &DiskIdentity) -> Result<Self, DiskError> {
         if !directory.join(Self::FILE).exists() {
             return Err(DiskError::Missing { path: directory.display().to_string() });
         }
@@ -111,12 +111,12 @@ impl RedbDisk {
     }
 
     /// Opens the directory with a custom storage backend, so that tests can inject failures.
-    pub(crate) fn open_by<B: StorageBackend>(
+    pub(crate) fn open_with_backend<B: StorageBackend>(
         directory: &Path,
-        identity: &Identity,
+        identity: &DiskIdentity,
         backend: impl FnOnce(&Path) -> Result<B, redb::Error>,
     ) -> Result<Self, DiskError> {
-        let place = Place(directory.to_owned());
+        let place = DirectoryPath(directory.to_owned());
         // redb promises errors, not panics, but has `unreachable!` in places that only damage can reach.
         let opened = catch_unwind(AssertUnwindSafe(|| place.open(identity, backend)));
         let (database, watermark, contents, commit) =
@@ -136,11 +136,11 @@ impl RedbDisk {
 }
 
 impl Disk for RedbDisk {
-    fn load(&self) -> Result<Contents, DiskError> {
+    fn load(&self) -> Result<DiskContents, DiskError> {
         self.contents.lock().unwrap_or_else(PoisonError::into_inner).take().ok_or(DiskError::Closed)
     }
 
-    fn submit(&self, batch: Vec<Write>, urgency: Urgency, done: Done) {
+    fn submit(&self, batch: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
         let job = Job { batch, urgency, done };
         let refused = match self.writer.lock().unwrap_or_else(PoisonError::into_inner).as_ref() {
             Some(writer) => writer.jobs.send(job).err().map(|refused| refused.0),
@@ -169,14 +169,14 @@ impl Drop for RedbDisk {
 }
 
 /// Path of the data directory, used to open it and in error messages.
-struct Place(PathBuf);
+struct DirectoryPath(PathBuf);
 
-impl Place {
+impl DirectoryPath {
     fn open<B: StorageBackend>(
         &self,
-        identity: &Identity,
+        identity: &DiskIdentity,
         backend: impl FnOnce(&Path) -> Result<B, redb::Error>,
-    ) -> Result<(Database, Watermark, Contents, u64), DiskError> {
+    ) -> Result<(Database, Watermark, DiskContents, u64), DiskError> {
         let file = self.0.join(RedbDisk::FILE);
         let watermark_file = self.0.join(RedbDisk::WATERMARK_FILE);
         std::fs::create_dir_all(&self.0).map_err(|error| self.error(&error.into()))?;
@@ -210,10 +210,10 @@ impl Place {
                 let synced = File::open(directory).and_then(|directory| directory.sync_all());
                 synced.map_err(|error| self.error(&error.into()))?;
             }
-            let contents = Contents {
+            let contents = DiskContents {
                 disk: identity.new_disk,
                 generation: identity.new_generation,
-                ..Contents::default()
+                ..DiskContents::default()
             };
             return Ok((database, watermark, contents, 0));
         }
@@ -229,7 +229,7 @@ impl Place {
 
     /// Whether a database without a watermark holds anything that may have been acknowledged.
     fn was_in_use(&self, file: &Path) -> Result<bool, DiskError> {
-        if !begun(file).map_err(|error| self.error(&error.into()))? {
+        if !is_initialised(file).map_err(|error| self.error(&error.into()))? {
             return Ok(false);
         }
         match Database::open(file) {
@@ -252,7 +252,7 @@ impl Place {
         }
     }
 
-    fn format(database: &Database, identity: &Identity) -> Result<(), redb::Error> {
+    fn format(database: &Database, identity: &DiskIdentity) -> Result<(), redb::Error> {
         let mut writing = database.begin_write()?;
         writing.set_durability(Durability::Immediate).map_err(as_redb)?;
         writing.set_two_phase_commit(true);
@@ -272,7 +272,7 @@ impl Place {
         Ok(())
     }
 
-    fn read(&self, database: &Database, identity: &Identity) -> Result<(Contents, u64), DiskError> {
+    fn read(&self, database: &Database, identity: &DiskIdentity) -> Result<(DiskContents, u64), DiskError> {
         let reading = database.begin_read().map_err(|error| self.error(&error.into()))?;
         let meta = reading.open_table(META).map_err(|error| self.error(&error.into()))?;
         let get = |key: u64, what: &str| -> Result<Option<Vec<u8>>, DiskError> {
@@ -320,7 +320,7 @@ impl Place {
         if number(key::LOG_LENGTH, "the length of its log")? != log.len() as u64 {
             return Err(self.damaged("the log has another length"));
         }
-        let contents = Contents {
+        let contents = DiskContents {
             disk: number(key::DISK, "its number")?,
             generation: Generation(number(key::GENERATION, "its generation")?),
             superseded_by: match get(key::SUPERSEDED_BY, "the newer generation")? {
@@ -383,7 +383,7 @@ impl Place {
 
 /// Whether a database was ever initialised in this file. redb writes the first bytes last, after the rest of
 /// an empty database is on disk.
-fn begun(file: &Path) -> std::io::Result<bool> {
+fn is_initialised(file: &Path) -> std::io::Result<bool> {
     let mut first = Vec::new();
     File::open(file)?.take(8).read_to_end(&mut first)?;
     Ok(first.iter().any(|byte| *byte != 0))
@@ -395,7 +395,7 @@ fn as_redb<E: Into<redb::Error>>(error: E) -> redb::Error {
 
 /// State of the writer thread.
 struct Committer {
-    place: Place,
+    place: DirectoryPath,
     database: Database,
     watermark: Watermark,
     commit: u64,
@@ -413,7 +413,7 @@ impl Committer {
             };
             let ends = match next {
                 Ok(job) => {
-                    let hurry = job.urgency == Urgency::Now;
+                    let hurry = job.urgency == WritePriority::Now;
                     jobs.push(job);
                     if !hurry {
                         continue;
@@ -456,7 +456,7 @@ impl Committer {
         }
     }
 
-    fn write(&mut self, batches: Vec<Vec<Write>>) -> Result<(), redb::Error> {
+    fn write(&mut self, batches: Vec<Vec<DiskWrite>>) -> Result<(), redb::Error> {
         let commit = self.commit + 1;
         let mut writing = self.database.begin_write()?;
         writing.set_durability(Durability::Immediate).map_err(as_redb)?;
@@ -468,18 +468,18 @@ impl Committer {
             let mut put = |key: u64, value: &[u8]| meta.insert(key, &*seal(key, value)).map(drop);
             for write in batches.into_iter().flatten() {
                 match write {
-                    Write::Entry { index, bytes } => {
+                    DiskWrite::Entry { index, bytes } => {
                         log.insert(index, &*seal(index, &bytes))?;
                     }
-                    Write::TruncateFrom(first) => log.retain_in(first.., |_, _| false)?,
-                    Write::PurgeThrough(last) => log.retain_in(..=last, |_, _| false)?,
-                    Write::Vote(bytes) => put(key::VOTE, &bytes)?,
-                    Write::Committed(bytes) => put(key::COMMITTED, &bytes)?,
-                    Write::Purged(bytes) => put(key::PURGED, &bytes)?,
-                    Write::Generation(generation) => put(key::GENERATION, &generation.0.to_le_bytes())?,
-                    Write::SupersededBy(by) => put(key::SUPERSEDED_BY, &by.0.to_le_bytes())?,
-                    Write::Peers(bytes) => put(key::PEERS, &bytes)?,
-                    Write::Snapshot { header, content } => {
+                    DiskWrite::TruncateFrom(first) => log.retain_in(first.., |_, _| false)?,
+                    DiskWrite::PurgeThrough(last) => log.retain_in(..=last, |_, _| false)?,
+                    DiskWrite::Vote(bytes) => put(key::VOTE, &bytes)?,
+                    DiskWrite::Committed(bytes) => put(key::COMMITTED, &bytes)?,
+                    DiskWrite::Purged(bytes) => put(key::PURGED, &bytes)?,
+                    DiskWrite::Generation(generation) => put(key::GENERATION, &generation.0.to_le_bytes())?,
+                    DiskWrite::SupersededBy(by) => put(key::SUPERSEDED_BY, &by.0.to_le_bytes())?,
+                    DiskWrite::Peers(bytes) => put(key::PEERS, &bytes)?,
+                    DiskWrite::Snapshot { header, content } => {
                         snapshot.retain(|_, _| false)?;
                         snapshot.insert(0, &*seal(0, &header))?;
                         for (piece, key) in content.chunks(PIECE).zip(1..) {
@@ -494,7 +494,7 @@ impl Committer {
         writing.commit()?;
         self.commit = commit;
         // The watermark is only a lower bound for the next open, so a failed write loses no acknowledged data.
-        if let Err(error) = self.watermark.note(commit) {
+        if let Err(error) = self.watermark.record(commit) {
             tracing::warn!(%error, "the number of the newest commit could not be recorded");
         }
         Ok(())

@@ -37,7 +37,7 @@ impl Watermark {
     }
 
     /// Records a commit number without a sync; see the module documentation.
-    pub(super) fn note(&self, commit: u64) -> io::Result<()> {
+    pub(super) fn record(&self, commit: u64) -> io::Result<()> {
         self.write_at(PLACES[(commit % 2) as usize], commit)
     }
 

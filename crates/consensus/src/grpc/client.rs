@@ -5,7 +5,7 @@ use super::identity::PeerIdentity;
 use super::tls::PeerTls;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX};
 use crate::pb::{self, install_snapshot_request::Part, raft_service_client::RaftServiceClient};
-use crate::transport::{Destination, Lane, SnapshotTransfer, Transport, TransportError};
+use crate::transport::{RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -31,7 +31,7 @@ pub struct GrpcTransport {
     cluster: ClusterName,
     dial: Arc<DialMap>,
     tls: Option<PeerTls>,
-    connections: Arc<Mutex<BTreeMap<(Destination, Lane), Connection>>>,
+    connections: Arc<Mutex<BTreeMap<(RaftDestination, RaftTrafficClass), Connection>>>,
 }
 
 /// State of the connection to one peer, for one traffic class.
@@ -53,10 +53,10 @@ impl GrpcTransport {
 
     async fn client(
         &self,
-        to: &Destination,
-        lane: Lane,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
     ) -> Result<RaftServiceClient<Channel>, TransportError> {
-        let known = self.connection(to, lane, Connection::take_turn)?;
+        let known = self.connection(to, lane, Connection::usable_channel)?;
         let channel = if let Some(channel) = known {
             channel
         } else {
@@ -69,12 +69,17 @@ impl GrpcTransport {
             .max_encoding_message_size(MESSAGE_BYTES_MAX))
     }
 
-    fn connection<R>(&self, to: &Destination, lane: Lane, work: impl FnOnce(&mut Connection) -> R) -> R {
+    fn connection<R>(
+        &self,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
+        work: impl FnOnce(&mut Connection) -> R,
+    ) -> R {
         let mut connections = self.connections.lock().unwrap_or_else(PoisonError::into_inner);
         work(connections.entry((to.clone(), lane)).or_default())
     }
 
-    async fn dial(&self, to: &Destination) -> Result<Channel, TransportError> {
+    async fn dial(&self, to: &RaftDestination) -> Result<Channel, TransportError> {
         let unreachable = |why: String| TransportError::Unreachable(format!("{}: {why}", to.address));
         let mut addresses =
             tokio::net::lookup_host(&to.address).await.map_err(|error| unreachable(error.to_string()))?;
@@ -95,10 +100,10 @@ impl GrpcTransport {
     }
 
     /// Updates the connection state from the result of a call.
-    fn note<R>(
+    fn record_result<R>(
         &self,
-        to: &Destination,
-        lane: Lane,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
         result: Result<tonic::Response<R>, Status>,
     ) -> Result<R, TransportError> {
         let result = result.map(tonic::Response::into_inner).map_err(|status| error_of(&status));
@@ -115,7 +120,7 @@ impl GrpcTransport {
 
 impl Connection {
     /// Returns the existing channel, if it is still usable. A cancelled call deliberately leaves `unanswered_since` set.
-    fn take_turn(&mut self) -> Result<Option<Channel>, TransportError> {
+    fn usable_channel(&mut self) -> Result<Option<Channel>, TransportError> {
         let now = Instant::now();
         if self.not_before.is_some_and(|not_before| now < not_before) {
             return Err(TransportError::Unreachable("waiting to dial again".to_owned()));
@@ -141,8 +146,8 @@ impl Connection {
 impl Transport for GrpcTransport {
     async fn exchange(
         &self,
-        to: &Destination,
-        lane: Lane,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
         message: pb::ExchangeRequest,
         ttl: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
@@ -150,16 +155,16 @@ impl Transport for GrpcTransport {
         let mut request = Request::new(message);
         // The peer may abandon a request once the caller has timed out.
         request.set_timeout(ttl);
-        self.note(to, lane, client.exchange(request).await)
+        self.record_result(to, lane, client.exchange(request).await)
     }
 
     async fn install_snapshot(
         &self,
-        to: &Destination,
+        to: &RaftDestination,
         snapshot: SnapshotTransfer,
         ttl: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let mut client = self.client(to, Lane::Snapshot).await?;
+        let mut client = self.client(to, RaftTrafficClass::Snapshot).await?;
         let opening = Part::Opening(snapshot.opening);
         let content = snapshot.content;
         let pieces = (0..content.len()).step_by(PIECE_BYTES_MAX).map(move |offset| {
@@ -171,7 +176,7 @@ impl Transport for GrpcTransport {
             .map(|part| pb::InstallSnapshotRequest { part: Some(part) });
         let mut request = Request::new(tokio_stream::iter(parts));
         request.set_timeout(ttl);
-        self.note(to, Lane::Snapshot, client.install_snapshot(request).await)
+        self.record_result(to, RaftTrafficClass::Snapshot, client.install_snapshot(request).await)
     }
 }
 

@@ -19,7 +19,7 @@ pub struct PeerIdentity {
 
 /// Reason why a certificate identifies no node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum IdentityError {
+pub enum PeerIdentityError {
     /// The peer presented no certificate.
     #[error("there is no certificate")]
     Missing,
@@ -33,10 +33,10 @@ pub enum IdentityError {
 
 impl PeerIdentity {
     /// Extracts the identity from a certificate. The caller or TLS must verify that a trusted authority signed it.
-    pub fn from_certificate(certificate: &[u8]) -> Result<Self, IdentityError> {
+    pub fn from_certificate(certificate: &[u8]) -> Result<Self, PeerIdentityError> {
         let (_, certificate) =
-            X509Certificate::from_der(certificate).map_err(|_| IdentityError::Unreadable)?;
-        let names = certificate.subject_alternative_name().map_err(|_| IdentityError::Unreadable)?;
+            X509Certificate::from_der(certificate).map_err(|_| PeerIdentityError::Unreadable)?;
+        let names = certificate.subject_alternative_name().map_err(|_| PeerIdentityError::Unreadable)?;
         let names = names.map(|names| names.value.general_names.as_slice()).unwrap_or_default();
         let mut nodes = names.iter().filter_map(|name| match name {
             GeneralName::URI(uri) => uri.parse::<Self>().ok(),
@@ -44,25 +44,25 @@ impl PeerIdentity {
         });
         match (nodes.next(), nodes.next()) {
             (Some(identity), None) => Ok(identity),
-            _ => Err(IdentityError::NotOneNode),
+            _ => Err(PeerIdentityError::NotOneNode),
         }
     }
 
     /// Extracts the identity of a TLS peer from the result of `tonic::Request::peer_certs`.
-    pub fn from_peer_certs(certificates: Option<&[CertificateDer<'_>]>) -> Result<Self, IdentityError> {
-        let own = certificates.and_then(<[_]>::first).ok_or(IdentityError::Missing)?;
+    pub fn from_peer_certs(certificates: Option<&[CertificateDer<'_>]>) -> Result<Self, PeerIdentityError> {
+        let own = certificates.and_then(<[_]>::first).ok_or(PeerIdentityError::Missing)?;
         Self::from_certificate(own)
     }
 }
 
 /// Cache of certificate identities. Parsing a certificate takes longer than handling a heartbeat.
 #[derive(Debug, Default)]
-pub struct KnownCertificates(Mutex<VecDeque<(Vec<u8>, PeerIdentity)>>);
+pub struct PeerIdentityCache(Mutex<VecDeque<(Vec<u8>, PeerIdentity)>>);
 
 /// Cache capacity, larger than any cluster. The oldest entry is evicted.
 const KNOWN_MAX: usize = 32;
 
-impl KnownCertificates {
+impl PeerIdentityCache {
     /// Creates an empty cache.
     pub fn new() -> Self {
         Self::default()
@@ -72,8 +72,8 @@ impl KnownCertificates {
     pub fn identify(
         &self,
         certificates: Option<&[CertificateDer<'_>]>,
-    ) -> Result<PeerIdentity, IdentityError> {
-        let own = certificates.and_then(<[_]>::first).ok_or(IdentityError::Missing)?;
+    ) -> Result<PeerIdentity, PeerIdentityError> {
+        let own = certificates.and_then(<[_]>::first).ok_or(PeerIdentityError::Missing)?;
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, identity)) = known.iter().find(|(certificate, _)| **certificate == **own) {
             return Ok(identity.clone());
@@ -94,16 +94,16 @@ impl fmt::Display for PeerIdentity {
 }
 
 impl FromStr for PeerIdentity {
-    type Err = IdentityError;
-    fn from_str(uri: &str) -> Result<Self, IdentityError> {
+    type Err = PeerIdentityError;
+    fn from_str(uri: &str) -> Result<Self, PeerIdentityError> {
         let parts = uri.strip_prefix("twinsite://").and_then(|rest| rest.split_once("/node/"));
-        let (cluster, node) = parts.ok_or(IdentityError::NotOneNode)?;
+        let (cluster, node) = parts.ok_or(PeerIdentityError::NotOneNode)?;
         let identity = Self {
-            cluster: ClusterName::new(cluster).map_err(|_| IdentityError::NotOneNode)?,
-            node: NodeId(node.parse().map_err(|_| IdentityError::NotOneNode)?),
+            cluster: ClusterName::new(cluster).map_err(|_| PeerIdentityError::NotOneNode)?,
+            node: NodeId(node.parse().map_err(|_| PeerIdentityError::NotOneNode)?),
         };
         // One spelling only: `+7` and `007` are not node 7.
-        if identity.to_string() == uri { Ok(identity) } else { Err(IdentityError::NotOneNode) }
+        if identity.to_string() == uri { Ok(identity) } else { Err(PeerIdentityError::NotOneNode) }
     }
 }
 
@@ -127,19 +127,19 @@ mod tests {
         ] {
             assert!(bad.parse::<PeerIdentity>().is_err(), "{bad}");
         }
-        assert_eq!(PeerIdentity::from_certificate(b"no"), Err(IdentityError::Unreadable));
-        assert_eq!(PeerIdentity::from_peer_certs(None), Err(IdentityError::Missing));
+        assert_eq!(PeerIdentity::from_certificate(b"no"), Err(PeerIdentityError::Unreadable));
+        assert_eq!(PeerIdentity::from_peer_certs(None), Err(PeerIdentityError::Missing));
     }
 
     #[test]
-    fn a_certificate_is_read_once_and_what_cannot_be_read_never_known() {
+    fn only_valid_certificates_are_cached() {
         let named = |uri: &str| {
             let mut parameters = rcgen::CertificateParams::default();
             parameters.subject_alt_names = vec![rcgen::SanType::URI(uri.try_into().unwrap())];
             let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             parameters.self_signed(&key).unwrap().der().clone()
         };
-        let known = KnownCertificates::new();
+        let known = PeerIdentityCache::new();
         let count = || known.0.lock().unwrap().len();
         for node in 0..KNOWN_MAX + 3 {
             let certificate = [named(&format!("twinsite://demo/node/{node}"))];
@@ -149,10 +149,10 @@ mod tests {
             }
             assert_eq!(count(), (node + 1).min(KNOWN_MAX));
         }
-        assert_eq!(known.identify(None), Err(IdentityError::Missing));
-        assert_eq!(known.identify(Some(&[])), Err(IdentityError::Missing));
-        assert_eq!(known.identify(Some(&[b"no".as_slice().into()])), Err(IdentityError::Unreadable));
-        assert_eq!(known.identify(Some(&[named("http://demo")])), Err(IdentityError::NotOneNode));
+        assert_eq!(known.identify(None), Err(PeerIdentityError::Missing));
+        assert_eq!(known.identify(Some(&[])), Err(PeerIdentityError::Missing));
+        assert_eq!(known.identify(Some(&[b"no".as_slice().into()])), Err(PeerIdentityError::Unreadable));
+        assert_eq!(known.identify(Some(&[named("http://demo")])), Err(PeerIdentityError::NotOneNode));
         assert_eq!(count(), KNOWN_MAX);
     }
 }

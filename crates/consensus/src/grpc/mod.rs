@@ -10,7 +10,7 @@ mod server;
 mod tls;
 
 pub use client::GrpcTransport;
-pub use identity::{IdentityError, KnownCertificates, PeerIdentity};
+pub use identity::{PeerIdentity, PeerIdentityCache, PeerIdentityError};
 pub use server::{PeerCheck, PeerService, service};
 pub use tls::{PeerTls, TlsError};
 

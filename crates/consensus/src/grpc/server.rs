@@ -1,9 +1,9 @@
 //! Server side of the gRPC transport: a service to add to the binary's server.
 
-use super::identity::KnownCertificates;
+use super::identity::PeerIdentityCache;
 use super::{GENERATION, MESSAGE_BYTES_MAX, PIECE_BYTES_MAX, SNAPSHOT_BYTES_MAX};
-use crate::inbound::Inbound;
-use crate::local::Refused;
+use crate::identity::MessageRejection;
+use crate::inbound::InboundHandler;
 use crate::pb::{
     self, install_snapshot_request::Part, raft_service_server::RaftService,
     raft_service_server::RaftServiceServer,
@@ -28,17 +28,17 @@ pub enum PeerCheck {
 
 /// The gRPC service that one node offers to its peers.
 pub struct PeerService<RT: AsyncRuntime> {
-    inbound: Inbound<RT>,
+    inbound: InboundHandler<RT>,
     check: PeerCheck,
-    known: KnownCertificates,
+    known: PeerIdentityCache,
 }
 
 /// Builds the service to add to a server. The server should set `tcp_nodelay(true)` and an HTTP/2 keep-alive.
 pub fn service<RT: AsyncRuntime>(
-    inbound: Inbound<RT>,
+    inbound: InboundHandler<RT>,
     check: PeerCheck,
 ) -> RaftServiceServer<PeerService<RT>> {
-    RaftServiceServer::new(PeerService { inbound, check, known: KnownCertificates::new() })
+    RaftServiceServer::new(PeerService { inbound, check, known: PeerIdentityCache::new() })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
@@ -46,16 +46,20 @@ pub fn service<RT: AsyncRuntime>(
 type Certificates = Option<Arc<Vec<CertificateDer<'static>>>>;
 
 impl<RT: AsyncRuntime> PeerService<RT> {
-    /// Checks the certificate against the header. The header itself is checked by [`Inbound`].
-    fn authenticate(&self, certificates: &Certificates, header: Option<&pb::Header>) -> Result<(), Refused> {
-        let claimed = NodeId(header.ok_or(Refused::Malformed)?.from);
+    /// Checks the certificate against the header. The header itself is checked by [`InboundHandler`].
+    fn authenticate(
+        &self,
+        certificates: &Certificates,
+        header: Option<&pb::Header>,
+    ) -> Result<(), MessageRejection> {
+        let claimed = NodeId(header.ok_or(MessageRejection::Malformed)?.from);
         match &self.check {
             PeerCheck::Nothing => Ok(()),
             PeerCheck::Certificate(cluster) => {
                 let certificates = certificates.as_ref().map(|certificates| certificates.as_slice());
                 match self.known.identify(certificates) {
                     Ok(identity) if identity.cluster == *cluster && identity.node == claimed => Ok(()),
-                    _ => Err(Refused::OtherCertificate { claimed }),
+                    _ => Err(MessageRejection::OtherCertificate { claimed }),
                 }
             }
         }
@@ -66,7 +70,7 @@ impl<RT: AsyncRuntime> PeerService<RT> {
         certificates: &Certificates,
         mut parts: Streaming<pb::InstallSnapshotRequest>,
     ) -> Result<SnapshotTransfer, Status> {
-        let malformed = || status_of(&Refused::Malformed);
+        let malformed = || status_of(&MessageRejection::Malformed);
         let first = parts.message().await?.and_then(|request| request.part);
         let Some(Part::Opening(opening)) = first else { return Err(malformed()) };
         // Authenticate before buffering any content.
@@ -117,13 +121,13 @@ impl<RT: AsyncRuntime> RaftService for PeerService<RT> {
     }
 }
 
-fn status_of(refused: &Refused) -> Status {
+fn status_of(refused: &MessageRejection) -> Status {
     let why = refused.to_string();
     match refused {
-        Refused::Malformed => Status::invalid_argument(why),
-        Refused::OtherCertificate { .. } => Status::permission_denied(why),
-        Refused::NotTakingPart => Status::unavailable(why),
-        Refused::OtherGeneration { ours, .. } => {
+        MessageRejection::Malformed => Status::invalid_argument(why),
+        MessageRejection::OtherCertificate { .. } => Status::permission_denied(why),
+        MessageRejection::NotTakingPart => Status::unavailable(why),
+        MessageRejection::OtherGeneration { ours, .. } => {
             let mut status = Status::failed_precondition(why);
             status.metadata_mut().insert(GENERATION, ours.0.into());
             status

@@ -1,6 +1,8 @@
 //! Cluster behaviour: elections, commits, subscriptions and failures.
 
-use super::harness::{Cluster, DEADLINE, Net, Node, has, options, proposal, timing, try_propose, wait_for};
+use super::harness::{
+    Cluster, DEADLINE, Net, Node, options, proposal, timing, try_propose, wait_for, wait_for_request,
+};
 use crate::disk::{Disk, MemoryDisk};
 use crate::{ProposeError, ReadError, SubscriptionEnd, WaitError};
 use std::sync::Arc;
@@ -8,7 +10,7 @@ use std::time::Duration;
 use twinsite_model::{Effect, NodeId};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn three_nodes_agree_and_tell_their_subscribers_in_order() {
+async fn three_nodes_commit_and_notify_subscribers_in_order() {
     let cluster = Cluster::start(3).await;
     let (state, mut changes) = cluster.nodes[&2].subscribe();
     let first = cluster.propose("one").await;
@@ -21,7 +23,7 @@ async fn three_nodes_agree_and_tell_their_subscribers_in_order() {
         assert_eq!((change.revision, &change.events), (expected.revision, &expected.events));
         assert_eq!(change.state.revision, expected.revision);
     }
-    cluster.everywhere("two").await;
+    cluster.wait_applied_on_all("two").await;
     assert_eq!(cluster.nodes[&1].state(), cluster.nodes[&3].state());
 }
 
@@ -55,14 +57,14 @@ async fn the_death_of_the_leader_loses_nothing_acknowledged() {
         cluster.stop(leader).await;
         cluster.propose(&format!("after-{round}")).await;
         cluster.boot(leader).await;
-        cluster.everywhere(&request).await;
-        cluster.everywhere(&format!("after-{round}")).await;
+        cluster.wait_applied_on_all(&request).await;
+        cluster.wait_applied_on_all(&format!("after-{round}")).await;
     }
 }
 
 /// A node that is not ready never becomes leader, even as the only voter.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prepared_node_takes_part_only_when_it_is_told_to() {
+async fn a_prepared_node_participates_only_when_ready() {
     let (net, disk) = (Net::new(), Arc::new(MemoryDisk::new(1)));
     let first = Node::start(options(1), Arc::clone(&disk) as Arc<dyn Disk>, net.end(1)).await.unwrap();
     wait_for(&first, "taking part", |status| status.started).await;
@@ -74,7 +76,7 @@ async fn a_prepared_node_takes_part_only_when_it_is_told_to() {
     tokio::time::sleep(4 * timing().election_max).await;
     assert!(!second.status().borrow().started);
     assert_eq!(second.read_index().await, Err(ReadError::NotLeader { leader: None }));
-    second.take_part();
+    second.set_ready();
     wait_for(&second, "leading", |status| status.is_leader).await;
 }
 
@@ -93,7 +95,7 @@ async fn a_restart_of_all_nodes_keeps_acknowledged_commands() {
     }
     cluster.propose("after").await;
     for request in 0..20 {
-        cluster.everywhere(&format!("r{request}")).await;
+        cluster.wait_applied_on_all(&format!("r{request}")).await;
     }
     assert!(cluster.leader().await.state().revision > before.revision);
 }
@@ -112,8 +114,8 @@ async fn an_isolated_leader_answers_no_read_and_commits_nothing() {
     let refused = try_propose(&old, "lost").await.unwrap_err();
     assert_eq!(refused, ProposeError::LeaseNotYetHeld);
     cluster.net.cut(old.node().0, &others, false);
-    has(&old, "new").await;
-    assert!(!super::harness::remembers(&old, "lost"));
+    wait_for_request(&old, "new").await;
+    assert!(!super::harness::has_applied(&old, "lost"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -135,7 +137,7 @@ async fn a_command_caught_in_a_change_of_leader_has_an_unknown_outcome() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_read_index_waits_for_what_was_acknowledged_before() {
+async fn a_read_index_covers_earlier_acknowledged_writes() {
     let cluster = Cluster::start(3).await;
     let applied = cluster.propose("written").await;
     let leader = cluster.leader().await;
@@ -151,7 +153,7 @@ async fn a_read_index_waits_for_what_was_acknowledged_before() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_slow_subscriber_is_told_and_can_begin_again() {
+async fn a_lagging_subscriber_gets_an_error_and_can_resubscribe() {
     let cluster = Cluster::start_with(1, |options| options.subscription_capacity = 4).await;
     let (_, mut changes) = cluster.nodes[&1].subscribe();
     for request in 0..10 {
@@ -160,7 +162,7 @@ async fn a_slow_subscriber_is_told_and_can_begin_again() {
     let SubscriptionEnd::Lagged(lagged) = changes.next().await.unwrap_err() else { panic!("not lagged") };
     assert_eq!(lagged.missed, 6);
     let (state, mut changes) = cluster.nodes[&1].subscribe();
-    assert!(super::harness::remembers(&cluster.nodes[&1], "r9"));
+    assert!(super::harness::has_applied(&cluster.nodes[&1], "r9"));
     let applied = cluster.propose("next").await;
     let change = changes.next().await.unwrap();
     assert_eq!(change.revision, applied.revision);
@@ -168,7 +170,7 @@ async fn a_slow_subscriber_is_told_and_can_begin_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leadership_goes_to_whom_it_is_given() {
+async fn leadership_transfers_to_the_chosen_node() {
     let cluster = Cluster::start(3).await;
     for _ in 0..3 {
         let leader = cluster.leader().await;
@@ -182,7 +184,7 @@ async fn leadership_goes_to_whom_it_is_given() {
 
 // On a single thread, the first proposal cannot finish before the second is made.
 #[tokio::test]
-async fn too_many_or_too_large_proposals_are_refused_and_harm_nobody() {
+async fn excess_proposals_are_rejected_without_affecting_others() {
     let cluster = Cluster::start_with(1, |options| options.proposals_max = 1).await;
     let node = &cluster.nodes[&1];
     let (first, second) = tokio::join!(async { node.propose(&proposal("first")).await }, async {
@@ -206,5 +208,5 @@ async fn a_decision_of_an_earlier_term_is_refused_even_by_the_same_leader() {
     assert_eq!(cluster.leader().await.node(), leader.node());
     let late = leader.propose_in_term(term, &proposal("late")).await;
     assert!(matches!(late, Err(ProposeError::NotLeader { .. })), "{late:?}");
-    assert!(!super::harness::remembers(&leader, "late"));
+    assert!(!super::harness::has_applied(&leader, "late"));
 }

@@ -1,11 +1,11 @@
 //! Only messages sent after a read was requested can confirm that read.
 
-use super::harness::{Cluster, DEADLINE, Kind, Node};
+use super::harness::{Cluster, DEADLINE, MessageKind, Node};
 use crate::ReadError;
 use std::time::Duration;
 
 /// Makes heartbeats rare enough that a held response does not time out.
-fn rare_heartbeats(options: &mut crate::Options) {
+fn rare_heartbeats(options: &mut crate::RaftOptions) {
     options.timing.heartbeat = Duration::from_secs(1);
     options.timing.election_min = Duration::from_millis(2_500);
     options.timing.election_max = Duration::from_secs(3);
@@ -45,9 +45,9 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     tokio::time::timeout(DEADLINE, held.wait_for(|held| *held >= before + 2)).await.unwrap().unwrap();
 
     // Drop every *new* heartbeat, so that only the held responses can arrive.
-    cluster.net.block(Kind::Heartbeat, true);
+    cluster.net.block(MessageKind::Heartbeat, true);
     // Entries for a lagging follower would also confirm the leader.
-    cluster.net.block(Kind::Append, true);
+    cluster.net.block(MessageKind::Append, true);
     let mut late = std::pin::pin!(leader.read_index());
     assert!(futures_util::poll!(late.as_mut()).is_pending());
     // The Raft core handles requests in order, so it has received the late read once this call returns.
@@ -57,8 +57,8 @@ async fn early_is_answered_and_late_is_not(cluster: &Cluster, leader: &Node) -> 
     let early = tokio::time::timeout(DEADLINE, early).await.unwrap().unwrap();
     let late = tokio::time::timeout(DEADLINE, late).await.unwrap();
     assert_eq!(late, Err(ReadError::NoQuorum), "no heartbeat that followed the read was answered");
-    cluster.net.block(Kind::Heartbeat, false);
-    cluster.net.block(Kind::Append, false);
+    cluster.net.block(MessageKind::Heartbeat, false);
+    cluster.net.block(MessageKind::Append, false);
     early.is_ok()
 }
 
@@ -72,7 +72,7 @@ async fn every_read_sends_heartbeats_of_its_own() {
         leader.read_index().await.unwrap();
         let sent = cluster.net.sent();
         let beats =
-            sent.iter().filter(|(from, _, kind)| *from == leader.node().0 && *kind == Kind::Heartbeat);
+            sent.iter().filter(|(from, _, kind)| *from == leader.node().0 && *kind == MessageKind::Heartbeat);
         assert!(beats.count() >= 1, "{sent:?}");
     }
 }
@@ -92,6 +92,6 @@ async fn concurrent_reads_share_heartbeats() {
     for read in reads {
         read.await.unwrap().unwrap();
     }
-    let beats = cluster.net.sent().iter().filter(|(_, _, kind)| *kind == Kind::Heartbeat).count();
+    let beats = cluster.net.sent().iter().filter(|(_, _, kind)| *kind == MessageKind::Heartbeat).count();
     assert!(beats < 400, "{beats} heartbeats for 200 reads by 2 peers");
 }

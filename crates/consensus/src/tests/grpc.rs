@@ -1,10 +1,14 @@
 //! Tests of the gRPC transport: certificates, size limits, reconnection, and a whole cluster.
 
-use super::harness::{DEADLINE, Node, cluster_name, has, options, proposal, remembers, wait_for};
+use super::harness::{
+    DEADLINE, Node, cluster_name, has_applied, options, proposal, wait_for, wait_for_request,
+};
 use super::storage::identity;
 use crate::grpc::{GrpcTransport, PeerCheck, PeerIdentity, PeerTls, service};
 use crate::pb::{self, raft_service_client::RaftServiceClient};
-use crate::{Destination, Lane, MemoryDisk, Options, RedbDisk, Transport, TransportError};
+use crate::{
+    MemoryDisk, RaftDestination, RaftOptions, RaftTrafficClass, RedbDisk, Transport, TransportError,
+};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -54,16 +58,16 @@ impl Authority {
 }
 
 /// A node with its own gRPC server.
-struct Served {
+struct GrpcNode {
     node: Node,
     address: SocketAddr,
     stop: CancellationToken,
     server: tokio::task::JoinHandle<()>,
 }
 
-impl Served {
+impl GrpcNode {
     async fn start(
-        options: Options,
+        options: RaftOptions,
         disk: Arc<dyn crate::Disk>,
         tls: PeerTls,
         listener: TcpListener,
@@ -97,15 +101,15 @@ async fn listener() -> TcpListener {
     TcpListener::bind("127.0.0.1:0").await.unwrap()
 }
 
-fn small_log(node: u64) -> Options {
-    Options { snapshot_after: 50, keep_after_snapshot: 5, ..options(node) }
+fn small_log(node: u64) -> RaftOptions {
+    RaftOptions { snapshot_after: 50, keep_after_snapshot: 5, ..options(node) }
 }
 
-async fn cluster(authority: &Authority, directories: &[TempDir]) -> BTreeMap<u64, Served> {
+async fn cluster(authority: &Authority, directories: &[TempDir]) -> BTreeMap<u64, GrpcNode> {
     let mut nodes = BTreeMap::new();
     for (node, directory) in (1..).zip(directories) {
         let disk = Arc::new(RedbDisk::open(directory.path(), &identity(node)).unwrap());
-        let served = Served::start(small_log(node), disk, authority.node(node), listener().await).await;
+        let served = GrpcNode::start(small_log(node), disk, authority.node(node), listener().await).await;
         nodes.insert(node, served);
     }
     let members = nodes.iter().map(|(node, served)| (NodeId(*node), served.address.to_string())).collect();
@@ -113,7 +117,7 @@ async fn cluster(authority: &Authority, directories: &[TempDir]) -> BTreeMap<u64
     nodes
 }
 
-async fn leader(nodes: &BTreeMap<u64, Served>) -> Node {
+async fn leader(nodes: &BTreeMap<u64, GrpcNode>) -> Node {
     let looking = async {
         loop {
             for served in nodes.values() {
@@ -127,7 +131,7 @@ async fn leader(nodes: &BTreeMap<u64, Served>) -> Node {
     tokio::time::timeout(DEADLINE, looking).await.expect("no leader in time")
 }
 
-async fn propose(nodes: &BTreeMap<u64, Served>, request: &str) {
+async fn propose(nodes: &BTreeMap<u64, GrpcNode>, request: &str) {
     let trying = async { while leader(nodes).await.propose(&proposal(request)).await.is_err() {} };
     tokio::time::timeout(DEADLINE, trying).await.expect("no commit in time");
 }
@@ -151,9 +155,9 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
     // Restart on the same disk and address. The node has missed so much that it needs the snapshot.
     let listener = TcpListener::bind(address).await.unwrap();
     let disk = Arc::new(RedbDisk::open(directories[dead as usize - 1].path(), &identity(dead)).unwrap());
-    let back = Served::start(small_log(dead), disk, authority.node(dead), listener).await;
-    assert!(remembers(&back.node, "first"));
-    has(&back.node, "r149").await;
+    let back = GrpcNode::start(small_log(dead), disk, authority.node(dead), listener).await;
+    assert!(has_applied(&back.node, "first"));
+    wait_for_request(&back.node, "r149").await;
     assert!(back.node.status().borrow().snapshot.is_some());
     nodes.insert(dead, back);
 
@@ -162,8 +166,8 @@ async fn a_cluster_over_mutual_tls_and_real_disks_survives_its_nodes() {
     }
 }
 
-async fn one(authority: &Authority) -> Served {
-    Served::start(options(1), Arc::new(MemoryDisk::new(1)), authority.node(1), listener().await).await
+async fn one(authority: &Authority) -> GrpcNode {
+    GrpcNode::start(options(1), Arc::new(MemoryDisk::new(1)), authority.node(1), listener().await).await
 }
 
 fn message(from: u64, to: u64) -> pb::ExchangeRequest {
@@ -184,8 +188,8 @@ async fn ask(
     message: pb::ExchangeRequest,
 ) -> Result<pb::ExchangeResponse, TransportError> {
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), tls);
-    let to = Destination { node: NodeId(to), address: address.to_string() };
-    transport.exchange(&to, Lane::Urgent, message, DEADLINE).await
+    let to = RaftDestination { node: NodeId(to), address: address.to_string() };
+    transport.exchange(&to, RaftTrafficClass::Urgent, message, DEADLINE).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -267,21 +271,23 @@ async fn every_dial_goes_through_the_dial_map() {
     let agreed = SocketAddr::new("10.20.30.40".parse().unwrap(), served.address.port());
     let rule = DialRule { prefix: "10.20.30.40/32".parse().unwrap(), via: "127.0.0.1/32".parse().unwrap() };
     let transport = GrpcTransport::new(cluster_name(), DialMap(vec![rule]), Some(authority.node(2)));
-    let to = Destination { node: NodeId(1), address: agreed.to_string() };
-    assert!(transport.exchange(&to, Lane::Urgent, message(2, 1), DEADLINE).await.is_ok());
+    let to = RaftDestination { node: NodeId(1), address: agreed.to_string() };
+    assert!(transport.exchange(&to, RaftTrafficClass::Urgent, message(2, 1), DEADLINE).await.is_ok());
     served.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_connection_is_made_again_with_pauses_and_silence_is_not_waited_for() {
+async fn calls_time_out_and_connections_are_retried_with_back_off() {
     let authority = Authority::new();
     // Simulate a hung peer: the kernel completes the handshake, but the connection is never accepted.
     let silent = listener().await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
-    let to = Destination { node: NodeId(1), address: silent.local_addr().unwrap().to_string() };
+    let to = RaftDestination { node: NodeId(1), address: silent.local_addr().unwrap().to_string() };
     let began = Instant::now();
     let ttl = Duration::from_millis(100);
-    let answer = tokio::time::timeout(ttl, transport.exchange(&to, Lane::Urgent, message(2, 1), ttl)).await;
+    let answer =
+        tokio::time::timeout(ttl, transport.exchange(&to, RaftTrafficClass::Urgent, message(2, 1), ttl))
+            .await;
     assert!(answer.is_err() || answer.unwrap().is_err());
     assert!(began.elapsed() < Duration::from_secs(2));
 
@@ -289,16 +295,16 @@ async fn a_connection_is_made_again_with_pauses_and_silence_is_not_waited_for() 
     drop(silent);
     let mut refused = 0;
     let listener = loop {
-        let answer = transport.exchange(&to, Lane::Urgent, message(2, 1), ttl).await;
+        let answer = transport.exchange(&to, RaftTrafficClass::Urgent, message(2, 1), ttl).await;
         refused += u32::from(matches!(answer, Err(TransportError::Unreachable(_))));
         if refused > 20 {
             break TcpListener::bind(address).await.unwrap();
         }
         tokio::time::sleep(Duration::from_millis(2)).await;
     };
-    let served = Served::start(options(1), Arc::new(MemoryDisk::new(1)), authority.node(1), listener).await;
+    let served = GrpcNode::start(options(1), Arc::new(MemoryDisk::new(1)), authority.node(1), listener).await;
     let reconnecting = async {
-        while transport.exchange(&to, Lane::Urgent, message(2, 1), DEADLINE).await.is_err() {
+        while transport.exchange(&to, RaftTrafficClass::Urgent, message(2, 1), DEADLINE).await.is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -311,7 +317,7 @@ async fn snapshots_travel_in_bounded_checked_pieces() {
     let authority = Authority::new();
     let served = one(&authority).await;
     let transport = GrpcTransport::new(cluster_name(), DialMap::default(), Some(authority.node(2)));
-    let to = Destination { node: NodeId(1), address: served.address.to_string() };
+    let to = RaftDestination { node: NodeId(1), address: served.address.to_string() };
     let content: bytes::Bytes = vec![7_u8; 3_000_000].into();
     let snapshot = |crc: u32| crate::SnapshotTransfer {
         opening: pb::SnapshotOpening {
@@ -366,7 +372,7 @@ async fn measure_the_latency_of_a_proposal() {
 }
 
 #[test]
-fn key_material_that_makes_no_sense_is_refused() {
+fn invalid_key_material_is_rejected() {
     let authority = Authority::new();
     let (certificate, key) = authority.certificate("twinsite://test/node/1");
     assert!(PeerTls::from_pem(b"", certificate.as_bytes(), key.as_bytes()).is_err());

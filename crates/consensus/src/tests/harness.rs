@@ -3,14 +3,16 @@
 use crate::disk::{Disk, MemoryDisk};
 use crate::pb::{self, exchange_request::Body};
 use crate::{
-    Consensus, Destination, Inbound, Lane, Options, ProposeError, SnapshotTransfer, TokioRuntime, Transport,
-    TransportError,
+    Consensus, InboundHandler, ProposeError, RaftDestination, RaftOptions, RaftTrafficClass,
+    SnapshotTransfer, TokioRuntime, Transport, TransportError,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_model::{Applied, ClusterName, Command, NodeId, Profile, Proposal, RequestId, Timing, WallTime};
+use twinsite_model::{
+    ApplyResult, ClusterName, Command, NodeId, Profile, Proposal, RequestId, Timing, WallTime,
+};
 
 pub(crate) type Node = Consensus<TokioRuntime>;
 
@@ -27,14 +29,14 @@ pub(crate) fn cluster_name() -> ClusterName {
     ClusterName::new("test").unwrap()
 }
 
-pub(crate) fn options(node: u64) -> Options {
+pub(crate) fn options(node: u64) -> RaftOptions {
     let start_delay = Duration::from_millis(1);
-    Options { start_delay, ..Options::new(cluster_name(), NodeId(node), timing()) }
+    RaftOptions { start_delay, ..RaftOptions::new(cluster_name(), NodeId(node), timing()) }
 }
 
 /// Kind of a message, for tests that block only some kinds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Kind {
+pub(crate) enum MessageKind {
     Heartbeat,
     Append,
     Vote,
@@ -47,15 +49,15 @@ pub(crate) enum Kind {
 #[derive(Default)]
 struct Links {
     cut: BTreeSet<(u64, u64)>,
-    blocked: BTreeSet<Kind>,
-    sent: Vec<(u64, u64, Kind)>,
+    blocked: BTreeSet<MessageKind>,
+    sent: Vec<(u64, u64, MessageKind)>,
     answers_take: Duration,
 }
 
 /// The in-memory network.
 #[derive(Clone)]
 pub(crate) struct Net {
-    nodes: Arc<Mutex<BTreeMap<u64, Inbound<TokioRuntime>>>>,
+    nodes: Arc<Mutex<BTreeMap<u64, InboundHandler<TokioRuntime>>>>,
     links: Arc<Mutex<Links>>,
     /// While true, responses are held back.
     pub(crate) hold_answers: Arc<watch::Sender<bool>>,
@@ -72,8 +74,8 @@ impl Net {
         }
     }
 
-    pub(crate) fn end(&self, from: u64) -> End {
-        End { net: self.clone(), from }
+    pub(crate) fn end(&self, from: u64) -> MemoryTransport {
+        MemoryTransport { net: self.clone(), from }
     }
 
     pub(crate) fn attach(&self, node: &Node) {
@@ -98,7 +100,7 @@ impl Net {
         }
     }
 
-    pub(crate) fn block(&self, kind: Kind, blocked: bool) {
+    pub(crate) fn block(&self, kind: MessageKind, blocked: bool) {
         let kinds = &mut self.links.lock().unwrap().blocked;
         if blocked {
             kinds.insert(kind)
@@ -112,11 +114,16 @@ impl Net {
         self.links.lock().unwrap().answers_take = by;
     }
 
-    pub(crate) fn sent(&self) -> Vec<(u64, u64, Kind)> {
+    pub(crate) fn sent(&self) -> Vec<(u64, u64, MessageKind)> {
         std::mem::take(&mut self.links.lock().unwrap().sent)
     }
 
-    fn reach(&self, from: u64, to: u64, kind: Kind) -> Result<Inbound<TokioRuntime>, TransportError> {
+    fn reach(
+        &self,
+        from: u64,
+        to: u64,
+        kind: MessageKind,
+    ) -> Result<InboundHandler<TokioRuntime>, TransportError> {
         let mut links = self.links.lock().unwrap();
         links.sent.push((from, to, kind));
         if links.cut.contains(&(from, to)) || links.blocked.contains(&kind) {
@@ -148,26 +155,26 @@ impl Net {
 
 /// One node's end of the network.
 #[derive(Clone)]
-pub(crate) struct End {
+pub(crate) struct MemoryTransport {
     net: Net,
     from: u64,
 }
 
-impl Transport for End {
+impl Transport for MemoryTransport {
     async fn exchange(
         &self,
-        to: &Destination,
-        _: Lane,
+        to: &RaftDestination,
+        _: RaftTrafficClass,
         message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
         let kind = match message.body.as_ref().unwrap() {
-            Body::Append(append) if append.entries.is_empty() => Kind::Heartbeat,
-            Body::Append(_) => Kind::Append,
-            Body::Vote(_) => Kind::Vote,
-            Body::PreVote(_) => Kind::PreVote,
-            Body::Transfer(_) => Kind::Transfer,
-            Body::Greeting(_) => Kind::Greeting,
+            Body::Append(append) if append.entries.is_empty() => MessageKind::Heartbeat,
+            Body::Append(_) => MessageKind::Append,
+            Body::Vote(_) => MessageKind::Vote,
+            Body::PreVote(_) => MessageKind::PreVote,
+            Body::Transfer(_) => MessageKind::Transfer,
+            Body::Greeting(_) => MessageKind::Greeting,
         };
         let inbound = self.net.reach(self.from, to.node.0, kind)?;
         let answer = inbound.exchange(message).await?;
@@ -178,11 +185,11 @@ impl Transport for End {
 
     async fn install_snapshot(
         &self,
-        to: &Destination,
+        to: &RaftDestination,
         snapshot: SnapshotTransfer,
         _: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let inbound = self.net.reach(self.from, to.node.0, Kind::Snapshot)?;
+        let inbound = self.net.reach(self.from, to.node.0, MessageKind::Snapshot)?;
         let answer = inbound.install_snapshot(snapshot).await?;
         self.net.answer(self.from, to.node.0)?;
         Ok(answer)
@@ -194,7 +201,7 @@ pub(crate) struct Cluster {
     pub(crate) net: Net,
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) disks: BTreeMap<u64, MemoryDisk>,
-    adjust: fn(&mut Options),
+    adjust: fn(&mut RaftOptions),
 }
 
 impl Cluster {
@@ -203,7 +210,7 @@ impl Cluster {
     }
 
     /// Starts nodes 1 to `size` as voters and waits for a leader.
-    pub(crate) async fn start_with(size: u64, adjust: fn(&mut Options)) -> Self {
+    pub(crate) async fn start_with(size: u64, adjust: fn(&mut RaftOptions)) -> Self {
         let mut cluster = Self { net: Net::new(), nodes: BTreeMap::new(), disks: BTreeMap::new(), adjust };
         for node in 1..=size {
             cluster.boot(node).await;
@@ -261,11 +268,11 @@ impl Cluster {
     }
 
     /// Proposes on the current leader, and retries until the command is applied.
-    pub(crate) async fn propose(&self, request: &str) -> Applied {
+    pub(crate) async fn propose(&self, request: &str) -> ApplyResult {
         self.propose_among(request, &self.nodes.keys().copied().collect::<Vec<_>>()).await
     }
 
-    pub(crate) async fn propose_among(&self, request: &str, nodes: &[u64]) -> Applied {
+    pub(crate) async fn propose_among(&self, request: &str, nodes: &[u64]) -> ApplyResult {
         let trying = async {
             loop {
                 let leader = self.leader_among(nodes).await;
@@ -279,9 +286,9 @@ impl Cluster {
     }
 
     /// Waits until every node has applied the request.
-    pub(crate) async fn everywhere(&self, request: &str) {
+    pub(crate) async fn wait_applied_on_all(&self, request: &str) {
         for node in self.nodes.values() {
-            has(node, request).await;
+            wait_for_request(node, request).await;
         }
     }
 }
@@ -297,13 +304,13 @@ pub(crate) fn proposal(request: &str) -> Proposal {
     }
 }
 
-pub(crate) fn remembers(node: &Node, request: &str) -> bool {
+pub(crate) fn has_applied(node: &Node, request: &str) -> bool {
     node.state().request(&RequestId::new(request).unwrap()).is_some()
 }
 
-pub(crate) async fn has(node: &Node, request: &str) {
+pub(crate) async fn wait_for_request(node: &Node, request: &str) {
     let until = async {
-        while !remembers(node, request) {
+        while !has_applied(node, request) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
@@ -321,14 +328,14 @@ pub(crate) async fn wait_for(node: &Node, what: &str, wanted: impl Fn(&crate::Ra
 }
 
 /// Proposes once on the given node, leader or not.
-pub(crate) async fn try_propose(node: &Node, request: &str) -> Result<Applied, ProposeError> {
+pub(crate) async fn try_propose(node: &Node, request: &str) -> Result<ApplyResult, ProposeError> {
     node.propose(&proposal(request)).await
 }
 
 /// Checks whether a state has recorded a request.
-pub(crate) struct RequestKnown;
+pub(crate) struct RequestLookup;
 
-impl RequestKnown {
+impl RequestLookup {
     pub(crate) fn in_state(state: &twinsite_model::State, request: &str) -> bool {
         state.request(&RequestId::new(request).unwrap()).is_some()
     }

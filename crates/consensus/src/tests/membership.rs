@@ -1,7 +1,7 @@
 //! Membership tests: joining, promotion, removal and address changes.
 
-use super::harness::{Cluster, DEADLINE, Node, cluster_name, has, proposal, wait_for};
-use crate::{MemberRole, MembershipError, Refused, pb};
+use super::harness::{Cluster, DEADLINE, Node, cluster_name, proposal, wait_for, wait_for_request};
+use crate::{MemberRole, MembershipError, MessageRejection, pb};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use twinsite_model::{Command, NodeId, Proposal};
@@ -31,12 +31,12 @@ async fn with_a_learner() -> (Cluster, Node) {
     cluster.boot(4).await;
     let leader = cluster.leader_among(&[1, 2, 3]).await;
     retry(|| leader.add_learner(NodeId(4), "node-4")).await.unwrap();
-    has(&cluster.nodes[&4], "before").await;
+    wait_for_request(&cluster.nodes[&4], "before").await;
     (cluster, leader)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_joins_learns_votes_and_leaves_for_good() {
+async fn a_node_is_added_promoted_and_permanently_removed() {
     let (cluster, leader) = with_a_learner().await;
     let role = |status: &crate::RaftStatus| status.members.get(&NodeId(4)).map(|member| member.role);
     assert_eq!(role(&leader.status().borrow()), Some(MemberRole::Learner));
@@ -54,7 +54,7 @@ async fn a_node_joins_learns_votes_and_leaves_for_good() {
 /// The removed voter may be needed for a quorum, and may have the newest log. If it were refused immediately, the others
 /// could wait for it indefinitely.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_follows() {
+async fn a_retired_voter_participates_until_the_membership_changes() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let spec =
@@ -67,7 +67,7 @@ async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_
         let applied = leader.propose(&Proposal { command, ..proposal(request) }).await.unwrap();
         assert!(applied.result.is_ok(), "{applied:?}");
     }
-    cluster.everywhere("removal").await;
+    cluster.wait_applied_on_all("removal").await;
     assert!(cluster.nodes.values().all(|node| node.is_retired(retired)));
     let term = leader.status().borrow().term;
     leader.read_index().await.unwrap();
@@ -90,7 +90,7 @@ async fn a_voter_that_the_specification_removed_takes_part_until_the_membership_
         to: next.node().0,
         disk: 1000 + retired.0,
     };
-    assert_eq!(next.inbound().admit(Some(&header)), Err(Refused::Retired(retired)));
+    assert_eq!(next.inbound().admit(Some(&header)), Err(MessageRejection::Retired(retired)));
     cluster.stop(retired.0).await;
     cluster.propose("at last").await;
 }
@@ -115,7 +115,7 @@ async fn a_removed_id_stays_removed_through_snapshot_and_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_founded_once_and_only_by_a_member() {
+async fn only_a_member_initialises_the_cluster_and_only_once() {
     let cluster = Cluster::start(1).await;
     let node = &cluster.nodes[&1];
     let others = BTreeMap::from([(NodeId(2), "node-2".to_owned())]);
@@ -135,7 +135,7 @@ async fn an_address_can_change() {
     })
     .await;
     cluster.propose("after").await;
-    cluster.everywhere("after").await;
+    cluster.wait_applied_on_all("after").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,11 +155,15 @@ async fn a_node_that_missed_too_much_gets_a_snapshot() {
     cluster.net.sent();
     let node = cluster.boot(behind).await;
     let (_, mut changes) = node.subscribe();
-    has(&node, "r99").await;
+    wait_for_request(&node, "r99").await;
     let change = tokio::time::timeout(DEADLINE, changes.next()).await.unwrap().unwrap();
     assert!(change.skipped && change.events.is_empty(), "a snapshot skips revisions and says so");
-    let snapshots =
-        cluster.net.sent().iter().filter(|(_, _, kind)| *kind == super::harness::Kind::Snapshot).count();
+    let snapshots = cluster
+        .net
+        .sent()
+        .iter()
+        .filter(|(_, _, kind)| *kind == super::harness::MessageKind::Snapshot)
+        .count();
     assert!(snapshots > 0);
     assert_eq!(node.state(), leader.state());
 }

@@ -7,6 +7,7 @@
 )]
 
 mod clusters;
+mod election_schedule;
 mod freshness;
 mod grpc;
 mod harness;
@@ -14,4 +15,3 @@ mod membership;
 mod stalled_disk;
 mod storage;
 mod traps;
-mod turns;

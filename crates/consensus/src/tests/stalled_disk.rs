@@ -1,7 +1,7 @@
 //! Trap 12 of openraft 0.10.0-alpha.37 (`OVERVIEW.md`): a skipped snapshot counts as stored.
 
 use super::harness::{Net, Node, options, timing, wait_for};
-use crate::disk::{Contents, Disk, DiskError, Done, MemoryDisk, Urgency, Write};
+use crate::disk::{Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority};
 use crate::raft_types::{Address, Entry, Membership, Payload, SnapshotMeta, StoredMembership, log_id};
 use crate::{LogIndex, SnapshotTransfer, pb, wire};
 use bytes::Bytes;
@@ -10,15 +10,15 @@ use std::sync::{Arc, Mutex};
 
 /// A disk that queues its writes, in order, while it is stalled.
 #[derive(Default)]
-struct Stalled {
+struct StallControl {
     waiting: Mutex<Option<Vec<Batch>>>,
 }
 
-type Batch = (Vec<Write>, Urgency, Done);
+type Batch = (Vec<DiskWrite>, WritePriority, WriteCallback);
 
-struct StallingDisk(MemoryDisk, Arc<Stalled>);
+struct StallingDisk(MemoryDisk, Arc<StallControl>);
 
-impl Stalled {
+impl StallControl {
     fn begin(&self) {
         *self.waiting.lock().unwrap() = Some(Vec::new());
     }
@@ -31,11 +31,11 @@ impl Stalled {
 }
 
 impl Disk for StallingDisk {
-    fn load(&self) -> Result<Contents, DiskError> {
+    fn load(&self) -> Result<DiskContents, DiskError> {
         self.0.load()
     }
 
-    fn submit(&self, writes: Vec<Write>, urgency: Urgency, done: Done) {
+    fn submit(&self, writes: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
         match &mut *self.1.waiting.lock().unwrap() {
             Some(waiting) => waiting.push((writes, urgency, done)),
             None => self.0.submit(writes, urgency, done),
@@ -49,7 +49,7 @@ impl Disk for StallingDisk {
 /// entries, and the leader never sends them again. They must therefore be on disk by then.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_12_a_snapshot_is_answered_when_its_entries_are_on_disk() {
-    let (net, disk, stalled) = (Net::new(), MemoryDisk::new(2), Arc::new(Stalled::default()));
+    let (net, disk, stalled) = (Net::new(), MemoryDisk::new(2), Arc::new(StallControl::default()));
     let stalling = StallingDisk(disk.clone(), Arc::clone(&stalled));
     let node = Node::start(options(2), Arc::new(stalling), net.end(2)).await.unwrap();
     wait_for(&node, "taking part", |status| status.started).await;

@@ -1,12 +1,14 @@
 //! Tests of the disk's guarantee: it returns all acknowledged data, or fails with a clear error.
 
-use super::harness::{End, Net, Node, cluster_name, options, proposal, wait_for};
-use crate::changes::Published;
-use crate::disk::{self, Contents, Disk, DiskError, Identity, MemoryDisk, RedbDisk, Urgency, Write};
+use super::harness::{MemoryTransport, Net, Node, cluster_name, options, proposal, wait_for};
+use crate::changes::StateBroadcast;
+use crate::disk::{
+    self, Disk, DiskContents, DiskError, DiskIdentity, DiskWrite, MemoryDisk, RedbDisk, WritePriority,
+};
 use crate::log_store::LogStore;
 use crate::raft_types::Types;
 use crate::state_machine::StateMachine;
-use crate::{ProposeError, StopReason, TokioRuntime};
+use crate::{ProposeError, RaftStopReason, TokioRuntime};
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 use redb::StorageBackend;
@@ -18,15 +20,15 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use tempfile::TempDir;
 use twinsite_model::{ClusterName, Format, Generation, NodeId};
 
-pub(crate) fn identity(node: u64) -> Identity {
-    Identity { cluster: cluster_name(), node: NodeId(node), new_disk: 77, new_generation: Generation(1) }
+pub(crate) fn identity(node: u64) -> DiskIdentity {
+    DiskIdentity { cluster: cluster_name(), node: NodeId(node), new_disk: 77, new_generation: Generation(1) }
 }
 
 fn open(directory: &Path) -> Result<RedbDisk, DiskError> {
     RedbDisk::open(directory, &identity(1))
 }
 
-fn contents(directory: &Path) -> Result<Contents, DiskError> {
+fn contents(directory: &Path) -> Result<DiskContents, DiskError> {
     open(directory)?.load()
 }
 
@@ -37,7 +39,7 @@ impl StoreBuilder<Types<TokioRuntime>, LogStore, StateMachine, TempDir> for Buil
         let directory = TempDir::new().unwrap();
         let disk: Arc<dyn Disk> = Arc::new(open(directory.path()).unwrap());
         let contents = disk.load().unwrap();
-        let published = Arc::new(Published::new(16));
+        let published = Arc::new(StateBroadcast::new(16));
         let log = LogStore::new(Arc::clone(&disk), Arc::clone(&published), &contents).unwrap();
         let machine = StateMachine::new(published, disk, None, Format::NEWEST).unwrap();
         Ok((directory, log, machine))
@@ -53,24 +55,27 @@ async fn openrafts_own_storage_suite_passes() {
 async fn fill(disk: &dyn Disk, entries: u64) {
     for index in 0..entries {
         let bytes = format!("entry {index} ").repeat(10).into_bytes();
-        disk::write(disk, vec![Write::Entry { index, bytes }]).await.unwrap();
+        disk::write(disk, vec![DiskWrite::Entry { index, bytes }]).await.unwrap();
     }
-    let snapshot = Write::Snapshot { header: b"header".to_vec(), content: vec![5; 100_000].into() };
-    disk::write(disk, vec![snapshot, Write::Vote(b"vote".to_vec())]).await.unwrap();
-    let purge = vec![Write::PurgeThrough(entries / 4), Write::Purged(b"purged".to_vec())];
+    let snapshot = DiskWrite::Snapshot { header: b"header".to_vec(), content: vec![5; 100_000].into() };
+    disk::write(disk, vec![snapshot, DiskWrite::Vote(b"vote".to_vec())]).await.unwrap();
+    let purge = vec![DiskWrite::PurgeThrough(entries / 4), DiskWrite::Purged(b"purged".to_vec())];
     disk::write(disk, purge).await.unwrap();
-    disk::write(disk, vec![Write::TruncateFrom(entries - 3), Write::Generation(Generation(2))])
+    disk::write(disk, vec![DiskWrite::TruncateFrom(entries - 3), DiskWrite::Generation(Generation(2))])
         .await
         .unwrap();
-    disk::write(disk, vec![Write::Peers(b"peers".to_vec())]).await.unwrap();
-    disk.submit(vec![Write::Committed(b"committed".to_vec())], Urgency::Eventually, Box::new(drop));
+    disk::write(disk, vec![DiskWrite::Peers(b"peers".to_vec())]).await.unwrap();
+    disk.submit(vec![DiskWrite::Committed(b"committed".to_vec())], WritePriority::Eventually, Box::new(drop));
 }
 
 #[tokio::test]
-async fn what_was_written_is_read_back_and_equals_the_model() {
+async fn written_data_reads_back_equal_to_the_model() {
     let directory = TempDir::new().unwrap();
     let disk = open(directory.path()).unwrap();
-    assert_eq!(disk.load().unwrap(), Contents { disk: 77, generation: Generation(1), ..Contents::default() });
+    assert_eq!(
+        disk.load().unwrap(),
+        DiskContents { disk: 77, generation: Generation(1), ..DiskContents::default() }
+    );
     fill(&disk, 40).await;
     disk.close();
     let model = MemoryDisk::new(77);
@@ -82,11 +87,11 @@ async fn what_was_written_is_read_back_and_equals_the_model() {
 }
 
 #[tokio::test]
-async fn a_closed_disk_takes_no_more() {
+async fn a_closed_disk_rejects_writes() {
     let directory = TempDir::new().unwrap();
     let disk = open(directory.path()).unwrap();
     disk.close();
-    assert_eq!(disk::write(&disk, vec![Write::Vote(vec![1])]).await, Err(DiskError::Closed));
+    assert_eq!(disk::write(&disk, vec![DiskWrite::Vote(vec![1])]).await, Err(DiskError::Closed));
 }
 
 #[test]
@@ -99,7 +104,7 @@ fn a_directory_in_use_of_another_node_or_cluster_is_refused() {
 
     let other = RedbDisk::open(directory.path(), &identity(2)).err().unwrap();
     assert!(matches!(other, DiskError::OtherNode { found: NodeId(1), expected: NodeId(2), .. }), "{other}");
-    let cluster = Identity { cluster: ClusterName::new("other").unwrap(), ..identity(1) };
+    let cluster = DiskIdentity { cluster: ClusterName::new("other").unwrap(), ..identity(1) };
     let other = RedbDisk::open(directory.path(), &cluster).err().unwrap();
     assert!(matches!(&other, DiskError::OtherCluster { found, .. } if found == "test"), "{other}");
     assert!(!other.to_string().contains('\n'));
@@ -109,7 +114,7 @@ fn a_directory_in_use_of_another_node_or_cluster_is_refused() {
 
 /// The log and the state hold secrets.
 #[test]
-fn the_database_is_its_users_alone() {
+fn the_database_is_readable_only_by_its_owner() {
     let directory = TempDir::new().unwrap();
     let file = directory.path().join(RedbDisk::FILE);
     let mode = || std::fs::metadata(&file).unwrap().permissions().mode() & 0o777;
@@ -131,7 +136,7 @@ fn a_directory_of_a_newer_version_is_refused() {
 }
 
 #[tokio::test]
-async fn a_missing_half_is_damage_and_not_a_new_disk() {
+async fn a_missing_database_or_watermark_counts_as_damage() {
     for missing in [RedbDisk::FILE, RedbDisk::WATERMARK_FILE] {
         let directory = TempDir::new().unwrap();
         let disk = open(directory.path()).unwrap();
@@ -172,7 +177,7 @@ async fn an_older_copy_of_the_database_is_refused() {
     fill(&disk, 8).await;
     let file = directory.path().join(RedbDisk::FILE);
     let old = std::fs::read(&file).unwrap();
-    disk::write(&disk, vec![Write::Vote(b"newer".to_vec())]).await.unwrap();
+    disk::write(&disk, vec![DiskWrite::Vote(b"newer".to_vec())]).await.unwrap();
     disk.close();
     std::fs::write(&file, old).unwrap();
     let refused = contents(directory.path()).unwrap_err();
@@ -186,7 +191,7 @@ async fn a_flipped_byte_is_never_silent() {
     let directory = TempDir::new().unwrap();
     let disk = open(directory.path()).unwrap();
     fill(&disk, 60).await;
-    disk::write(&disk, vec![Write::Vote(b"last vote".to_vec())]).await.unwrap();
+    disk::write(&disk, vec![DiskWrite::Vote(b"last vote".to_vec())]).await.unwrap();
     let read = |name: &str| std::fs::read(directory.path().join(name)).unwrap();
     let crashed = [read(RedbDisk::FILE), read(RedbDisk::WATERMARK_FILE)];
     disk.close();
@@ -231,7 +236,7 @@ fn flips_of(image: &[Vec<u8>; 2], count: &str, random: &mut fastrand::Rng) -> Ve
 }
 
 /// Returns whether the flip was detected. Panics on silent corruption.
-fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, kind: &str) -> bool {
+fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &DiskContents, kind: &str) -> bool {
     let directory = TempDir::new().unwrap();
     for (index, name) in [RedbDisk::FILE, RedbDisk::WATERMARK_FILE].into_iter().enumerate() {
         let mut bytes = image[index].clone();
@@ -244,7 +249,7 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, k
         Err(_) => true,
         Ok(found) => {
             // `committed` is written lazily, so the crash may have come first.
-            let found = Contents { committed: expected.committed.clone(), ..found };
+            let found = DiskContents { committed: expected.committed.clone(), ..found };
             assert!(found == *expected, "silent damage: {kind}, file {file}, byte {at}, mask {mask:#x}");
             false
         }
@@ -253,12 +258,12 @@ fn flip_one(image: &[Vec<u8>; 2], (file, at, mask): Flip, expected: &Contents, k
 
 /// A file that reports a full disk after `left` more bytes.
 #[derive(Debug)]
-struct Limited {
+struct SizeLimitedFile {
     file: redb::backends::FileBackend,
     left: Arc<AtomicI64>,
 }
 
-impl Limited {
+impl SizeLimitedFile {
     fn room(&self, bytes: i64) -> std::io::Result<()> {
         if self.left.fetch_sub(bytes, Ordering::SeqCst) < bytes {
             return Err(std::io::ErrorKind::StorageFull.into());
@@ -267,7 +272,7 @@ impl Limited {
     }
 }
 
-impl StorageBackend for Limited {
+impl StorageBackend for SizeLimitedFile {
     fn len(&self) -> Result<u64, redb::BackendError> {
         self.file.len()
     }
@@ -287,24 +292,24 @@ impl StorageBackend for Limited {
 }
 
 fn open_limited(directory: &Path, left: &Arc<AtomicI64>) -> RedbDisk {
-    RedbDisk::open_by(directory, &identity(1), |path| {
+    RedbDisk::open_with_backend(directory, &identity(1), |path| {
         let mut file = std::fs::File::options();
         let file = file.read(true).write(true).create(true).truncate(false).open(path).unwrap();
         let file = redb::backends::FileBackend::new(file);
-        Ok(Limited { file, left: Arc::clone(left) })
+        Ok(SizeLimitedFile { file, left: Arc::clone(left) })
     })
     .unwrap()
 }
 
 pub(crate) async fn single(disk: Arc<dyn Disk>) -> Node {
     let net = Net::new();
-    let end: End = net.end(1);
+    let end: MemoryTransport = net.end(1);
     let node = Node::start(options(1), disk, end).await.unwrap();
     net.attach(&node);
     node
 }
 
-pub(crate) async fn found(node: &Node) {
+pub(crate) async fn initialise_single(node: &Node) {
     node.initialize(&BTreeMap::from([(NodeId(1), "node-1".to_owned())])).await.unwrap();
     wait_for(node, "leadership", |status| status.is_leader).await;
 }
@@ -315,7 +320,7 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
         let directory = TempDir::new().unwrap();
         let left = Arc::new(AtomicI64::new(i64::MAX));
         let node = single(Arc::new(open_limited(directory.path(), &left))).await;
-        found(&node).await;
+        initialise_single(&node).await;
         left.store(room, Ordering::SeqCst);
         let mut acknowledged = Vec::new();
         let stopped = loop {
@@ -327,7 +332,7 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
                 Err(error) => assert!(error.retryable(), "{error}"),
             }
         };
-        assert!(matches!(&stopped, StopReason::Disk(DiskError::Full { .. })), "{stopped}");
+        assert!(matches!(&stopped, RaftStopReason::Disk(DiskError::Full { .. })), "{stopped}");
         assert!(!acknowledged.is_empty());
         let refused = node.read_index().await.unwrap_err();
         assert!(!refused.retryable(), "{refused}");
@@ -338,7 +343,7 @@ async fn a_full_disk_stops_the_node_cleanly_and_loses_nothing_acknowledged() {
         wait_for(&node, "leadership", |status| status.is_leader).await;
         node.wait_applied(node.read_index().await.unwrap(), super::harness::DEADLINE).await.unwrap();
         for request in &acknowledged {
-            assert!(super::harness::remembers(&node, request), "{request} is lost");
+            assert!(super::harness::has_applied(&node, request), "{request} is lost");
         }
         node.shutdown().await;
     }
@@ -355,7 +360,7 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
         let node = Node::start(options, disk, net.end(1)).await.unwrap();
         net.attach(&node);
         if life == 0 {
-            found(&node).await;
+            initialise_single(&node).await;
         }
         wait_for(&node, "leadership", |status| status.is_leader).await;
         let index = loop {
@@ -365,7 +370,7 @@ async fn a_node_restarts_from_its_disk_through_many_snapshots() {
         };
         node.wait_applied(index, super::harness::DEADLINE).await.unwrap();
         for request in 0..life * 50 {
-            assert!(super::harness::remembers(&node, &format!("r{request}")), "life {life}: r{request}");
+            assert!(super::harness::has_applied(&node, &format!("r{request}")), "life {life}: r{request}");
         }
         for request in life * 50..(life + 1) * 50 {
             while node.propose(&proposal(&format!("r{request}"))).await.is_err() {}
@@ -422,7 +427,7 @@ async fn a_leader_whose_disk_fails_gives_up() {
     cluster.disks[&broken].fail(Some(DiskError::Io { path: "/x".into(), why: "broken".into() }));
     let failed = leader.propose(&proposal("lost or not")).await;
     assert!(failed.is_err(), "{failed:?}");
-    assert!(matches!(leader.stopped().await, StopReason::Disk(_)));
+    assert!(matches!(leader.stopped().await, RaftStopReason::Disk(_)));
     cluster.nodes.remove(&broken);
     cluster.propose("after").await;
 }
@@ -433,6 +438,6 @@ async fn a_node_can_be_shut_down_before_it_takes_part() {
     late.start_delay = std::time::Duration::from_mins(1);
     let node = Node::start(late, Arc::new(MemoryDisk::new(1)), Net::new().end(1)).await.unwrap();
     tokio::time::timeout(super::harness::DEADLINE, node.shutdown()).await.unwrap();
-    assert_eq!(node.stopped().await, StopReason::Shutdown);
+    assert_eq!(node.stopped().await, RaftStopReason::Shutdown);
     assert!(!node.propose(&proposal("x")).await.unwrap_err().retryable() || !node.status().borrow().started);
 }

@@ -1,13 +1,17 @@
 //! One test for each known trap of openraft 0.10.0-alpha.37. `OVERVIEW.md` lists the countermeasures.
 
-use super::harness::{Cluster, DEADLINE, End, Kind, Net, Node, has, options, proposal, timing, wait_for};
-use super::storage::{found, single};
-use crate::disk::{self, Disk, MemoryDisk, Write};
+use super::harness::{
+    Cluster, DEADLINE, MemoryTransport, MessageKind, Net, Node, options, proposal, timing, wait_for,
+    wait_for_request,
+};
+use super::storage::{initialise_single, single};
+use crate::disk::{self, Disk, DiskWrite, MemoryDisk};
 use crate::pb;
 use crate::raft_types::{Command as RaftCommand, Entry, Payload, log_id};
 use crate::{
-    Consensus, Destination, ElectionBias, Lane, Options, Refused, SnapshotTransfer, StartError, StopReason,
-    TokioRuntime, TransferError, Transport, TransportError, recover_disk, wire,
+    Consensus, ElectionBias, MessageRejection, RaftDestination, RaftOptions, RaftStartError, RaftStopReason,
+    RaftTrafficClass, SnapshotTransfer, TokioRuntime, TransferError, Transport, TransportError, recover_disk,
+    wire,
 };
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,10 +19,10 @@ use twinsite_model::{Generation, NodeId};
 
 /// Trap 1: a restarted voter has forgotten which leader holds its lease, so it stays silent for one `election_max`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_1_a_restarted_node_neither_votes_nor_stands_before_the_old_lease_is_over() {
+async fn trap_1_a_restarted_node_waits_for_the_old_lease() {
     let net = Net::new();
     let mut late = options(1);
-    late.start_delay = Options::new(late.cluster.clone(), NodeId(1), timing()).start_delay;
+    late.start_delay = RaftOptions::new(late.cluster.clone(), NodeId(1), timing()).start_delay;
     assert_eq!(late.start_delay, timing().election_max);
     let began = Instant::now();
     let node = Node::start(late, Arc::new(MemoryDisk::new(1)), net.end(1)).await.unwrap();
@@ -38,7 +42,7 @@ async fn trap_1_a_restarted_node_neither_votes_nor_stands_before_the_old_lease_i
             transfer: false,
         })),
     };
-    assert_eq!(inbound.exchange(ask()).await.unwrap_err(), Refused::NotTakingPart);
+    assert_eq!(inbound.exchange(ask()).await.unwrap_err(), MessageRejection::NotTakingPart);
     wait_for(&node, "taking part", |status| status.started).await;
     assert!(began.elapsed() >= timing().election_max);
     assert!(inbound.exchange(ask()).await.is_ok());
@@ -61,7 +65,7 @@ async fn trap_2_nothing_commits_without_a_quorum() {
 
 /// Trap 3: a transfer to an unreachable or lagging node is not attempted, and a failed transfer ends in bounded time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
+async fn trap_3_a_failed_transfer_causes_a_bounded_outage() {
     let cluster = Cluster::start(3).await;
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
@@ -71,10 +75,10 @@ async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
     assert_eq!(leader.transfer_leadership(to).await, Err(TransferError::Unreachable(to)));
     assert!(leader.status().borrow().is_leader);
     cluster.net.cut(to.0, &cluster.others(to.0), false);
-    has(&cluster.nodes[&to.0], "ready").await;
+    wait_for_request(&cluster.nodes[&to.0], "ready").await;
 
     // The target responds to heartbeats, but the transfer request never reaches it.
-    cluster.net.block(Kind::Transfer, true);
+    cluster.net.block(MessageKind::Transfer, true);
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
     let began = Instant::now();
@@ -88,7 +92,7 @@ async fn trap_3_a_failed_transfer_leaves_a_bounded_hole() {
 /// Trap 3 on a slow network: with a round trip of a third of a second, a transfer left the cluster leaderless
 /// for two seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
+async fn trap_3_no_transfer_to_a_slow_target() {
     // More than a third of `election_min`, and less than the heartbeat interval.
     const LATE: Duration = Duration::from_millis(100);
     const HEARTBEAT: Duration = Duration::from_millis(150);
@@ -98,7 +102,7 @@ async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
     cluster.propose("ready").await;
     let leader = cluster.leader().await;
     let to = NodeId(leader.node().0 % 3 + 1);
-    has(&cluster.nodes[&to.0], "ready").await;
+    wait_for_request(&cluster.nodes[&to.0], "ready").await;
     cluster.net.delay_answers(LATE);
     cluster.net.sent();
     let began = Instant::now();
@@ -108,7 +112,10 @@ async fn trap_3_who_would_take_over_too_late_is_not_asked_to() {
         refused = leader.transfer_leadership(to).await;
     }
     assert_eq!(refused, Err(TransferError::TooSlow { node: to, within }));
-    assert!(cluster.net.sent().iter().all(|(_, _, kind)| *kind != Kind::Transfer), "nothing was tried");
+    assert!(
+        cluster.net.sent().iter().all(|(_, _, kind)| *kind != MessageKind::Transfer),
+        "nothing was tried"
+    );
     assert!(leader.status().borrow().is_leader);
     cluster.net.delay_answers(Duration::ZERO);
     // Responses already in flight are still delayed.
@@ -124,14 +131,14 @@ fn leader_moved(node: &Node) -> bool {
 
 /// Trap 4: a peer that accepts messages and never responds does not delay the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_4_a_peer_that_never_answers_blocks_nobody() {
+async fn trap_4_a_hung_peer_does_not_block_the_others() {
     #[derive(Clone)]
-    struct Hanging(End);
-    impl Transport for Hanging {
+    struct HangingTransport(MemoryTransport);
+    impl Transport for HangingTransport {
         async fn exchange(
             &self,
-            to: &Destination,
-            lane: Lane,
+            to: &RaftDestination,
+            lane: RaftTrafficClass,
             message: pb::ExchangeRequest,
             ttl: Duration,
         ) -> Result<pb::ExchangeResponse, TransportError> {
@@ -142,7 +149,7 @@ async fn trap_4_a_peer_that_never_answers_blocks_nobody() {
         }
         async fn install_snapshot(
             &self,
-            _: &Destination,
+            _: &RaftDestination,
             _: SnapshotTransfer,
             _: Duration,
         ) -> Result<pb::InstallSnapshotResponse, TransportError> {
@@ -153,7 +160,7 @@ async fn trap_4_a_peer_that_never_answers_blocks_nobody() {
     let mut nodes = Vec::new();
     for id in 1..=2 {
         let disk = Arc::new(MemoryDisk::new(id));
-        let node = Node::start(options(id), disk, Hanging(net.end(id))).await.unwrap();
+        let node = Node::start(options(id), disk, HangingTransport(net.end(id))).await.unwrap();
         net.attach(&node);
         nodes.push(node);
     }
@@ -200,7 +207,7 @@ async fn trap_4_every_proposal_is_answered() {
 async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_on_all("before").await;
     let leader = cluster.leader().await;
     let wiped = (1..=3).find(|node| *node != leader.node().0).unwrap();
     cluster.stop(wiped).await;
@@ -222,7 +229,7 @@ async fn trap_5_a_wiped_node_is_refused_under_its_old_id() {
         }),
         body: None,
     });
-    assert_eq!(refused.await.unwrap_err(), Refused::OtherDisk(NodeId(wiped)));
+    assert_eq!(refused.await.unwrap_err(), MessageRejection::OtherDisk(NodeId(wiped)));
     cluster.net.cut(rest[0], &[rest[1]], true);
     let alone = cluster.nodes[&rest[0]].clone();
     tokio::time::sleep(3 * timing().election_max).await;
@@ -253,17 +260,17 @@ async fn trap_6_a_restarted_leader_does_not_resume() {
 
 /// Trap 6, second part: the state machine is in memory, so the committed position must be on disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn trap_6_a_restarted_node_shows_no_older_state_than_it_showed() {
+async fn trap_6_state_does_not_regress_after_a_restart() {
     let mut cluster = Cluster::start(3).await;
     for request in 0..10 {
         cluster.propose(&format!("r{request}")).await;
     }
-    cluster.everywhere("r9").await;
+    cluster.wait_applied_on_all("r9").await;
     for node in 1..=3 {
         cluster.stop(node).await;
     }
     let alone = cluster.boot(2).await;
-    assert!(super::harness::remembers(&alone, "r9"), "before it heard from anybody");
+    assert!(super::harness::has_applied(&alone, "r9"), "before it heard from anybody");
 }
 
 /// Trap 7: there is one leader per term, so that a term identifies a leader.
@@ -293,12 +300,12 @@ async fn trap_7_two_nodes_never_lead_in_one_term() {
 /// Trap 8: a slow disk must not trigger elections, so heartbeats never wait for the disk.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trap_8_a_slow_disk_starts_no_election() {
-    struct Slow(MemoryDisk);
-    impl Disk for Slow {
-        fn load(&self) -> Result<disk::Contents, disk::DiskError> {
+    struct SlowDisk(MemoryDisk);
+    impl Disk for SlowDisk {
+        fn load(&self) -> Result<disk::DiskContents, disk::DiskError> {
             self.0.load()
         }
-        fn submit(&self, batch: Vec<Write>, urgency: disk::Urgency, done: disk::Done) {
+        fn submit(&self, batch: Vec<DiskWrite>, urgency: disk::WritePriority, done: disk::WriteCallback) {
             let disk = self.0.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_millis(100)).await;
@@ -310,7 +317,8 @@ async fn trap_8_a_slow_disk_starts_no_election() {
     let net = Net::new();
     let mut nodes = Vec::new();
     for id in 1..=3 {
-        let node = Node::start(options(id), Arc::new(Slow(MemoryDisk::new(id))), net.end(id)).await.unwrap();
+        let node =
+            Node::start(options(id), Arc::new(SlowDisk(MemoryDisk::new(id))), net.end(id)).await.unwrap();
         net.attach(&node);
         wait_for(&node, "taking part", |status| status.started).await;
         nodes.push(node);
@@ -378,15 +386,16 @@ async fn a_cut_off_node_does_not_raise_its_term() {
         while asked < 6 {
             tokio::time::sleep(Duration::from_millis(20)).await;
             let sent = cluster.net.sent();
-            assert!(!sent.iter().any(|(from, _, kind)| *from == away && *kind == Kind::Vote));
-            asked += sent.iter().filter(|(from, _, kind)| *from == away && *kind == Kind::PreVote).count();
+            assert!(!sent.iter().any(|(from, _, kind)| *from == away && *kind == MessageKind::Vote));
+            asked +=
+                sent.iter().filter(|(from, _, kind)| *from == away && *kind == MessageKind::PreVote).count();
         }
     };
     tokio::time::timeout(DEADLINE, asked).await.unwrap();
     assert_eq!(cluster.nodes[&away].status().borrow().term, term);
     cluster.net.cut(away, &cluster.others(away), false);
     cluster.propose("after").await;
-    has(&cluster.nodes[&away], "after").await;
+    wait_for_request(&cluster.nodes[&away], "after").await;
     let now = cluster.leader().await;
     assert_eq!((now.node(), now.status().borrow().term), (leader.node(), term));
 }
@@ -394,7 +403,7 @@ async fn a_cut_off_node_does_not_raise_its_term() {
 /// A witness has the latest election timer; the voters' lease is the same on all nodes.
 #[test]
 fn the_bias_changes_only_the_lower_end() {
-    let config = |bias| Options { bias, ..options(1) }.config().unwrap();
+    let config = |bias| RaftOptions { bias, ..options(1) }.config().unwrap();
     let [normal, reluctant] = [ElectionBias::Normal, ElectionBias::Reluctant].map(config);
     assert!(normal.election_timeout_min < reluctant.election_timeout_min);
     assert_eq!(reluctant.election_timeout_min, reluctant.election_timeout_max - 1);
@@ -415,12 +424,12 @@ fn the_bias_changes_only_the_lower_end() {
 async fn an_undecodable_committed_entry_stops_the_node() {
     let disk = MemoryDisk::new(1);
     let node = single(Arc::new(disk.clone())).await;
-    found(&node).await;
+    initialise_single(&node).await;
     while node.propose(&proposal("fine")).await.is_err() {}
     let write = node.raft.client_write(RaftCommand(b"\xffnot a proposal".to_vec().into()));
     let _ = tokio::time::timeout(DEADLINE, write).await.unwrap();
     let reason = node.stopped().await;
-    assert!(matches!(reason, StopReason::Undecodable { .. }), "{reason}");
+    assert!(matches!(reason, RaftStopReason::Undecodable { .. }), "{reason}");
     assert!(matches!(node.propose(&proposal("after")).await, Err(crate::ProposeError::Stopped(_))));
     let state = node.state();
     node.shutdown().await;
@@ -431,14 +440,14 @@ async fn an_undecodable_committed_entry_stops_the_node() {
         wire::to_entry(wire::decode(&disk.load().unwrap().log.last().unwrap().1).unwrap()).unwrap();
     assert!(matches!(entry.payload, Payload::Normal(_)));
     let committed = wire::encode(&wire::from_log_id(&log_id(wire::from_log_id(&entry.log_id).term, index)));
-    disk::write(&disk, vec![Write::Committed(committed)]).await.unwrap();
+    disk::write(&disk, vec![DiskWrite::Committed(committed)]).await.unwrap();
     let net = Net::new();
     let again = Node::start(options(1), Arc::new(disk), net.end(1)).await.err().unwrap();
     assert!(
-        matches!(&again, StartError::Stopped(StopReason::Undecodable { index: at, .. }) if *at == index),
+        matches!(&again, RaftStartError::Stopped(RaftStopReason::Undecodable { index: at, .. }) if *at == index),
         "{again}"
     );
-    assert!(super::harness::RequestKnown::in_state(&state, "fine"));
+    assert!(super::harness::RequestLookup::in_state(&state, "fine"));
 }
 
 /// Forced recovery: the survivor continues alone. The others are in an older generation, and messages are
@@ -447,7 +456,7 @@ async fn an_undecodable_committed_entry_stops_the_node() {
 async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_directions() {
     let mut cluster = Cluster::start(3).await;
     cluster.propose("before").await;
-    cluster.everywhere("before").await;
+    cluster.wait_applied_on_all("before").await;
     for node in 1..=3 {
         cluster.stop(node).await;
     }
@@ -460,7 +469,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     let survivor = cluster.boot(2).await;
     cluster.propose("alone").await;
     assert_eq!(survivor.generation(), Generation(2));
-    assert!(super::harness::remembers(&survivor, "before"));
+    assert!(super::harness::has_applied(&survivor, "before"));
     assert_eq!(survivor.status().borrow().members.len(), 1);
 
     // A node of the old majority restarts while the survivor is unreachable, so it cannot learn of the recovery.
@@ -479,21 +488,21 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
         body: None,
     };
     let refused = survivor.inbound().exchange(header(&old, 2, 1)).await.unwrap_err();
-    assert_eq!(refused, Refused::OtherGeneration { theirs: Generation(1), ours: Generation(2) });
+    assert_eq!(refused, MessageRejection::OtherGeneration { theirs: Generation(1), ours: Generation(2) });
     let refused = old.inbound().exchange(header(&survivor, 1, 2)).await.unwrap_err();
-    assert_eq!(refused, Refused::OtherGeneration { theirs: Generation(2), ours: Generation(1) });
+    assert_eq!(refused, MessageRejection::OtherGeneration { theirs: Generation(2), ours: Generation(1) });
     // The node now knows that it is superseded, and remembers that after a restart.
-    let superseded = StopReason::Superseded { ours: Generation(1), theirs: Generation(2) };
+    let superseded = RaftStopReason::Superseded { ours: Generation(1), theirs: Generation(2) };
     assert_eq!(old.stopped().await, superseded);
     cluster.stop(1).await;
     let again: Arc<dyn Disk> = Arc::new(cluster.disks[&1].clone());
     let again = Node::start(options(1), again, cluster.net.end(1)).await.err().unwrap();
-    assert_eq!(again, StartError::Stopped(superseded.clone()));
-    assert!(again.is_lasting());
+    assert_eq!(again, RaftStartError::Stopped(superseded.clone()));
+    assert!(again.is_permanent());
 
     // Another old node learns it from the start-up handshake, and never participates.
     let disk: Arc<dyn Disk> = Arc::new(cluster.disks[&3].clone());
-    let slow = Options { start_delay: DEADLINE, ..options(3) };
+    let slow = RaftOptions { start_delay: DEADLINE, ..options(3) };
     let old = Node::start(slow, disk, cluster.net.end(3)).await.unwrap();
     assert_eq!(old.stopped().await, superseded);
     assert!(!old.status().borrow().started);
@@ -505,7 +514,7 @@ async fn after_a_forced_recovery_the_old_generation_is_refused_in_both_direction
     // A new node with a new ID adopts the generation of the first message.
     cluster.boot(4).await;
     survivor.add_learner(NodeId(4), "node-4").await.unwrap();
-    has(&cluster.nodes[&4], "alone").await;
+    wait_for_request(&cluster.nodes[&4], "alone").await;
     assert_eq!(cluster.nodes[&4].generation(), Generation(2));
     let again: Consensus<TokioRuntime> = cluster.nodes[&4].clone();
     wait_for(&again, "the leader", |status| status.leader == Some(NodeId(2))).await;
@@ -527,19 +536,19 @@ async fn messages_that_are_not_for_this_node_are_refused() {
         disk: 1000 + gone,
     };
     assert_eq!(kept.admit(Some(&good)), Ok(NodeId(gone)));
-    assert_eq!(kept.admit(None), Err(Refused::Malformed));
+    assert_eq!(kept.admit(None), Err(MessageRejection::Malformed));
     let refused = |change: fn(&mut pb::Header)| {
         let mut header = good.clone();
         change(&mut header);
         kept.admit(Some(&header)).unwrap_err()
     };
-    assert_eq!(refused(|header| header.cluster = "other".into()), Refused::OtherCluster);
-    assert_eq!(refused(|header| header.protocol = 2), Refused::OtherProtocol { theirs: 2 });
-    assert_eq!(refused(|header| header.to = 9), Refused::OtherNode { meant: NodeId(9) });
-    assert!(matches!(refused(|header| header.generation = 0), Refused::OtherGeneration { .. }));
-    assert!(matches!(refused(|header| header.disk = 7), Refused::OtherDisk(_)));
+    assert_eq!(refused(|header| header.cluster = "other".into()), MessageRejection::OtherCluster);
+    assert_eq!(refused(|header| header.protocol = 2), MessageRejection::OtherProtocol { theirs: 2 });
+    assert_eq!(refused(|header| header.to = 9), MessageRejection::OtherNode { meant: NodeId(9) });
+    assert!(matches!(refused(|header| header.generation = 0), MessageRejection::OtherGeneration { .. }));
+    assert!(matches!(refused(|header| header.disk = 7), MessageRejection::OtherDisk(_)));
 
     while leader.remove(NodeId(gone)).await.is_err() {}
     wait_for(&leader, "two members", |status| status.members.len() == 2).await;
-    assert_eq!(kept.admit(Some(&good)), Err(Refused::Retired(NodeId(gone))));
+    assert_eq!(kept.admit(Some(&good)), Err(MessageRejection::Retired(NodeId(gone))));
 }

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS, ip};
 use std::time::Duration;
-use twinsite_controller::{Alarm, Notice, Obstacle, OperatorAction, ReleasedBy};
+use twinsite_controller::{Alarm, Notice, Obstacle, OperatorAction, ReleaseSource};
 use twinsite_model::spec::{Failback, ProviderKind};
 use twinsite_model::{Incarnation, NodeId, Reason};
 
@@ -15,9 +15,9 @@ fn owners_since(cluster: &Cluster, from: usize) -> Vec<NodeId> {
 }
 
 #[test]
-fn proxies_take_over_for_a_lost_site_although_their_own_site_has_no_healthy_upstream() {
+fn a_site_without_healthy_upstreams_replaces_a_lost_site() {
     let mut cluster = Cluster::new(|_| {});
-    cluster.fall_sick("sbg");
+    cluster.fail_upstreams("sbg");
     cluster.run(2 * SECOND);
     cluster.silent.extend([GRA_1, GRA_2]);
     let took = cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
@@ -26,7 +26,7 @@ fn proxies_take_over_for_a_lost_site_although_their_own_site_has_no_healthy_upst
 }
 
 #[test]
-fn a_cluster_that_starts_waits_until_its_nodes_are_ready_and_not_for_ever() {
+fn first_placement_waits_a_bounded_time_for_readiness() {
     let mut cluster = Cluster::unplaced(|_| {});
     cluster.unprobed.extend(CANDIDATES);
     cluster.run(3 * SECOND);
@@ -44,7 +44,7 @@ fn a_cluster_that_starts_waits_until_its_nodes_are_ready_and_not_for_ever() {
 }
 
 #[test]
-fn an_address_that_no_node_can_hold_is_tried_at_each_once_and_then_with_growing_pauses() {
+fn an_address_no_node_can_hold_is_retried_with_back_off() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.core.state.history.len();
     cluster.unable.extend(CANDIDATES);
@@ -66,20 +66,20 @@ fn an_address_that_no_node_can_hold_is_tried_at_each_once_and_then_with_growing_
 }
 
 #[test]
-fn a_changed_specification_makes_every_node_a_candidate_at_once() {
+fn a_changed_specification_resets_the_back_off() {
     let mut cluster = Cluster::new(|_| {});
     cluster.unable.extend(CANDIDATES);
     cluster.run(30 * SECOND);
     cluster.unable.clear();
     let mut spec = twinsite_model::ClusterSpec::clone(cluster.core.state.spec.as_ref().unwrap());
     spec.floating_ips[0].failback = Failback::Never;
-    cluster.ask(OperatorAction::ApplySpec(spec.into())).unwrap();
+    cluster.request(OperatorAction::ApplySpec(spec.into())).unwrap();
     let took = cluster.run_until("an owner that holds it", Cluster::is_settled);
     assert!(took < 2 * SECOND, "{took:?}");
 }
 
 #[test]
-fn an_address_that_no_stranger_reaches_moves_to_a_node_where_one_does() {
+fn an_unreachable_address_moves_to_a_reachable_node() {
     let mut cluster = Cluster::new(|_| {});
     cluster.unreachable.insert(GRA_1);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
@@ -92,7 +92,7 @@ fn an_address_that_no_stranger_reaches_moves_to_a_node_where_one_does() {
 }
 
 #[test]
-fn a_routed_address_that_no_stranger_reaches_moves_once_an_hour() {
+fn an_unreachable_routed_address_moves_once_an_hour() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].provider = ProviderKind::Ovh);
     cluster.run(5 * SECOND);
     cluster.unreachable.extend(CANDIDATES);
@@ -106,7 +106,7 @@ fn a_routed_address_that_no_stranger_reaches_moves_once_an_hour() {
 }
 
 #[test]
-fn an_owner_whose_certificate_has_ended_hands_the_address_to_a_node_that_can_serve() {
+fn an_address_leaves_an_owner_with_an_expired_certificate() {
     let mut cluster = Cluster::new(|_| {});
     cluster.expired.extend([GRA_1, GRA_2]);
     let took = cluster.run_until("the move", |cluster| cluster.owner_node() != Some(GRA_1));
@@ -120,7 +120,7 @@ fn an_owner_whose_certificate_has_ended_hands_the_address_to_a_node_that_can_ser
 }
 
 #[test]
-fn leadership_is_not_handed_over_while_no_stranger_reaches_an_address() {
+fn leadership_stays_while_an_address_is_unreachable() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(6 * SECOND);
     assert!(cluster.transfers > 0, "another node is a better leader");
@@ -139,7 +139,7 @@ fn leadership_is_not_handed_over_while_no_stranger_reaches_an_address() {
 }
 
 #[test]
-fn hosts_that_are_lost_in_a_row_say_nothing_of_the_program() {
+fn successive_host_losses_are_not_a_crash_loop() {
     let mut cluster = Cluster::new(|_| {});
     for _ in 0..3 {
         let owner = cluster.owner_node().unwrap();
@@ -152,7 +152,7 @@ fn hosts_that_are_lost_in_a_row_say_nothing_of_the_program() {
 }
 
 #[test]
-fn an_address_that_is_reached_nowhere_moves_once_to_each_node_and_stays() {
+fn an_address_unreachable_everywhere_tries_each_node_once() {
     let mut cluster = Cluster::new(|_| {});
     let before = cluster.core.state.history.len();
     cluster.unreachable.extend(CANDIDATES);
@@ -164,7 +164,7 @@ fn an_address_that_is_reached_nowhere_moves_once_to_each_node_and_stays() {
 }
 
 #[test]
-fn a_cluster_that_never_reached_the_address_does_not_move_it_for_that() {
+fn an_address_that_was_never_reachable_does_not_move() {
     let mut cluster = Cluster::unplaced(|_| {});
     cluster.unreachable.extend(CANDIDATES);
     cluster.run_until("the placement", Cluster::is_settled);
@@ -174,12 +174,12 @@ fn a_cluster_that_never_reached_the_address_does_not_move_it_for_that() {
 }
 
 #[test]
-fn after_two_owners_that_died_at_once_all_voters_are_heard_first() {
+fn a_crash_loop_waits_for_all_voters() {
     let mut cluster = Cluster::new(|_| {});
     let lose = |cluster: &mut Cluster| {
         let owner = cluster.owner().unwrap();
         cluster.silent.insert(owner.node);
-        cluster.release(&ip(), &owner, ReleasedBy::Guardian);
+        cluster.release(&ip(), &owner, ReleaseSource::Guardian);
         cluster.run(SECOND / 2);
         assert!(cluster.owner().unwrap().token >= owner.token);
     };
@@ -196,11 +196,11 @@ fn after_two_owners_that_died_at_once_all_voters_are_heard_first() {
 }
 
 #[test]
-fn a_node_that_is_heard_and_hears_nothing_gets_no_address() {
+fn a_node_that_cannot_receive_gets_no_address() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].failback = Failback::Manual);
     cluster.deaf.insert(GRA_2);
     cluster.run(2 * SECOND);
-    cluster.lives(WITNESS, 501);
+    cluster.record_incarnation(WITNESS, 501);
     cluster.run(2 * SECOND);
     cluster.silent.insert(GRA_1);
     cluster.run_until("the next owner", |cluster| cluster.owner_node() != Some(GRA_1));
@@ -224,7 +224,7 @@ fn clients_veto_a_move_only_at_the_silent_port() {
 }
 
 #[test]
-fn a_lost_owner_is_replaced_at_once_by_a_node_that_was_unreachable_before() {
+fn a_formerly_unreachable_node_replaces_a_lost_owner_promptly() {
     let mut cluster = Cluster::new(|spec| spec.floating_ips[0].sites.truncate(1));
     cluster.unreachable.insert(GRA_1);
     cluster.run_until("the move", |cluster| cluster.owner_node() == Some(GRA_2) && cluster.is_settled());

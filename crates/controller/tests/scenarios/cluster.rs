@@ -5,16 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::in_memory::{InMemoryCluster, Output, ProviderCalls, release, start_command};
 use twinsite_controller::{
-    CallId, Effect, Explanation, FloatingIpView, Input, NodeReport, Notice, OperatorAction, OperatorAnswer,
-    OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView, ReleasedBy, RenewalAnswer,
-    UpstreamView,
+    CallId, ControllerEffect, Explanation, FloatingIpView, Input, NodeReport, Notice, OperatorAction,
+    OperatorAnswer, OperatorRefusal, OperatorRequest, OutsideView, Plan, ProviderView, ReleaseSource,
+    RenewalAnswer, UpstreamView,
 };
 use twinsite_model::spec::{SessionsSpec, from_toml};
 use twinsite_model::state::FloatingIpState;
 use twinsite_model::{
-    BootTime, ClusterSpec, Command, ErrandEnd, FloatingIpName, HardwareAddress, Incarnation, MoveKind,
-    MoveRequest, MoveTarget, NodeId, Operation, Owner, Profile, Proposal, Revision, SafetyRule, State, Step,
-    WallTime,
+    BootTime, ClusterSpec, Command, FloatingIpName, HardwareAddress, Incarnation, MoveKind, MoveRequest,
+    MoveTarget, NodeId, Operation, Owner, Profile, Proposal, ProviderCallOutcome, Revision, SafetyRule,
+    State, Step, WallTime,
 };
 
 /// Length of one time step.
@@ -112,7 +112,7 @@ pub(crate) struct Cluster {
     /// While set, the controller sees this stale state and gets no results for its effects.
     behind: Option<State>,
     /// Effects held back while the controller is behind.
-    held: Vec<Effect>,
+    held: Vec<ControllerEffect>,
     answers: BTreeMap<CallId, Result<OperatorAnswer, OperatorRefusal>>,
 }
 
@@ -124,7 +124,7 @@ impl Provider {
             view.provider = unable("no answer");
             return;
         }
-        let outcome = if self.refuses { ErrandEnd::Refused } else { ErrandEnd::Accepted };
+        let outcome = if self.refuses { ProviderCallOutcome::Refused } else { ProviderCallOutcome::Accepted };
         match self.serves.then(|| self.calls.make(node, entry, outcome)).flatten() {
             Some(_) if self.slow => self.busy = true,
             to => self.to = to.or(self.to),
@@ -184,19 +184,19 @@ impl Cluster {
     /// Elects a new leader, which knows only the committed state.
     pub(crate) fn elect(&mut self) {
         let input = self.core.begin_term(WITNESS);
-        self.tell(input);
+        self.send(input);
     }
 
     /// Records a new incarnation of a node.
-    pub(crate) fn lives(&mut self, node: NodeId, incarnation: u64) {
-        self.agree(start_command(node, Incarnation(incarnation)));
+    pub(crate) fn record_incarnation(&mut self, node: NodeId, incarnation: u64) {
+        self.commit(start_command(node, Incarnation(incarnation)));
     }
 
     /// Commits a command that the controller did not propose.
-    pub(crate) fn agree(&mut self, command: Command) {
+    pub(crate) fn commit(&mut self, command: Command) {
         let applied = self.core.commit(&Proposal::by_controller(self.wall(), command));
         assert!(applied.result.is_ok(), "{:?}", applied.result);
-        self.tell(Input::Applied);
+        self.send(Input::Applied);
     }
 
     pub(crate) fn wall(&self) -> WallTime {
@@ -204,7 +204,7 @@ impl Cluster {
     }
 
     /// Passes an input to the leader and executes all resulting effects.
-    pub(crate) fn tell(&mut self, input: Input) {
+    pub(crate) fn send(&mut self, input: Input) {
         let effects = self.decide(input);
         if self.behind.is_some() {
             self.held.extend(effects);
@@ -214,7 +214,7 @@ impl Cluster {
     }
 
     /// Passes an input to the leader, and returns its effects without executing them.
-    pub(crate) fn decide(&mut self, input: Input) -> Vec<Effect> {
+    pub(crate) fn decide(&mut self, input: Input) -> Vec<ControllerEffect> {
         let wall = self.wall();
         self.core.leader.step(
             BootTime(self.now),
@@ -224,18 +224,21 @@ impl Cluster {
         )
     }
 
-    pub(crate) fn carry_out(&mut self, effects: Vec<Effect>) {
+    pub(crate) fn carry_out(&mut self, effects: Vec<ControllerEffect>) {
         for output in self.core.execute(BootTime(self.now), self.wall(), effects) {
             match output {
                 Output::Commit(command, _) => self.proposed.push(command),
-                Output::Effect(Effect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. }) => {
+                Output::Effect(ControllerEffect::AnswerRenewal {
+                    answer: RenewalAnswer::Granted { .. },
+                    ..
+                }) => {
                     self.granted_at = self.now;
                 }
-                Output::Effect(Effect::AnswerOperator { call, answer }) => {
+                Output::Effect(ControllerEffect::AnswerOperator { call, answer }) => {
                     drop(self.answers.insert(call, answer));
                 }
-                Output::Effect(Effect::Notice(notice)) => self.notices.push(notice),
-                Output::Effect(Effect::TransferLeadership { .. }) => self.transfers += 1,
+                Output::Effect(ControllerEffect::Notice(notice)) => self.notices.push(notice),
+                Output::Effect(ControllerEffect::TransferLeadership { .. }) => self.transfers += 1,
                 Output::Effect(_) => {}
             }
         }
@@ -248,7 +251,7 @@ impl Cluster {
     }
 
     /// Lets the leader catch up, then executes and returns its held effects.
-    pub(crate) fn catch_up(&mut self) -> Vec<Effect> {
+    pub(crate) fn catch_up(&mut self) -> Vec<ControllerEffect> {
         self.behind = None;
         let held = std::mem::take(&mut self.held);
         self.carry_out(held.clone());
@@ -263,7 +266,7 @@ impl Cluster {
             if self.now.as_millis().is_multiple_of(BEAT.as_millis()) {
                 self.beat();
             }
-            self.tell(Input::Tick);
+            self.send(Input::Tick);
         }
     }
 
@@ -298,17 +301,17 @@ impl Cluster {
         for node in [GRA_1, GRA_2, SBG_1, SBG_2, WITNESS] {
             if !self.silent.contains(&node) {
                 let report = self.report(node);
-                self.tell(Input::Report(report));
+                self.send(Input::Report(report));
             }
         }
         let mut owners = self.core.owners();
         owners.retain(|(_, owner)| self.acts(owner));
         for (ip, owner) in owners {
             if (owner.revoked && self.lets_go) || self.unable.contains(&owner.node) {
-                self.release(&ip, &owner, ReleasedBy::Holder);
+                self.release(&ip, &owner, ReleaseSource::Holder);
             } else if !owner.revoked {
                 let renewal = self.core.renewal(&ip, &owner);
-                self.tell(renewal);
+                self.send(renewal);
             }
         }
     }
@@ -368,16 +371,16 @@ impl Cluster {
     }
 
     /// Sends a release from the owner or its guardian.
-    pub(crate) fn release(&mut self, ip: &FloatingIpName, owner: &Owner, by: ReleasedBy) {
-        self.tell(release(ip, owner, by));
+    pub(crate) fn release(&mut self, ip: &FloatingIpName, owner: &Owner, by: ReleaseSource) {
+        self.send(release(ip, owner, by));
     }
 
     /// Sends an operator request and returns the response.
-    pub(crate) fn ask(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
+    pub(crate) fn request(&mut self, action: OperatorAction) -> Result<OperatorAnswer, OperatorRefusal> {
         let call = CallId(self.core.next_number());
         let request =
             OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
-        self.tell(Input::Operator { call, request });
+        self.send(Input::Operator { call, request });
         self.answers.remove(&call).unwrap()
     }
 
@@ -426,12 +429,12 @@ impl Cluster {
     }
 
     /// Makes every upstream of a site unhealthy.
-    pub(crate) fn fall_sick(&mut self, site: &str) {
+    pub(crate) fn fail_upstreams(&mut self, site: &str) {
         self.sick.extend((1..=3).map(|number| format!("{site}-meet-{number}")));
     }
 }
 
 /// Builds an operator's move request.
-pub(crate) fn wanted(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
+pub(crate) fn move_request(kind: MoveKind, to: MoveTarget, overrides: &[SafetyRule]) -> MoveRequest {
     MoveRequest { ip: ip(), kind, to, overrides: overrides.to_vec() }
 }

@@ -7,13 +7,13 @@ use twinsite_model::{Command, DrillOutcome, Incarnation, NodeId, Refusal};
 
 const LENGTH: Duration = Duration::from_secs(20);
 
-fn begin(cluster: &Cluster, runner: NodeId, within: Duration) -> OperatorAction {
+fn begin(cluster: &Cluster, runner: NodeId, timeout: Duration) -> OperatorAction {
     OperatorAction::BeginDrill {
         name: "switchover-and-back".to_owned(),
         person: "operator anna".to_owned(),
         runner,
         incarnation: cluster.core.state.nodes[&runner].incarnation,
-        within,
+        within: timeout,
     }
 }
 
@@ -21,7 +21,7 @@ fn begin(cluster: &Cluster, runner: NodeId, within: Duration) -> OperatorAction 
 fn drilling() -> Cluster {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
-    let begun = cluster.ask(begin(&cluster, SBG_2, LENGTH));
+    let begun = cluster.request(begin(&cluster, SBG_2, LENGTH));
     assert!(matches!(begun, Ok(OperatorAnswer::Done { .. })), "{begun:?}");
     cluster
 }
@@ -32,25 +32,25 @@ fn last(cluster: &Cluster) -> (DrillOutcome, &str) {
 }
 
 #[test]
-fn a_drill_is_begun_for_a_person_and_ended_by_its_runner() {
+fn an_operator_begins_a_drill_and_its_runner_ends_it() {
     let mut cluster = drilling();
     let running = cluster.core.state.drill.clone().unwrap();
     assert_eq!((running.by.as_str(), running.runner), ("operator anna", SBG_2));
     assert_eq!(running.until.since(running.since), LENGTH);
-    let refused = cluster.ask(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
+    let refused = cluster.request(begin(&cluster, SBG_1, LENGTH)).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Refused(Refusal::DrillRunning(running.id)));
     let summary = "{}".to_owned();
     let end = OperatorAction::EndDrill { drill: running.id, outcome: DrillOutcome::Passed, summary };
-    assert!(cluster.ask(end).is_ok());
+    assert!(cluster.request(end).is_ok());
     assert_eq!(last(&cluster), (DrillOutcome::Passed, "{}"));
     assert_eq!(
-        cluster.ask(OperatorAction::StopDrill { reason: String::new() }),
+        cluster.request(OperatorAction::StopDrill { reason: String::new() }),
         Err(OperatorRefusal::NoDrill)
     );
 }
 
 #[test]
-fn a_drill_that_nobody_ends_is_abandoned_when_its_time_is_over() {
+fn a_drill_is_abandoned_at_its_deadline() {
     let mut cluster = drilling();
     cluster.run(Duration::from_secs(19));
     assert!(cluster.core.state.drill.is_some());
@@ -65,52 +65,52 @@ fn a_drill_that_nobody_ends_is_abandoned_when_its_time_is_over() {
 }
 
 #[test]
-fn a_runner_that_lives_anew_knows_nothing_of_its_drill() {
+fn a_drill_is_abandoned_when_its_runner_restarts() {
     let mut cluster = drilling();
-    cluster.lives(SBG_2, 4_001);
+    cluster.record_incarnation(SBG_2, 4_001);
     cluster.run_until("it is abandoned", |cluster| cluster.core.state.drill.is_none());
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }
 
 #[test]
-fn who_stops_a_drill_tells_its_runner_or_does_without_it() {
+fn a_stop_notifies_the_runner_or_abandons_the_drill() {
     let mut cluster = drilling();
     let stop = || OperatorAction::StopDrill { reason: "a big meeting".to_owned() };
-    assert!(cluster.ask(stop()).is_ok());
+    assert!(cluster.request(stop()).is_ok());
     let running = cluster.core.state.drill.clone().unwrap();
     assert_eq!(
         running.stop.map(|stop| (stop.by, stop.reason)),
         Some(("anna".into(), "a big meeting".into()))
     );
-    assert!(matches!(cluster.ask(stop()), Ok(OperatorAnswer::Unchanged { .. })));
+    assert!(matches!(cluster.request(stop()), Ok(OperatorAnswer::Unchanged { .. })));
 
     let mut cluster = drilling();
     cluster.silent.insert(SBG_2);
     cluster.run(Duration::from_secs(2));
     assert!(cluster.core.state.drill.is_some(), "silence alone ends no drill");
-    assert!(cluster.ask(stop()).is_ok());
+    assert!(cluster.request(stop()).is_ok());
     assert_eq!(last(&cluster).0, DrillOutcome::Abandoned);
 }
 
 #[test]
-fn no_drill_begins_in_a_cluster_that_is_not_well() {
+fn no_drill_begins_in_an_unhealthy_cluster() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
     cluster.silent.insert(SBG_1);
     cluster.run(Duration::from_secs(2));
-    let refused = cluster.ask(begin(&cluster, SBG_2, LENGTH)).unwrap_err();
+    let refused = cluster.request(begin(&cluster, SBG_2, LENGTH)).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Unwell(vec!["redundancy-lost"]));
     cluster.silent.clear();
     cluster.run(Duration::from_secs(1));
     cluster.elect();
-    let refused = cluster.ask(begin(&cluster, SBG_2, LENGTH)).unwrap_err();
+    let refused = cluster.request(begin(&cluster, SBG_2, LENGTH)).unwrap_err();
     assert_eq!(refused, OperatorRefusal::LeaderYoung);
     cluster.run(Duration::from_secs(2));
-    assert!(cluster.ask(begin(&cluster, SBG_2, LENGTH)).is_ok());
+    assert!(cluster.request(begin(&cluster, SBG_2, LENGTH)).is_ok());
 }
 
 #[test]
-fn a_runner_must_live() {
+fn a_runner_must_be_the_current_incarnation() {
     let mut cluster = Cluster::new(|_| {});
     cluster.run(Duration::from_secs(2));
     let OperatorAction::BeginDrill { name, person, runner, within, .. } = begin(&cluster, WITNESS, LENGTH)
@@ -119,9 +119,9 @@ fn a_runner_must_live() {
     };
     let of_an_earlier_life =
         OperatorAction::BeginDrill { name, person, runner, incarnation: Incarnation(1), within };
-    let refused = cluster.ask(of_an_earlier_life).unwrap_err();
+    let refused = cluster.request(of_an_earlier_life).unwrap_err();
     assert_eq!(refused, OperatorRefusal::Refused(Refusal::UnknownNode(WITNESS)));
-    assert!(cluster.ask(begin(&cluster, WITNESS, LENGTH)).is_ok());
+    assert!(cluster.request(begin(&cluster, WITNESS, LENGTH)).is_ok());
 }
 
 /// Fails the owner. Returns the proposed commands without those of drills, the new owner and the failover time.

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, GRA_1, GRA_2, SBG_1, SBG_2, WITNESS};
 use std::time::Duration;
-use twinsite_controller::{Forecast, NodeReport, OperatorAction, QuietReason};
+use twinsite_controller::{Forecast, NoMoveReason, NodeReport, OperatorAction};
 use twinsite_model::{Format, MoveKind, MoveTarget, OperationKind, Reason, Step};
 
 #[test]
@@ -16,7 +16,7 @@ fn a_quiet_cluster_explains_itself() {
     let (_, kind, reason) = owner.made_by.unwrap();
     assert_eq!((kind, reason), (OperationKind::Placement, Reason::NoOwner));
     assert!(owner.last_grant_age.unwrap() < Duration::from_millis(50));
-    assert_eq!((explanation.moving, explanation.quiet), (None, vec![QuietReason::OwnerWell]));
+    assert_eq!((explanation.moving, explanation.quiet), (None, vec![NoMoveReason::OwnerWell]));
     assert_eq!(explanation.tolerated_failures, Some(2));
     let ranks: Vec<_> =
         explanation.candidates.iter().map(|candidate| (candidate.node, candidate.rank)).collect();
@@ -30,17 +30,17 @@ fn a_quiet_cluster_explains_itself() {
 }
 
 #[test]
-fn what_is_foretold_rests_on_past_moves_once_there_are_enough() {
+fn predictions_use_past_moves_once_there_are_enough() {
     let mut cluster = Cluster::new(|_| {});
     let there_and_back = [SBG_1, GRA_1, SBG_1];
     for (moves, to) in there_and_back.into_iter().enumerate() {
-        let request = crate::cluster::wanted(MoveKind::Switchover, MoveTarget::Node(to), &[]);
+        let request = crate::cluster::move_request(MoveKind::Switchover, MoveTarget::Node(to), &[]);
         assert_eq!(cluster.plan(&request).predicted_outage.moves, 0, "after {moves} moves");
-        cluster.ask(OperatorAction::Move(request)).unwrap();
+        cluster.request(OperatorAction::Move(request)).unwrap();
         cluster.run_until("the end", Cluster::is_settled);
         cluster.run(Duration::from_secs(1));
     }
-    let request = crate::cluster::wanted(MoveKind::Switchover, MoveTarget::Node(GRA_1), &[]);
+    let request = crate::cluster::move_request(MoveKind::Switchover, MoveTarget::Node(GRA_1), &[]);
     let outage = cluster.plan(&request).predicted_outage;
     assert_eq!(outage.moves, 3);
     assert!(outage.about < Duration::from_millis(100), "{outage:?}");
@@ -58,7 +58,7 @@ fn a_silent_owner_is_explained_before_it_is_replaced() {
     cluster.run(Duration::from_secs(1));
     cluster.silent.insert(GRA_1);
     cluster.run(Duration::from_millis(270));
-    let [QuietReason::LeaseMayHold { remaining }] = cluster.explain().quiet[..] else {
+    let [NoMoveReason::LeaseMayHold { remaining }] = cluster.explain().quiet[..] else {
         panic!("{:?}", cluster.explain().quiet)
     };
     assert!(remaining < Duration::from_millis(60), "{remaining:?}");
@@ -66,11 +66,11 @@ fn a_silent_owner_is_explained_before_it_is_replaced() {
 }
 
 #[test]
-fn a_move_under_way_says_what_it_waits_for() {
+fn a_running_move_reports_its_awaited_condition() {
     let mut cluster = Cluster::new(|_| {});
     cluster.drains = false;
-    let request = crate::cluster::wanted(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
-    cluster.ask(OperatorAction::Move(request)).unwrap();
+    let request = crate::cluster::move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]);
+    cluster.request(OperatorAction::Move(request)).unwrap();
     let explanation = cluster.explain();
     let moving = explanation.moving.unwrap();
     assert_eq!((moving.target, moving.step), (SBG_1, Some(Step::Drain)));
@@ -79,7 +79,7 @@ fn a_move_under_way_says_what_it_waits_for() {
 }
 
 #[test]
-fn a_cluster_without_a_standby_says_why_it_could_not_fail_over() {
+fn a_missing_standby_is_explained() {
     let mut cluster = Cluster::new(|_| {});
     cluster.silent.extend([GRA_2, SBG_1, SBG_2]);
     cluster.run(Duration::from_secs(1));
@@ -89,12 +89,12 @@ fn a_cluster_without_a_standby_says_why_it_could_not_fail_over() {
 }
 
 #[test]
-fn a_node_that_does_not_read_the_agreed_format_is_no_candidate_and_says_so() {
+fn a_node_with_an_older_format_is_explained_as_unfit() {
     let mut cluster = Cluster::new(|_| {});
     cluster.core.state.format = Format(2);
     let life = cluster.core.state.nodes[&GRA_2].incarnation;
     let report = NodeReport { format_max: Format(1), ..NodeReport::empty(GRA_2, life, 1_000_000) };
-    cluster.tell(twinsite_controller::Input::Report(report));
+    cluster.send(twinsite_controller::Input::Report(report));
     let explanation = cluster.explain();
     let unfit =
         explanation.candidates.iter().find(|candidate| candidate.node == GRA_2).unwrap().unfit.clone();

@@ -1,43 +1,44 @@
 //! The safety rules of the lease. Each property holds for the real code, and fails when its rule is left out.
 
-use crate::cluster::{Cluster, GRA_1, ip, wanted};
+use crate::cluster::{Cluster, GRA_1, ip, move_request};
 use std::time::Duration;
 use twinsite_controller::in_memory::release;
 use twinsite_controller::{
-    CallId, Effect, Holder, HolderInput, HolderOutput, Input, OperatorAction, OperatorRequest, ReleasedBy,
-    RenewalAnswer,
+    CallId, ControllerEffect, Input, LeaseClient, LeaseClientAction, LeaseClientInput, OperatorAction,
+    OperatorRequest, ReleaseSource, RenewalAnswer,
 };
 use twinsite_model::{
-    BootTime, Fault, Faults, Incarnation, MoveKind, MoveTarget, Owner, Profile, Timing, Token, WallTime,
+    BootTime, DisabledRule, DisabledRules, Incarnation, MoveKind, MoveTarget, Owner, Profile, Timing, Token,
+    WallTime,
 };
 
 /// A rule, and a property that depends on it.
-type Case = (Fault, fn() -> bool);
+type Case = (DisabledRule, fn() -> bool);
 
-const CASES: [Case; Fault::OF_CONTROLLER] = [
-    (Fault::GrantWithoutRound, grant_waits_for_a_quorum_round),
-    (Fault::GrantFromOlderRound, round_grants_only_earlier_renewals),
-    (Fault::GrantAfterProposedRevoke, proposed_revocation_stops_grants),
-    (Fault::GrantAfterRevoke, committed_revocation_binds_the_next_leader),
-    (Fault::OldIncarnationRenews, other_incarnation_gets_no_grant),
-    (Fault::ReleasedGrantedAgain, released_token_gets_no_grant),
-    (Fault::SkipWait, || takeover_waits_for_the_lease(false)),
-    (Fault::WaitWithoutDrift, || takeover_waits_for_the_lease(false)),
-    (Fault::NewTermDoesNotWait, || takeover_waits_for_the_lease(true)),
-    (Fault::LeaseFromReceipt, lease_counts_from_the_request),
-    (Fault::IgnoreSuspend, expired_lease_stops_at_the_first_input),
-    (Fault::ReleasedBeforeStopped, release_waits_for_the_last_stop),
-    (Fault::AnyStopCounts, release_waits_for_the_last_stop),
+const CASES: [Case; DisabledRule::OF_CONTROLLER] = [
+    (DisabledRule::GrantWithoutRound, grant_waits_for_a_quorum_round),
+    (DisabledRule::GrantFromOlderRound, round_grants_only_earlier_renewals),
+    (DisabledRule::GrantAfterProposedRevoke, proposed_revocation_stops_grants),
+    (DisabledRule::GrantAfterRevoke, committed_revocation_binds_the_next_leader),
+    (DisabledRule::OldIncarnationRenews, other_incarnation_gets_no_grant),
+    (DisabledRule::ReleasedGrantedAgain, released_token_gets_no_grant),
+    (DisabledRule::SkipWait, || takeover_waits_for_the_lease(false)),
+    (DisabledRule::WaitWithoutDrift, || takeover_waits_for_the_lease(false)),
+    (DisabledRule::NewTermDoesNotWait, || takeover_waits_for_the_lease(true)),
+    (DisabledRule::LeaseFromReceipt, lease_counts_from_the_request),
+    (DisabledRule::IgnoreSuspend, expired_lease_stops_at_the_first_input),
+    (DisabledRule::ReleasedBeforeStopped, release_waits_for_the_last_stop),
+    (DisabledRule::AnyStopCounts, release_waits_for_the_last_stop),
 ];
 
 #[test]
 fn every_lease_rule_holds_and_is_needed() {
-    assert_eq!(CASES.map(|(fault, _)| fault), Fault::ALL[..Fault::OF_CONTROLLER]);
+    assert_eq!(CASES.map(|(fault, _)| fault), DisabledRule::ALL[..DisabledRule::OF_CONTROLLER]);
     for (fault, holds) in CASES {
-        Faults::set_here(None);
+        DisabledRules::set_for_thread(None);
         assert!(holds(), "the code has the mistake {fault:?}");
-        Faults::set_here(Some(fault));
-        assert_eq!(holds(), !Faults::AVAILABLE, "{fault:?} is not noticed");
+        DisabledRules::set_for_thread(Some(fault));
+        assert_eq!(holds(), !DisabledRules::AVAILABLE, "{fault:?} is not noticed");
     }
 }
 
@@ -49,24 +50,24 @@ fn cluster() -> (Cluster, Owner) {
     (cluster, owner)
 }
 
-fn renew(cluster: &mut Cluster, owner: &Owner) -> Vec<Effect> {
+fn renew(cluster: &mut Cluster, owner: &Owner) -> Vec<ControllerEffect> {
     let renewal = cluster.core.renewal(&ip(), owner);
     cluster.decide(renewal)
 }
 
 /// Completes the quorum round that these effects start. No proposal commits.
-fn finish_round(cluster: &mut Cluster, effects: &[Effect]) -> Vec<Effect> {
-    let round = effects
-        .iter()
-        .find_map(|effect| if let Effect::StartRound { round } = effect { Some(*round) } else { None });
+fn finish_round(cluster: &mut Cluster, effects: &[ControllerEffect]) -> Vec<ControllerEffect> {
+    let round = effects.iter().find_map(|effect| {
+        if let ControllerEffect::StartRound { round } = effect { Some(*round) } else { None }
+    });
     cluster.decide(Input::RoundDone { round: round.unwrap(), outcome: Ok(()) })
 }
 
-fn grants(effects: &[Effect]) -> usize {
+fn grants(effects: &[ControllerEffect]) -> usize {
     effects
         .iter()
         .filter(|effect| {
-            matches!(effect, Effect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. })
+            matches!(effect, ControllerEffect::AnswerRenewal { answer: RenewalAnswer::Granted { .. }, .. })
         })
         .count()
 }
@@ -77,7 +78,7 @@ fn is_granted(cluster: &mut Cluster, owner: &Owner) -> bool {
 }
 
 fn failover() -> Input {
-    let action = OperatorAction::Move(wanted(MoveKind::Failover, MoveTarget::Best, &[]));
+    let action = OperatorAction::Move(move_request(MoveKind::Failover, MoveTarget::Best, &[]));
     let request = OperatorRequest { by: "anna".to_owned(), request: None, expected_revision: None, action };
     Input::Operator { call: CallId(0), request }
 }
@@ -102,7 +103,7 @@ fn proposed_revocation_stops_grants() -> bool {
 
 fn committed_revocation_binds_the_next_leader() -> bool {
     let (mut cluster, owner) = cluster();
-    cluster.tell(failover());
+    cluster.send(failover());
     cluster.elect();
     !is_granted(&mut cluster, &owner)
 }
@@ -117,8 +118,8 @@ fn released_token_gets_no_grant() -> bool {
     // This prevents a move, whose revocation would stop grants too.
     let mut spec = cluster.core.state.spec.clone().unwrap();
     std::sync::Arc::make_mut(&mut spec).policy.observe_only = true;
-    cluster.ask(OperatorAction::ApplySpec(spec)).unwrap();
-    cluster.decide(release(&ip(), &owner, ReleasedBy::Holder));
+    cluster.request(OperatorAction::ApplySpec(spec)).unwrap();
+    cluster.decide(release(&ip(), &owner, ReleaseSource::Holder));
     !is_granted(&mut cluster, &owner)
 }
 
@@ -126,7 +127,7 @@ fn takeover_waits_for_the_lease(with_election: bool) -> bool {
     let (mut cluster, owner) = cluster();
     let last_grant = cluster.granted_at;
     cluster.lets_go = false;
-    cluster.tell(failover());
+    cluster.send(failover());
     if with_election {
         cluster.elect();
     }
@@ -139,12 +140,12 @@ fn at(millis: u64) -> BootTime {
 }
 
 /// A holder that requested a lease of 300 ms at time 0, and received it at 100 ms.
-fn holder() -> (Holder, Token) {
+fn holder() -> (LeaseClient, Token) {
     let (token, incarnation) = (Token::new(1, 1), Incarnation(1));
-    let mut holder = Holder::new(ip(), GRA_1, incarnation, Timing::of(Profile::Lan));
+    let mut holder = LeaseClient::new(ip(), GRA_1, incarnation, Timing::of(Profile::Lan));
     let owner = Owner { node: GRA_1, incarnation, token, since: WallTime(0), revoked: false };
-    holder.step(at(0), HolderInput::State { owner: Some(owner) });
-    holder.step(at(100), HolderInput::Granted { token, seq: 1, lease: Duration::from_millis(300) });
+    holder.step(at(0), LeaseClientInput::State { owner: Some(owner) });
+    holder.step(at(100), LeaseClientInput::Granted { token, seq: 1, lease: Duration::from_millis(300) });
     (holder, token)
 }
 
@@ -154,17 +155,18 @@ fn lease_counts_from_the_request() -> bool {
 }
 
 fn expired_lease_stops_at_the_first_input() -> bool {
-    let stops = |now, input| matches!(holder().0.step(now, input).first(), Some(HolderOutput::Stop { .. }));
-    stops(at(300), HolderInput::NewLeader)
-        && stops(at(150), HolderInput::Suspended { gap: Duration::from_secs(1) })
+    let stops =
+        |now, input| matches!(holder().0.step(now, input).first(), Some(LeaseClientAction::Stop { .. }));
+    stops(at(300), LeaseClientInput::NewLeader)
+        && stops(at(150), LeaseClientInput::Suspended { gap: Duration::from_secs(1) })
 }
 
 fn release_waits_for_the_last_stop() -> bool {
     let (mut holder, token) = holder();
     // Stop 1 follows from the expiry, and stop 2 from `LetGo`.
-    let stopped = |number| HolderInput::Stopped { token, number };
-    let releases = [HolderInput::Tick, HolderInput::LetGo, stopped(1), stopped(2)].map(|input| {
-        holder.step(at(400), input).iter().any(|output| matches!(output, HolderOutput::SendReleased(_)))
+    let stopped = |number| LeaseClientInput::Stopped { token, number };
+    let releases = [LeaseClientInput::Tick, LeaseClientInput::LetGo, stopped(1), stopped(2)].map(|input| {
+        holder.step(at(400), input).iter().any(|output| matches!(output, LeaseClientAction::SendReleased(_)))
     });
     releases == [false, false, false, true]
 }

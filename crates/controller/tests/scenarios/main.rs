@@ -3,16 +3,16 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test's helpers end the test")]
 
+mod automation_limits;
 mod availability;
-mod by_hand;
 mod cluster;
 mod drills;
-mod errands;
 mod explanations;
+mod leader_change;
 mod lease_rules;
+mod maintenance;
+mod manual_moves;
 mod placement;
+mod provider_calls;
 mod redis;
-mod restraint;
-mod succession;
-mod upkeep;
 mod withdrawal;

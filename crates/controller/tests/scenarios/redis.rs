@@ -1,15 +1,15 @@
 //! The managed Redis: two primaries are never in use together, and the server with the most data takes over.
 
-use crate::cluster::{Cluster, GRA_1, SBG_1, wanted};
+use crate::cluster::{Cluster, GRA_1, SBG_1, move_request};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use twinsite_controller::{
-    Alarm, EndpointView, Notice, OperatorAction, OperatorAnswer, QuietReason, RedisPart, RedisServerView,
+    Alarm, EndpointView, NoMoveReason, Notice, OperatorAction, OperatorAnswer, RedisRole, RedisServerView,
     RedisView,
 };
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{
-    Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisLife, RedisMode, State, Token,
+    Command, MoveKind, MoveTarget, NodeId, RedisCommand, RedisIncarnation, RedisMode, State, Token,
 };
 
 /// Fake Redis servers, as their nodes manage and observe them.
@@ -31,7 +31,7 @@ pub(crate) struct Servers {
 impl Servers {
     fn is_primary(&self, node: NodeId) -> bool {
         !self.dead.contains(&node)
-            && self.known.get(&node).is_some_and(|server| matches!(server.part, RedisPart::Primary { .. }))
+            && self.known.get(&node).is_some_and(|server| matches!(server.part, RedisRole::Primary { .. }))
     }
 
     /// Reconciles the role of a node's server, and returns the node's observations.
@@ -61,14 +61,14 @@ impl Servers {
             None => redis.primary.as_ref().is_some_and(|last| (last.node, last.life) == (node, server.life)),
         };
         if is_wanted {
-            server.part = RedisPart::Primary { replicas };
+            server.part = RedisRole::Primary { replicas };
             server.offset = 1_000;
         } else if followed.is_some_and(|followed| followed != node) {
-            server.part = RedisPart::Replica { linked: true };
+            server.part = RedisRole::Replica { linked: true };
             server.silence = Some(Duration::from_secs(1));
             server.offset = 1_000 - self.ahead;
             server.keys = 10;
-        } else if let RedisPart::Replica { linked } = &mut server.part {
+        } else if let RedisRole::Replica { linked } = &mut server.part {
             *linked = false;
         }
         RedisView { endpoint, server: Some(*server), ..RedisView::default() }
@@ -77,15 +77,15 @@ impl Servers {
     /// Restarts a server with this many keys on its disk.
     fn restart(&mut self, node: NodeId, keys: u64) {
         let server = self.known.get_mut(&node).unwrap();
-        let life = RedisLife(server.life.0 + 1);
-        *server = begun(life, keys);
+        let life = RedisIncarnation(server.life.0 + 1);
+        *server = started_server(life, keys);
         self.dead.remove(&node);
     }
 }
 
 /// Returns the view of a server that has just started.
-const fn begun(life: RedisLife, keys: u64) -> RedisServerView {
-    let part = RedisPart::Replica { linked: false };
+const fn started_server(life: RedisIncarnation, keys: u64) -> RedisServerView {
+    let part = RedisRole::Replica { linked: false };
     RedisServerView { life, part, offset: 0, keys, age: Duration::ZERO, silence: None }
 }
 
@@ -98,7 +98,7 @@ fn managed() -> Cluster {
         spec.redis.servers = vec![server(0), server(2)];
     });
     for (node, keys) in [(GRA_1, 10), (SBG_1, 3)] {
-        cluster.redis.known.insert(node, begun(RedisLife(node.0 * 100), keys));
+        cluster.redis.known.insert(node, started_server(RedisIncarnation(node.0 * 100), keys));
     }
     cluster.run_until("a pair", |cluster| {
         cluster.is_settled() && mode(cluster) == Some(RedisMode::Paired) && primary(cluster).is_some()
@@ -127,7 +127,7 @@ fn the_server_with_the_data_is_the_first_primary() {
 }
 
 #[test]
-fn a_replica_takes_over_from_a_server_that_ended_without_waiting_for_anybody() {
+fn a_replica_replaces_a_dead_server_before_permits_expire() {
     let mut cluster = managed();
     cluster.redis.ahead = 70;
     cluster.run(Duration::from_secs(1));
@@ -141,7 +141,7 @@ fn a_replica_takes_over_from_a_server_that_ended_without_waiting_for_anybody() {
 }
 
 #[test]
-fn who_is_silent_is_waited_out() {
+fn the_permit_of_a_silent_endpoint_is_waited_out() {
     for silent in [true, false] {
         let mut cluster = managed();
         let began = cluster.now;
@@ -157,7 +157,7 @@ fn who_is_silent_is_waited_out() {
 }
 
 #[test]
-fn one_that_was_only_late_goes_on_under_a_new_token() {
+fn a_briefly_silent_primary_continues_under_a_new_token() {
     let mut cluster = managed();
     cluster.silent.insert(GRA_1);
     cluster.run_until("doubt", |cluster| primary(cluster).is_none());
@@ -169,7 +169,7 @@ fn one_that_was_only_late_goes_on_under_a_new_token() {
 
 /// An empty primary would empty its replicas.
 #[test]
-fn a_server_that_was_started_anew_is_not_the_primary_that_it_was() {
+fn a_restarted_server_loses_its_primary_role() {
     let mut cluster = managed();
     cluster.redis.restart(GRA_1, 0);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
@@ -184,7 +184,7 @@ fn a_server_that_was_started_anew_is_not_the_primary_that_it_was() {
 
 /// A replica that has not followed for an hour has the logins of an hour ago.
 #[test]
-fn the_disk_of_one_that_was_alone_is_newer_than_its_replicas() {
+fn a_solo_primarys_disk_is_preferred_to_stale_replicas() {
     let mut cluster = managed();
     cluster.redis.dead.insert(SBG_1);
     cluster.run_until("loneliness", |cluster| mode(cluster) == Some(RedisMode::Solo));
@@ -204,9 +204,11 @@ fn the_disk_of_one_that_was_alone_is_newer_than_its_replicas() {
 }
 
 #[test]
-fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
+fn the_primary_follows_the_floating_ip_without_loss() {
     let mut cluster = managed();
-    cluster.ask(OperatorAction::Move(wanted(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[]))).unwrap();
+    cluster
+        .request(OperatorAction::Move(move_request(MoveKind::Switchover, MoveTarget::Node(SBG_1), &[])))
+        .unwrap();
     cluster.run_until("the move", |cluster| cluster.is_settled() && cluster.owner_node() == Some(SBG_1));
     cluster.run_until("the sessions", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     assert_eq!(cluster.core.state.redis.moves.back().unwrap().loss, None);
@@ -215,36 +217,36 @@ fn a_planned_change_loses_nothing_and_sessions_follow_the_floating_ip() {
 
 /// A node that was partitioned keeps its server as primary until it learns that there has been another one.
 #[test]
-fn a_former_primary_that_still_leads_was_not_handed_over_to() {
+fn a_stale_primary_is_not_mistaken_for_a_handover() {
     let mut cluster = managed();
     cluster.silent.insert(GRA_1);
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     cluster.silent.clear();
     cluster.redis.outdated.insert(GRA_1);
     let (from, why) = (cluster.core.state.redis.token(), "asked by anna".to_owned());
-    cluster.agree(Command::Redis(RedisCommand::Begin { from, to: Some(GRA_1), why }));
+    cluster.commit(Command::Redis(RedisCommand::Begin { from, to: Some(GRA_1), why }));
     cluster.run_until("the end of it", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster).unwrap().0, SBG_1, "it has what was written meanwhile");
 }
 
 #[test]
-fn a_change_that_does_not_come_about_is_given_up() {
+fn a_failed_switch_returns_to_the_old_primary() {
     let mut cluster = managed();
-    cluster.ask(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
+    cluster.request(OperatorAction::SwitchRedis { to: SBG_1, why: "asked by anna".to_owned() }).unwrap();
     cluster.redis.dead.insert(SBG_1);
     cluster.run_until("the return", |cluster| primary(cluster).is_some());
     assert_eq!(primary(&cluster), Some((GRA_1, Token::new(1, 2))));
 }
 
 #[test]
-fn a_person_changes_a_primary_that_is_well_for_a_replica_that_follows_it_only() {
+fn a_healthy_primary_is_switched_only_to_a_linked_replica() {
     let mut cluster = managed();
     let wish = |to| OperatorAction::SwitchRedis { to, why: "asked by anna".to_owned() };
     let before = primary(&cluster);
-    assert!(matches!(cluster.ask(wish(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
+    assert!(matches!(cluster.request(wish(GRA_1)), Ok(OperatorAnswer::Unchanged { .. })));
     cluster.redis.dead.insert(SBG_1);
     cluster.run(Duration::from_secs(1));
-    let refusal = cluster.ask(wish(SBG_1)).unwrap_err();
+    let refusal = cluster.request(wish(SBG_1)).unwrap_err();
     assert!(refusal.to_string().contains("sbg-1 cannot become primary now: it does not answer"), "{refusal}");
     assert_eq!(primary(&cluster), before, "commands did not have to wait");
 
@@ -252,22 +254,22 @@ fn a_person_changes_a_primary_that_is_well_for_a_replica_that_follows_it_only() 
     cluster.redis.dead.remove(&SBG_1);
     cluster.run(Duration::from_secs(1));
     let reason = "kernel update".to_owned();
-    cluster.ask(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
+    cluster.request(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(1));
-    cluster.ask(wish(SBG_1)).unwrap();
+    cluster.request(wish(SBG_1)).unwrap();
     cluster.run_until("the other one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 }
 
 #[test]
-fn nothing_is_decided_while_a_person_wants_rest() {
+fn a_pause_blocks_redis_failovers() {
     let mut cluster = managed();
     let reason = "kernel update".to_owned();
-    cluster.ask(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
+    cluster.request(OperatorAction::Pause { duration: Some(Duration::from_secs(60)), reason }).unwrap();
     cluster.redis.dead.insert(GRA_1);
     cluster.run(Duration::from_secs(10));
     assert_eq!(primary(&cluster).unwrap().0, GRA_1);
-    cluster.ask(OperatorAction::Resume).unwrap();
+    cluster.request(OperatorAction::Resume).unwrap();
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
 }
 
@@ -291,7 +293,7 @@ fn a_lone_primary_and_none_at_all_are_alarms() {
 #[test]
 fn the_primary_follows_an_automatic_move_after_ten_minutes() {
     let mut cluster = managed();
-    cluster.fall_sick("gra");
+    cluster.fail_upstreams("gra");
     cluster.run_until("the move", |cluster| cluster.owner_node() == Some(SBG_1));
     let took = cluster.run_until_within("the primary", Duration::from_mins(11), |cluster| {
         primary(cluster).is_some_and(|(node, _)| node == SBG_1)
@@ -308,7 +310,7 @@ fn the_loss_covers_the_time_that_reports_waited_for_a_frozen_leader() {
     let queued = cluster.report(GRA_1);
     cluster.silent.insert(GRA_1);
     cluster.now += frozen;
-    cluster.tell(twinsite_controller::Input::Report(queued));
+    cluster.send(twinsite_controller::Input::Report(queued));
     cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));
     let loss = cluster.core.state.redis.moves.back().unwrap().loss.unwrap();
     assert!(loss.last.unwrap() > frozen, "{loss:?}");
@@ -340,9 +342,9 @@ fn a_redis_outage_moves_no_address_until_the_instances_had_time_to_recover() {
     let mut cluster = managed();
     cluster.site_reachable = true;
     cluster.redis.dead.extend([GRA_1, SBG_1]);
-    cluster.fall_sick("gra");
+    cluster.fail_upstreams("gra");
     cluster.run(Duration::from_secs(30));
-    assert_eq!(cluster.explain().quiet, [QuietReason::RedisOutage]);
+    assert_eq!(cluster.explain().quiet, [NoMoveReason::RedisOutage]);
     cluster.redis.restart(GRA_1, 10);
     cluster.run(Duration::from_secs(9));
     assert_eq!(cluster.owner_node(), Some(GRA_1));
@@ -354,9 +356,9 @@ fn a_redis_outage_moves_no_address_until_the_instances_had_time_to_recover() {
 fn open_tunnels_keep_the_address_until_their_upstreams_are_gone() {
     let mut cluster = Cluster::new(|_| ());
     (cluster.site_reachable, cluster.tunnels) = (true, 12);
-    cluster.fall_sick("gra");
+    cluster.fail_upstreams("gra");
     cluster.run(Duration::from_secs(30));
-    assert_eq!(cluster.explain().quiet, [QuietReason::OpenTunnels]);
+    assert_eq!(cluster.explain().quiet, [NoMoveReason::OpenTunnels]);
     cluster.site_reachable = false;
     cluster.run_until("a move", |cluster| cluster.owner_node() == Some(SBG_1));
 }
@@ -365,7 +367,7 @@ fn open_tunnels_keep_the_address_until_their_upstreams_are_gone() {
 fn the_permit_of_a_removed_node_is_waited_out() {
     let mut cluster = managed();
     cluster.silent.insert(crate::cluster::SBG_2);
-    cluster.agree(Command::RetireNode { node: crate::cluster::SBG_2 });
+    cluster.commit(Command::RetireNode { node: crate::cluster::SBG_2 });
     cluster.redis.dead.insert(GRA_1);
     let took =
         cluster.run_until("another one", |cluster| primary(cluster).is_some_and(|(node, _)| node == SBG_1));

@@ -20,11 +20,11 @@ fn names(cluster: &Cluster) -> (FloatingIpSpec, FloatingIpSpec) {
 }
 
 #[test]
-fn an_address_changes_its_name_when_its_owner_has_let_go() {
+fn an_address_is_renamed_after_its_owner_releases_it() {
     let mut cluster = Cluster::new(|_| {});
     let (_, renamed) = names(&cluster);
     let action = with(&cluster, std::slice::from_ref(&renamed));
-    cluster.ask(action).unwrap();
+    cluster.request(action).unwrap();
     assert!(
         cluster.core.state.spec.as_ref().unwrap().floating_ip(&renamed.name).is_none(),
         "it is still held"
@@ -43,7 +43,7 @@ fn a_changed_address_stays_at_its_owner() {
     let (mut moved, _) = names(&cluster);
     moved.address = "127.0.0.20".parse().unwrap();
     let action = with(&cluster, std::slice::from_ref(&moved));
-    cluster.ask(action).unwrap();
+    cluster.request(action).unwrap();
     cluster.run_until("the move", |cluster| cluster.owner().is_some_and(|owner| owner.token > before.token));
     assert_eq!(cluster.owner_node(), Some(before.node));
     assert_eq!(cluster.core.state.spec.as_ref().unwrap().floating_ips, [moved]);
@@ -59,10 +59,10 @@ fn an_address_is_taken_out_and_brought_back_while_it_moves() {
     cluster.silent.insert(GRA_1);
     cluster.run_until("the failover", |cluster| cluster.running().is_some());
     let without = with(&cluster, &[]);
-    cluster.ask(without).unwrap();
+    cluster.request(without).unwrap();
     cluster.run(Duration::from_millis(50));
     let back = with(&cluster, std::slice::from_ref(&known));
-    cluster.ask(back).unwrap();
+    cluster.request(back).unwrap();
     cluster.run_until("the next owner", Cluster::is_settled);
     assert_ne!(cluster.owner_node(), Some(GRA_1));
 }
@@ -73,7 +73,7 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
     cluster.run(Duration::from_secs(1));
     cluster.silent.insert(GRA_1);
     let (granted, action) = (cluster.granted_at, with(&cluster, &[]));
-    cluster.ask(action).unwrap();
+    cluster.request(action).unwrap();
     cluster.run_until("the release", |cluster| cluster.owner().is_none());
     let took = cluster.since(granted);
     assert!(took >= cluster.wait(), "{took:?}, W = {:?}", cluster.wait());
@@ -83,7 +83,7 @@ fn an_address_whose_owner_is_silent_is_free_when_its_lease_has_ended() {
 }
 
 #[test]
-fn an_address_that_is_gone_does_not_keep_leadership_where_it_is() {
+fn a_removed_address_does_not_affect_the_election_order() {
     let mut cluster = Cluster::new(|_| {});
     let (known, _) = names(&cluster);
     let mut second = known;
@@ -91,7 +91,7 @@ fn an_address_that_is_gone_does_not_keep_leadership_where_it_is() {
     second.address = "127.0.0.20".parse().unwrap();
     let (first, _) = names(&cluster);
     let action = with(&cluster, &[first, second.clone()]);
-    cluster.ask(action).unwrap();
+    cluster.request(action).unwrap();
     cluster.run_until("both are placed", |cluster| cluster.core.state.owner(&second.name).is_some());
     let turn = |cluster: &Cluster, node| {
         let order = twinsite_controller::election_order(&cluster.core.state);
@@ -101,7 +101,7 @@ fn an_address_that_is_gone_does_not_keep_leadership_where_it_is() {
     let quiet = |cluster: &Cluster| cluster.core.state.floating_ips.values().all(|ip| ip.operation.is_none());
     cluster.run_until("all is quiet", quiet);
     let action = with(&cluster, &[]);
-    cluster.ask(action).unwrap();
+    cluster.request(action).unwrap();
     cluster.run_until("both are free", |cluster| cluster.core.state.pending_spec.is_none());
     assert_eq!(turn(&cluster, GRA_1), 0, "what is not named does not count");
     assert_eq!(turn(&cluster, WITNESS), 4);

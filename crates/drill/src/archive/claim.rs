@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
-use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::lab::process_identity::ProcessIdentity;
 
 const LOCK: &str = "running.json";
 const ABORT: &str = ".abort-";
@@ -18,23 +18,23 @@ const RUNNING_BYTES_MAX: u64 = 4 * 1024;
 
 /// A running drill.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Running {
+pub struct ActiveLocalDrill {
     /// The process that runs the drill.
-    pub life: Life,
+    pub life: ProcessIdentity,
     /// The scenario's name.
     pub scenario: String,
 }
 
 /// The exclusive right to run a drill. Released on drop.
 #[derive(Debug)]
-pub struct Claim {
+pub struct DrillClaim {
     lock: File,
     abort: PathBuf,
 }
 
 impl Archive {
     /// Claims the archive for a drill of this process.
-    pub fn claim(&self, scenario: &str) -> Result<Claim, ArchiveError> {
+    pub fn claim(&self, scenario: &str) -> Result<DrillClaim, ArchiveError> {
         self.make_root()?;
         let path = self.root().join(LOCK);
         let failed = |source| ArchiveError::Io { path: path.clone(), source };
@@ -44,37 +44,40 @@ impl Archive {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
                 // The lock file is empty while its holder is starting or finishing.
-                let unknown = || Running { life: Life { pid: 0, started: 0 }, scenario: "?".to_owned() };
-                return Err(ArchiveError::Taken { running: noted(&path).unwrap_or_else(unknown) });
+                let unknown = || ActiveLocalDrill {
+                    life: ProcessIdentity { pid: 0, started: 0 },
+                    scenario: "?".to_owned(),
+                };
+                return Err(ArchiveError::Taken { running: read_running(&path).unwrap_or_else(unknown) });
             }
             Err(TryLockError::Error(source)) => return Err(failed(source)),
         }
-        let life = Life::own().map_err(failed)?;
-        self.forget_wishes();
-        let running = Running { life, scenario: scenario.to_owned() };
+        let life = ProcessIdentity::own().map_err(failed)?;
+        self.remove_abort_requests();
+        let running = ActiveLocalDrill { life, scenario: scenario.to_owned() };
         let text = serde_json::to_vec(&running).map_err(|error| failed(error.into()))?;
         lock.set_len(0).and_then(|()| lock.write_all(&text)).map_err(failed)?;
-        Ok(Claim { lock, abort: self.wish(life) })
+        Ok(DrillClaim { lock, abort: self.abort_path(life) })
     }
 
     /// Returns the running drill, if any.
-    pub fn running(&self) -> Option<Running> {
-        noted(&self.root().join(LOCK)).filter(|running| running.life.goes_on())
+    pub fn running(&self) -> Option<ActiveLocalDrill> {
+        read_running(&self.root().join(LOCK)).filter(|running| running.life.is_alive())
     }
 
     /// Requests that a running drill aborts and restores the cluster. Idempotent.
-    pub fn ask_to_abort(&self, running: &Running) -> Result<(), ArchiveError> {
-        let path = self.wish(running.life);
+    pub fn ask_to_abort(&self, running: &ActiveLocalDrill) -> Result<(), ArchiveError> {
+        let path = self.abort_path(running.life);
         let left = File::options().create(true).truncate(false).write(true).open(&path);
         left.map(drop).map_err(|source| ArchiveError::Io { path, source })
     }
 
-    fn wish(&self, life: Life) -> PathBuf {
+    fn abort_path(&self, life: ProcessIdentity) -> PathBuf {
         self.root().join(format!("{ABORT}{}-{}", life.pid, life.started))
     }
 
     /// Removes abort requests for drills that have ended. A leftover request never applies to another drill.
-    fn forget_wishes(&self) {
+    fn remove_abort_requests(&self) {
         for entry in fs::read_dir(self.root()).into_iter().flatten().flatten() {
             if entry.file_name().to_str().is_some_and(|name| name.starts_with(ABORT)) {
                 fs::remove_file(entry.path()).ok();
@@ -83,14 +86,14 @@ impl Archive {
     }
 }
 
-impl Claim {
+impl DrillClaim {
     /// Whether an abort of this drill was requested.
     pub fn abort_is_wanted(&self) -> bool {
         self.abort.exists()
     }
 }
 
-impl Drop for Claim {
+impl Drop for DrillClaim {
     fn drop(&mut self) {
         // Keep the file. If it were removed, two processes could lock different files with the same name.
         let forgotten = self.lock.seek(SeekFrom::Start(0)).and_then(|_| self.lock.set_len(0));
@@ -101,7 +104,7 @@ impl Drop for Claim {
     }
 }
 
-fn noted(path: &Path) -> Option<Running> {
+fn read_running(path: &Path) -> Option<ActiveLocalDrill> {
     let mut text = Vec::new();
     File::open(path).ok()?.take(RUNNING_BYTES_MAX).read_to_end(&mut text).ok()?;
     serde_json::from_slice(&text).map_err(io::Error::from).ok()

@@ -1,19 +1,19 @@
 //! A report as JUnit XML: one test suite for the drill, one test case per check.
 
-use super::markup::Escaped;
+use super::markup::EscapedText;
 use super::utc;
-use crate::engine::{Report, RunReport, Verdict};
+use crate::engine::{DrillReport, DrillVerdict, RunReport};
 use std::fmt::Write as _;
 
 /// One check, as a test case.
 struct Case {
     name: String,
     seconds: f64,
-    end: End,
+    end: CaseOutcome,
 }
 
 /// The outcome of a test case.
-enum End {
+enum CaseOutcome {
     Passed,
     /// Holds the failure message.
     Failed(String),
@@ -22,12 +22,12 @@ enum End {
 }
 
 /// Renders the report as JUnit XML. Some case fails if and only if the drill did not pass.
-pub fn junit(report: &Report) -> String {
+pub fn junit(report: &DrillReport) -> String {
     let cases = cases(report);
-    let failures = cases.iter().filter(|case| matches!(case.end, End::Failed(_))).count();
-    let skipped = cases.iter().filter(|case| matches!(case.end, End::Skipped(_))).count();
+    let failures = cases.iter().filter(|case| matches!(case.end, CaseOutcome::Failed(_))).count();
+    let skipped = cases.iter().filter(|case| matches!(case.end, CaseOutcome::Skipped(_))).count();
     let seconds: f64 = cases.iter().map(|case| case.seconds).sum();
-    let name = Escaped(&report.scenario);
+    let name = EscapedText(&report.scenario);
     let counts = format!(
         "tests=\"{}\" failures=\"{failures}\" errors=\"0\" skipped=\"{skipped}\" time=\"{seconds:.3}\"",
         cases.len()
@@ -50,52 +50,53 @@ pub fn junit(report: &Report) -> String {
     ];
     for (key, value) in properties {
         // Writing to a string cannot fail, here and below.
-        let _ = writeln!(xml, "      <property name=\"{key}\" value=\"{}\"/>", Escaped(value));
+        let _ = writeln!(xml, "      <property name=\"{key}\" value=\"{}\"/>", EscapedText(value));
     }
     xml.push_str("    </properties>\n");
     for case in &cases {
         let _ = write!(
             xml,
             "    <testcase classname=\"twinsite.drill.{name}\" name=\"{}\" time=\"{:.3}\"",
-            Escaped(&case.name),
+            EscapedText(&case.name),
             case.seconds
         );
         match &case.end {
-            End::Passed => xml.push_str("/>\n"),
-            End::Failed(why) => {
+            CaseOutcome::Passed => xml.push_str("/>\n"),
+            CaseOutcome::Failed(why) => {
                 let first = why.lines().next().unwrap_or_default();
                 let _ = writeln!(
                     xml,
                     ">\n      <failure message=\"{}\">{}</failure>\n    </testcase>",
-                    Escaped(first),
-                    Escaped(why)
+                    EscapedText(first),
+                    EscapedText(why)
                 );
             }
-            End::Skipped(why) => {
-                let _ = writeln!(xml, ">\n      <skipped message=\"{}\"/>\n    </testcase>", Escaped(why));
+            CaseOutcome::Skipped(why) => {
+                let _ =
+                    writeln!(xml, ">\n      <skipped message=\"{}\"/>\n    </testcase>", EscapedText(why));
             }
         }
     }
     if !report.audit.evidence.is_empty() {
         let evidence = report.audit.evidence.join("\n");
-        let _ = writeln!(xml, "    <system-out>{}</system-out>", Escaped(evidence));
+        let _ = writeln!(xml, "    <system-out>{}</system-out>", EscapedText(evidence));
     }
     xml.push_str("  </testsuite>\n</testsuites>\n");
     xml
 }
 
-fn cases(report: &Report) -> Vec<Case> {
-    let aborted = report.runs.iter().any(|run| run.aborted).then_some(Verdict::Aborted.unjudged());
+fn cases(report: &DrillReport) -> Vec<Case> {
+    let aborted = report.runs.iter().any(|run| run.aborted).then_some(DrillVerdict::Aborted.unjudged());
     let unjudged = report.verdict.unjudged().or(aborted.flatten());
     let judged = |holds: bool, line: String| match (holds, unjudged) {
-        (true, _) => End::Passed,
-        (false, None) => End::Failed(line),
-        (false, Some(why)) => End::Skipped(why.to_owned()),
+        (true, _) => CaseOutcome::Passed,
+        (false, None) => CaseOutcome::Failed(line),
+        (false, Some(why)) => CaseOutcome::Skipped(why.to_owned()),
     };
     let mut cases = Vec::new();
     let checks = if report.is_audited() { report.audit.checks() } else { Vec::new() };
     for check in checks {
-        let end = if check.holds { End::Passed } else { End::Failed(check.line) };
+        let end = if check.holds { CaseOutcome::Passed } else { CaseOutcome::Failed(check.line) };
         cases.push(Case { name: format!("audit {}", check.name), seconds: 0.0, end });
     }
     for limit in &report.limits {
@@ -119,12 +120,12 @@ fn cases(report: &Report) -> Vec<Case> {
     }
     if let Some(why) = unjudged {
         let name =
-            if report.verdict == Verdict::Disturbed { "measured undisturbed" } else { "run to its end" };
-        cases.push(Case { name: name.to_owned(), seconds: 0.0, end: End::Failed(why.to_owned()) });
+            if report.verdict == DrillVerdict::Disturbed { "measured undisturbed" } else { "run to its end" };
+        cases.push(Case { name: name.to_owned(), seconds: 0.0, end: CaseOutcome::Failed(why.to_owned()) });
     }
-    let has_failed = cases.iter().any(|case| matches!(case.end, End::Failed(_)));
+    let has_failed = cases.iter().any(|case| matches!(case.end, CaseOutcome::Failed(_)));
     if !report.passed() && !has_failed {
-        let end = End::Failed(report.broken.join("\n"));
+        let end = CaseOutcome::Failed(report.broken.join("\n"));
         cases.push(Case { name: "verdict".to_owned(), seconds: 0.0, end });
     }
     cases
@@ -138,12 +139,12 @@ fn of_run(run: &RunReport) -> Vec<Case> {
     let mut cases = vec![Case {
         name: format!("run {}: steps and way back", run.run),
         seconds: run.spans.observed_ms.max(0) as f64 / 1_000.0,
-        end: if lines.is_empty() { End::Passed } else { End::Failed(lines.join("\n")) },
+        end: if lines.is_empty() { CaseOutcome::Passed } else { CaseOutcome::Failed(lines.join("\n")) },
     }];
     cases.extend(run.expectations.iter().map(|check| Case {
         name: format!("run {}: expect {}", run.run, check.name),
         seconds: 0.0,
-        end: if check.holds { End::Passed } else { End::Failed(check.line.clone()) },
+        end: if check.holds { CaseOutcome::Passed } else { CaseOutcome::Failed(check.line.clone()) },
     }));
     cases
 }

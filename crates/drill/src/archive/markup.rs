@@ -3,9 +3,9 @@
 use std::fmt;
 
 /// Displays text escaped, so that it is safe between tags and in quoted attributes.
-pub(super) struct Escaped<T>(pub(super) T);
+pub(super) struct EscapedText<T>(pub(super) T);
 
-impl<T: AsRef<str>> fmt::Display for Escaped<T> {
+impl<T: AsRef<str>> fmt::Display for EscapedText<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         use fmt::Write as _;
         for c in self.0.as_ref().chars() {
@@ -31,9 +31,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_of_a_text_is_markup() {
+    fn all_markup_characters_are_escaped() {
         let hostile = "</td><script>\"it's\" & \u{0}\u{1b}[1m\u{ffff}é\n";
         let expected = "&lt;/td&gt;&lt;script&gt;&quot;it&#39;s&quot; &amp; \u{fffd}\u{fffd}[1m\u{fffd}é\n";
-        assert_eq!(Escaped(hostile).to_string(), expected);
+        assert_eq!(EscapedText(hostile).to_string(), expected);
     }
 }

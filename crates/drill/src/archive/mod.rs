@@ -2,7 +2,7 @@
 //! XML and HTML. For a failed drill it also holds the last log output of nodes and guardians.
 //!
 //! A report is written under a temporary name and then renamed, so it is never partly visible. The newest
-//! [`ENTRIES_MAX`] reports are kept. The runner of a drill holds the archive's [`Claim`], through which other
+//! [`ENTRIES_MAX`] reports are kept. The runner of a drill holds the archive's [`DrillClaim`], through which other
 //! processes find and abort the drill.
 
 mod claim;
@@ -14,17 +14,17 @@ mod scale;
 #[cfg(test)]
 mod tests;
 
-pub use claim::{Claim, Running};
+pub use claim::{ActiveLocalDrill, DrillClaim};
 pub use junit::junit;
 pub use page::page;
 
-use crate::engine::{REPORT_VERSION, Report};
+use crate::engine::{DrillReport, REPORT_VERSION};
 use serde::Deserialize;
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
-use twinsite_testbed::lab::life::Life;
+use twinsite_testbed::lab::process_identity::ProcessIdentity;
 
 /// How many reports are kept; older ones are removed.
 pub const ENTRIES_MAX: usize = 200;
@@ -86,19 +86,19 @@ pub enum ArchiveError {
     )]
     Taken {
         /// The running drill.
-        running: Running,
+        running: ActiveLocalDrill,
     },
 }
 
 /// A report in the archive.
 #[derive(Debug)]
-pub struct Entry {
+pub struct ArchiveEntry {
     /// The entry's name: the start time in UTC and the scenario's name.
     pub id: String,
     /// The entry's folder.
     pub folder: PathBuf,
     /// The report, or the error from reading it.
-    pub report: Result<Report, ArchiveError>,
+    pub report: Result<DrillReport, ArchiveError>,
 }
 
 /// A folder with reports.
@@ -120,16 +120,16 @@ impl Archive {
 
     /// Stores a report and the scenario's text, if given. Returns the new folder. Removes the oldest entries
     /// beyond the limit.
-    pub fn keep(&self, report: &Report, scenario: Option<&str>) -> Result<PathBuf, ArchiveError> {
+    pub fn keep(&self, report: &DrillReport, scenario: Option<&str>) -> Result<PathBuf, ArchiveError> {
         self.make_root()?;
-        self.forget_unfinished();
+        self.remove_unfinished();
         let failed = |path: &Path, source| ArchiveError::Io { path: path.to_owned(), source };
         let json = report.to_json().map_err(|error| failed(&self.root.join(JSON), error.into()))?;
         if json.len() as u64 > REPORT_BYTES_MAX {
             let source = io::Error::other(format!("the report is longer than {REPORT_BYTES_MAX} bytes"));
             return Err(failed(&self.root.join(JSON), source));
         }
-        let own = Life::own().map_err(|error| failed(&self.root, error))?;
+        let own = ProcessIdentity::own().map_err(|error| failed(&self.root, error))?;
         let new = self.root.join(format!("{NEW}{}-{}", own.pid, own.started));
         let written = DirBuilder::new().create(&new).and_then(|()| {
             write(&new.join(JSON), &json)?;
@@ -149,7 +149,7 @@ impl Archive {
     }
 
     /// Renames a finished entry to its final name.
-    fn name(&self, new: &Path, report: &Report) -> io::Result<PathBuf> {
+    fn name(&self, new: &Path, report: &DrillReport) -> io::Result<PathBuf> {
         let id = id(report);
         for number in 1..=SAME_SECOND_MAX {
             let folder = self.root.join(if number == 1 { id.clone() } else { format!("{id}-{number}") });
@@ -166,17 +166,17 @@ impl Archive {
     }
 
     /// Returns all entries, oldest first. An unreadable report is included with its error.
-    pub fn entries(&self) -> Result<Vec<Entry>, ArchiveError> {
+    pub fn entries(&self) -> Result<Vec<ArchiveEntry>, ArchiveError> {
         let entry = |id: String| {
             let folder = self.root.join(&id);
             let report = read(&folder.join(JSON));
-            Entry { id, folder, report }
+            ArchiveEntry { id, folder, report }
         };
         Ok(self.ids()?.into_iter().map(entry).collect())
     }
 
     /// Returns the report with this ID, or the newest one.
-    pub fn find(&self, id: Option<&str>) -> Result<(String, Report), ArchiveError> {
+    pub fn find(&self, id: Option<&str>) -> Result<(String, DrillReport), ArchiveError> {
         let ids = self.ids()?;
         let id = match id {
             // Open only listed entries, so that user input never becomes a path.
@@ -223,14 +223,15 @@ impl Archive {
     }
 
     /// Removes unfinished entries of killed processes. Ignores errors, so that the new report is still stored.
-    fn forget_unfinished(&self) {
+    fn remove_unfinished(&self) {
         let Ok(entries) = fs::read_dir(&self.root) else { return };
         for entry in entries.flatten() {
             let name = entry.file_name();
-            let Some(life) = name.to_str().and_then(|name| life_of(name.strip_prefix(NEW)?)) else {
+            let Some(life) = name.to_str().and_then(|name| parse_process_identity(name.strip_prefix(NEW)?))
+            else {
                 continue;
             };
-            if !life.goes_on() || Life::own().is_ok_and(|own| own == life) {
+            if !life.is_alive() || ProcessIdentity::own().is_ok_and(|own| own == life) {
                 fs::remove_dir_all(entry.path()).ok();
             }
         }
@@ -243,7 +244,7 @@ impl Archive {
 }
 
 /// Reads a report. Fails if this program does not support its version.
-pub fn read(path: &Path) -> Result<Report, ArchiveError> {
+pub fn read(path: &Path) -> Result<DrillReport, ArchiveError> {
     #[derive(Deserialize)]
     struct Head {
         version: u32,
@@ -267,7 +268,7 @@ pub fn read(path: &Path) -> Result<Report, ArchiveError> {
 }
 
 /// Writes the logs of each run that has any, for example to `logs/1/node-gra-1.log`.
-fn write_logs(folder: &Path, report: &Report) -> io::Result<()> {
+fn write_logs(folder: &Path, report: &DrillReport) -> io::Result<()> {
     for run in report.runs.iter().filter(|run| !run.logs.is_empty()) {
         let folder = folder.join(run.run.to_string());
         DirBuilder::new().recursive(true).create(&folder)?;
@@ -285,7 +286,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
 }
 
 /// Returns the entry's name, for example `20261128T104421Z-site-loss`.
-fn id(report: &Report) -> String {
+fn id(report: &DrillReport) -> String {
     let moment: String = utc(report.began_ms).chars().filter(|c| !matches!(c, '-' | ':')).collect();
     let plain = |c: char| if c.is_ascii_lowercase() || c.is_ascii_digit() { c } else { '-' };
     let name: String = report.scenario.chars().map(plain).take(NAME_MAX).collect();
@@ -305,9 +306,9 @@ fn is_id(name: &str) -> bool {
 }
 
 /// Parses the `PID-STARTED` part of a file name.
-fn life_of(text: &str) -> Option<Life> {
+fn parse_process_identity(text: &str) -> Option<ProcessIdentity> {
     let (pid, started) = text.split_once('-')?;
-    Some(Life { pid: pid.parse().ok()?, started: started.parse().ok()? })
+    Some(ProcessIdentity { pid: pid.parse().ok()?, started: started.parse().ok()? })
 }
 
 /// Formats a time in UTC, to the second: `2026-11-28T10:44:21Z`.

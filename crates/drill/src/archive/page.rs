@@ -1,10 +1,10 @@
 //! Renders a report as a self-contained HTML page, without other files, network access or scripts.
 
-use super::markup::Escaped;
+use super::markup::EscapedText;
 use super::picture::{draw, windows};
 use super::scale::{duration, moment};
 use super::utc;
-use crate::engine::{CountReport, LimitReport, Origin, Report, RunReport, Verdict};
+use crate::engine::{CountReport, DrillReport, DrillVerdict, LimitReport, Origin, RunReport};
 use std::fmt::Write as _;
 
 /// Maximum number of runs with their own chart. The table lists all runs.
@@ -13,13 +13,13 @@ const DRAWN_MAX: usize = 50;
 const LINES_MAX: usize = 5_000;
 
 /// Renders the report as an HTML page. All text from the report is escaped.
-pub fn page(report: &Report) -> String {
+pub fn page(report: &DrillReport) -> String {
     let mut html = format!(
         "<!DOCTYPE html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
          <title>{} \u{2013} {}</title>\n<style>\n{}</style>\n</head>\n<body>\n<main>\n",
-        Escaped(&report.scenario),
+        EscapedText(&report.scenario),
         report.verdict.as_str(),
         include_str!("page.css")
     );
@@ -47,12 +47,12 @@ pub fn page(report: &Report) -> String {
 }
 
 /// Returns the run to show first: the one with the longest gap, preferring failed runs.
-fn chosen(report: &Report) -> Option<&RunReport> {
+fn chosen(report: &DrillReport) -> Option<&RunReport> {
     let gap = |run: &&RunReport| (!run.broken.is_empty(), run.gap_ms.http, std::cmp::Reverse(run.run));
     report.runs.iter().max_by_key(gap)
 }
 
-fn head(html: &mut String, report: &Report) {
+fn head(html: &mut String, report: &DrillReport) {
     let verdict = report.verdict.as_str();
     let times = match report.runs.len() {
         1 => "1 run".to_owned(),
@@ -70,16 +70,16 @@ fn head(html: &mut String, report: &Report) {
         "<header><span class=\"verdict {verdict}\">{verdict}</span><h1>{}</h1></header>\n\
          <p class=\"description\">{}</p>\n\
          <p class=\"meta\">{} &middot; {place} &middot; timings <b>{}</b> &middot; session store <b>{}</b> &middot; {times}</p>\n",
-        Escaped(&report.scenario),
-        Escaped(&report.description),
+        EscapedText(&report.scenario),
+        EscapedText(&report.description),
         utc(report.began_ms).replace('T', " ").replace('Z', " UTC"),
-        Escaped(&report.profile),
-        Escaped(&report.store),
+        EscapedText(&report.profile),
+        EscapedText(&report.store),
     );
 }
 
 /// Writes the headline figures.
-fn cards(html: &mut String, report: &Report) {
+fn cards(html: &mut String, report: &DrillReport) {
     html.push_str("<div class=\"cards\">\n");
     let gap = |what: &str, gap: fn(&RunReport) -> Option<u64>| {
         let mut all: Vec<_> = report.runs.iter().filter_map(gap).collect();
@@ -132,21 +132,21 @@ fn cards(html: &mut String, report: &Report) {
     html.push_str("</div>\n");
 }
 
-fn broken(html: &mut String, report: &Report) {
+fn broken(html: &mut String, report: &DrillReport) {
     if report.broken.is_empty() {
         return;
     }
     html.push_str("<section class=\"broken\">\n<h2>What did not hold</h2>\n<ul>\n");
     for line in &report.broken {
-        let _ = writeln!(html, "<li>{}</li>", Escaped(line));
+        let _ = writeln!(html, "<li>{}</li>", EscapedText(line));
     }
     html.push_str("</ul>\n</section>\n");
 }
 
 /// Writes the charts. The chosen run is expanded, and the others are collapsed.
-fn drawn(html: &mut String, report: &Report) {
+fn drawn(html: &mut String, report: &DrillReport) {
     let Some(first) = chosen(report) else {
-        if report.verdict == Verdict::Aborted {
+        if report.verdict == DrillVerdict::Aborted {
             html.push_str("<section><p>It was aborted before its first step.</p></section>\n");
         }
         return;
@@ -163,7 +163,7 @@ fn drawn(html: &mut String, report: &Report) {
     html.push_str("</section>\n");
 }
 
-fn picture(html: &mut String, report: &Report, run: &RunReport) {
+fn picture(html: &mut String, report: &DrillReport, run: &RunReport) {
     let zero = if report.is_audited() { "the first step" } else { "the decision, or what was noticed" };
     let (whole, close) = windows(run);
     let nobody = || "nobody".to_owned();
@@ -174,8 +174,8 @@ fn picture(html: &mut String, report: &Report, run: &RunReport) {
          and <b>{}</b>'s when all had settled. The band is the longest time without an answer to HTTP.</p>",
         run.run,
         report.runs.len(),
-        Escaped(owner(&run.owner_before)),
-        Escaped(owner(&run.owner_after)),
+        EscapedText(owner(&run.owner_before)),
+        EscapedText(owner(&run.owner_after)),
     );
     for (window, title) in
         close.map(|close| (close, "Close-up")).into_iter().chain([(whole, "The whole run")])
@@ -186,7 +186,7 @@ fn picture(html: &mut String, report: &Report, run: &RunReport) {
     }
 }
 
-fn limits(html: &mut String, report: &Report) {
+fn limits(html: &mut String, report: &DrillReport) {
     if report.limits.is_empty() && report.counts.is_empty() {
         return;
     }
@@ -230,7 +230,7 @@ fn limit_row(
         html,
         "<tr><td class=\"mono\">{}</td><td class=\"num\">{measured}</td><td class=\"num\">{allowed}</td>\
          <td class=\"share\"><div><span{over} style=\"width:{share:.1}%\"></span></div></td>{mark}</tr>",
-        Escaped(name),
+        EscapedText(name),
     );
 }
 
@@ -239,34 +239,34 @@ fn mark(holds: bool, good: &str, bad: &str) -> String {
     format!("<td class=\"mark {class}\">{sign} {word}</td>")
 }
 
-fn audit(html: &mut String, report: &Report) {
+fn audit(html: &mut String, report: &DrillReport) {
     let (title, checks) =
         if report.is_audited() { ("Audit", report.audit.checks()) } else { ("Evidence", Vec::new()) };
     let _ = writeln!(html, "<section>\n<h2>{title}</h2>\n<table>");
     for check in checks {
         let mark = mark(check.holds, "holds", "broken");
-        let _ = writeln!(html, "<tr>{mark}<td>{}</td></tr>", Escaped(&check.line));
+        let _ = writeln!(html, "<tr>{mark}<td>{}</td></tr>", EscapedText(&check.line));
     }
     let runs = report.runs.iter();
     for (run, check) in runs.flat_map(|run| run.expectations.iter().map(move |check| (run.run, check))) {
         if !check.holds || report.runs.len() == 1 {
             let mark = mark(check.holds, "holds", "broken");
             let which = if report.runs.len() == 1 { String::new() } else { format!("run {run}: ") };
-            let _ = writeln!(html, "<tr>{mark}<td>{which}{}</td></tr>", Escaped(&check.line));
+            let _ = writeln!(html, "<tr>{mark}<td>{which}{}</td></tr>", EscapedText(&check.line));
         }
     }
     html.push_str("</table>\n");
     if !report.audit.evidence.is_empty() {
         html.push_str("<details open><summary>What was seen</summary>\n<ul>\n");
         for line in report.audit.evidence.iter().take(100) {
-            let _ = writeln!(html, "<li class=\"mono\">{}</li>", Escaped(line));
+            let _ = writeln!(html, "<li class=\"mono\">{}</li>", EscapedText(line));
         }
         html.push_str("</ul>\n</details>\n");
     }
     html.push_str("</section>\n");
 }
 
-fn runs(html: &mut String, report: &Report) {
+fn runs(html: &mut String, report: &DrillReport) {
     html.push_str(
         "<section class=\"long\">\n<h2>Runs</h2>\n<table><tr><th>run</th><th class=\"num\">HTTP gap</th>\
          <th class=\"num\">keep-alive gap</th><th class=\"num\">WebSocket gap</th><th class=\"num\">detect</th>\
@@ -290,7 +290,7 @@ fn runs(html: &mut String, report: &Report) {
             let _ = write!(html, "<td class=\"num\">{number}</td>");
         }
         for owner in [&run.owner_before, &run.owner_after] {
-            let _ = write!(html, "<td>{}</td>", Escaped(owner.as_deref().unwrap_or("nobody")));
+            let _ = write!(html, "<td>{}</td>", EscapedText(owner.as_deref().unwrap_or("nobody")));
         }
         html.push_str("</tr>\n");
     }
@@ -313,7 +313,7 @@ fn clients(html: &mut String, run: &RunReport) {
             requests.ok,
             requests.retried,
             requests.failed,
-            Escaped(why.join(", "))
+            EscapedText(why.join(", "))
         );
     }
     let _ = writeln!(
@@ -333,8 +333,8 @@ fn events(html: &mut String, run: &RunReport, several: bool) {
             html,
             "<tr{class}><td class=\"num\">{}</td><td>{}</td><td>{}</td></tr>",
             moment(entry.at_ms),
-            Escaped(&entry.source),
-            Escaped(&entry.what)
+            EscapedText(&entry.source),
+            EscapedText(&entry.what)
         );
     }
     html.push_str("</table>\n");

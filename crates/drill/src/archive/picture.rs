@@ -1,6 +1,6 @@
 //! Draws a run to scale as SVG: stacked lanes, with time from left to right.
 
-use super::markup::Escaped;
+use super::markup::EscapedText;
 use super::scale::{Scale, duration, moment};
 use crate::engine::{GapSpan, Origin, RunReport, TimelineEntry};
 use std::fmt::Write as _;
@@ -83,7 +83,7 @@ pub(super) fn draw(run: &RunReport, origin: Origin, window: Window, title: &str)
     let height = bottom + AXIS + 4.0;
     let mut svg = format!(
         "<svg viewBox=\"0 0 {WIDTH} {height:.0}\" role=\"img\" aria-label=\"{}\" class=\"picture\">\n",
-        Escaped(title)
+        EscapedText(title)
     );
     drawing.background(&mut svg, main_gap(run, origin), bottom);
     svg.push_str(&drawing.body);
@@ -139,7 +139,7 @@ impl Drawing {
             "<line class=\"lane\" x1=\"0\" x2=\"{WIDTH}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>\
              <text class=\"lane-name\" x=\"0\" y=\"{:.1}\">{}</text>",
             y + 14.0,
-            Escaped(name)
+            EscapedText(name)
         );
         y + 4.0
     }
@@ -154,7 +154,7 @@ impl Drawing {
             self.body,
             "<text class=\"row-name\" x=\"{x}\" y=\"{:.1}\" text-anchor=\"end\">{}</text>",
             y + BAR,
-            Escaped(name)
+            EscapedText(name)
         );
     }
 
@@ -165,7 +165,7 @@ impl Drawing {
              <title>{}</title></rect>",
             y + 2.0,
             (to - from).max(1.0),
-            Escaped(title)
+            EscapedText(title)
         );
     }
 
@@ -177,7 +177,7 @@ impl Drawing {
             self.body,
             "<text class=\"value\" x=\"{x:.2}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{}</text>",
             y + BAR + 1.0,
-            Escaped(text)
+            EscapedText(text)
         );
     }
 
@@ -193,7 +193,7 @@ impl Drawing {
             return;
         }
         let top = self.lane(name);
-        let places = places(&entries, &self.scale);
+        let places = label_positions(&entries, &self.scale);
         let rows = places.iter().flatten().map(|place| place.row + 1).max().unwrap_or(1);
         // Unlabelled marks get their own strip at the lower edge.
         let edge = if places.iter().any(Option::is_none) { ROW / 2.0 } else { 0.0 };
@@ -207,7 +207,7 @@ impl Drawing {
                 self.body,
                 "<g class=\"{class}\"><line x1=\"{x:.2}\" x2=\"{x:.2}\" y1=\"{y:.1}\" y2=\"{bottom:.1}\"/>\
                  <circle cx=\"{x:.2}\" cy=\"{y:.1}\" r=\"{radius}\"/><title>{}</title></g>",
-                Escaped(&title)
+                EscapedText(&title)
             );
             if let Some(place) = place {
                 let _ = writeln!(
@@ -216,7 +216,7 @@ impl Drawing {
                     place.x,
                     y + 3.5,
                     place.anchor,
-                    Escaped(&place.text)
+                    EscapedText(&place.text)
                 );
             }
         }
@@ -302,7 +302,7 @@ impl Drawing {
 
 /// Position and text of a label.
 #[derive(Debug, PartialEq)]
-struct Place {
+struct LabelPosition {
     row: usize,
     x: f64,
     anchor: &'static str,
@@ -311,7 +311,7 @@ struct Place {
 
 /// Returns a position for each label, or `None` if it does not fit. Each mark has a line to the bottom of the
 /// lane. A label therefore takes the highest row below which all rows are free, so that no line crosses text.
-fn places(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<Place>> {
+fn label_positions(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<LabelPosition>> {
     // The x position up to which each row is occupied.
     let mut taken = [f64::MIN; LABEL_ROWS];
     let mut place = |entry: &&TimelineEntry| {
@@ -323,7 +323,7 @@ fn places(entries: &[&TimelineEntry], scale: &Scale) -> Vec<Option<Place>> {
         let row = taken.iter().rposition(|until| begin <= *until).map_or(0, |last| last + 1);
         *taken.get_mut(row)? = end;
         let (x, anchor) = if fits_right { (x + 7.0, "start") } else { (x - 7.0, "end") };
-        Some(Place { row, x, anchor, text })
+        Some(LabelPosition { row, x, anchor, text })
     };
     entries.iter().map(&mut place).collect()
 }
@@ -348,7 +348,7 @@ mod tests {
     fn labels_of_one_row_do_not_overlap() {
         let entries: Vec<_> = (0..200).map(|n| entry(n * 7, "kill -9: node gra-1, node gra-2")).collect();
         let scale = Scale::new((0, 1_400), (LEFT, RIGHT));
-        let placed = places(&entries.iter().collect::<Vec<_>>(), &scale);
+        let placed = label_positions(&entries.iter().collect::<Vec<_>>(), &scale);
         let mut until = [f64::MIN; LABEL_ROWS];
         let mut count = 0;
         for place in placed.iter().flatten() {

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_in_proportion_and_stay_inside() {
+    fn positions_are_proportional_and_clamped() {
         let scale = Scale::new((-100, 900), (100.0, 1_100.0));
         let near = |one: f64, other: f64| (one - other).abs() < 1e-6;
         assert!(near(scale.x(-100), 100.0) && near(scale.x(0), 200.0) && near(scale.x(900), 1_100.0));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_in_words() {
+    fn times_are_formatted_with_units() {
         assert_eq!([moment(0), moment(250), moment(-1_500)], ["0", "+250 ms", "\u{2212}1.5 s"]);
         assert_eq!([duration(1_050), duration(60_000), duration(1_800_000)], ["1.05 s", "60 s", "30 min"]);
     }

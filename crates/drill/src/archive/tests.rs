@@ -1,11 +1,11 @@
 use super::*;
 use crate::audit::Audit;
-use crate::engine::{Origin, RunReport, Verdict};
+use crate::engine::{DrillVerdict, Origin, RunReport};
 use serde_json::json;
 use twinsite_testbed::process::Log;
 
 /// Returns a deserialised sample report of a failover.
-pub(super) fn report(name: &str, began_ms: u64) -> Report {
+pub(super) fn report(name: &str, began_ms: u64) -> DrillReport {
     let value = json!({
         "version": 1,
         "origin": "loopback",
@@ -62,10 +62,10 @@ pub(super) fn report(name: &str, began_ms: u64) -> Report {
 const BEGAN: u64 = 1_795_862_661_000;
 
 /// Changes a report so that one of its checks fails.
-type Breaks = fn(&mut Report);
+type ReportMutation = fn(&mut DrillReport);
 
 #[test]
-fn what_processes_wrote_is_kept_beside_the_report() {
+fn logs_are_stored_with_the_report() {
     let folder = tempfile::tempdir().unwrap();
     let mut failed = report("owner-killed", BEGAN);
     failed.runs[0].logs.push(Log { name: "node-gra-1".to_owned(), end: b"said\n".to_vec() });
@@ -75,7 +75,7 @@ fn what_processes_wrote_is_kept_beside_the_report() {
 }
 
 #[test]
-fn what_is_kept_is_found_again_and_nothing_else_is_left() {
+fn stored_reports_are_found_and_leftovers_removed() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path().join("a/b"));
     assert!(matches!(archive.find(None), Err(ArchiveError::Empty { .. })));
@@ -100,7 +100,7 @@ fn what_is_kept_is_found_again_and_nothing_else_is_left() {
 }
 
 #[test]
-fn the_newest_are_kept_and_what_is_not_ours_too() {
+fn pruning_keeps_the_newest_reports_and_foreign_folders() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path());
     fs::create_dir(folder.path().join("19990101-mine")).unwrap();
@@ -115,7 +115,7 @@ fn the_newest_are_kept_and_what_is_not_ours_too() {
 }
 
 #[test]
-fn what_cannot_be_read_is_named_and_the_rest_is_read() {
+fn unreadable_reports_are_named_and_the_rest_is_read() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path());
     let kept = archive.keep(&report("owner-killed", BEGAN), None).unwrap();
@@ -149,7 +149,7 @@ fn what_cannot_be_read_is_named_and_the_rest_is_read() {
 }
 
 #[test]
-fn one_drill_at_a_time_which_others_find_and_can_end() {
+fn a_claim_is_exclusive_visible_and_can_be_aborted() {
     let folder = tempfile::tempdir().unwrap();
     let archive = Archive::at(folder.path());
     assert_eq!(archive.running(), None);
@@ -165,7 +165,12 @@ fn one_drill_at_a_time_which_others_find_and_can_end() {
     drop(claim);
     assert_eq!(archive.running(), None);
     // An abort request for another drill does not affect this one.
-    archive.ask_to_abort(&Running { life: Life { pid: 1, started: 1 }, scenario: String::new() }).unwrap();
+    archive
+        .ask_to_abort(&ActiveLocalDrill {
+            life: ProcessIdentity { pid: 1, started: 1 },
+            scenario: String::new(),
+        })
+        .unwrap();
     let claim = archive.claim("site-loss").unwrap();
     assert!(!claim.abort_is_wanted());
     let files = fs::read_dir(folder.path()).unwrap().count();
@@ -187,13 +192,13 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
     }
     assert!(xml.contains("tests=\"9\" failures=\"0\" errors=\"0\" skipped=\"0\" time=\"1.900\""), "{xml}");
 
-    let broken = |change: fn(&mut Report)| {
+    let broken = |change: fn(&mut DrillReport)| {
         let mut report = passed.clone();
-        report.verdict = Verdict::Fail;
+        report.verdict = DrillVerdict::Fail;
         change(&mut report);
         junit(&report)
     };
-    let fails: [(Breaks, &str); 6] = [
+    let fails: [(ReportMutation, &str); 6] = [
         (|report| report.audit.dual_answer_ms = 3, "two owners answered at once for 3 ms"),
         (|report| report.limits[0].median_ms = Some(501), "http_gap: median 501 ms, limit 500 ms"),
         (|report| report.counts[0].highest = 2, "failed_requests: 2, at most 0 allowed"),
@@ -210,13 +215,13 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
         assert!(xml.contains(&format!("<failure message=\"{line}")), "{line}: {xml}");
     }
     let aborted = broken(|report| {
-        report.verdict = Verdict::Aborted;
+        report.verdict = DrillVerdict::Aborted;
         report.runs[0].aborted = true;
         report.limits[0].median_ms = None;
     });
     assert_eq!((count(&aborted, "<failure "), count(&aborted, "<skipped ")), (1, 1), "{aborted}");
     let disturbed = broken(|report| {
-        report.verdict = Verdict::Disturbed;
+        report.verdict = DrillVerdict::Disturbed;
         report.limits[0].median_ms = Some(501);
     });
     assert_eq!((count(&disturbed, "<failure "), count(&disturbed, "<skipped ")), (1, 1), "{disturbed}");
@@ -224,7 +229,7 @@ fn junit_fails_if_and_only_if_the_drill_did_not_pass() {
 }
 
 /// Returns a report with markup in every text field.
-fn hostile() -> Report {
+fn hostile() -> DrillReport {
     let bad = "</script></text></title><script>alert('x')</script>\"&\u{1}";
     let mut report = report("owner-killed", BEGAN);
     report.scenario = bad.into();
@@ -253,7 +258,7 @@ fn hostile() -> Report {
 }
 
 #[test]
-fn nothing_of_a_report_is_markup() {
+fn all_report_text_is_escaped() {
     let hostile = hostile();
     for text in [page(&hostile), junit(&hostile)] {
         assert!(!text.contains("<script") && !text.contains("alert('") && !text.contains('\u{1}'), "{text}");
@@ -262,7 +267,7 @@ fn nothing_of_a_report_is_markup() {
 }
 
 #[test]
-fn the_page_needs_nothing_else_and_shows_the_gap_to_scale() {
+fn the_page_is_self_contained_and_drawn_to_scale() {
     let report = report("owner-killed", BEGAN);
     let html = page(&report);
     for elsewhere in ["http:", "https:", "//", "<script", "<link", "<img", "url(", "@import"] {
@@ -288,7 +293,7 @@ fn the_page_needs_nothing_else_and_shows_the_gap_to_scale() {
 }
 
 #[test]
-fn whatever_the_numbers_there_is_a_page() {
+fn extreme_numbers_still_yield_a_page() {
     let mut report = report("owner-killed", u64::MAX);
     report.origin = Origin::Lab;
     let run = &mut report.runs[0];
@@ -306,7 +311,7 @@ fn whatever_the_numbers_there_is_a_page() {
     run.requests.failed = u64::MAX;
     let html = page(&report);
     assert!(!html.contains("NaN") && !html.contains("inf"), "{html}");
-    let old: Report = {
+    let old: DrillReport = {
         let mut value = serde_json::to_value(&report).unwrap();
         let run = &mut value["runs"][0];
         for key in ["spans", "expectations"] {
@@ -316,6 +321,6 @@ fn whatever_the_numbers_there_is_a_page() {
     };
     assert!(page(&old).contains("<svg "), "one from before there were spans");
     report.runs.clear();
-    report.verdict = Verdict::Aborted;
+    report.verdict = DrillVerdict::Aborted;
     assert!(page(&report).contains("aborted before its first step"));
 }

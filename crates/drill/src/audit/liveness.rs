@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, SiteName, Timing, UpstreamName};
-use twinsite_testbed::layout::{InstancePlace, Layout, NodePlace};
+use twinsite_testbed::layout::{InstanceLayout, Layout, NodeLayout};
 use twinsite_testbed::measure::condition::NodeCondition;
 use twinsite_testbed::measure::hosts::Period;
-use twinsite_testbed::measure::{Answer, Kind};
+use twinsite_testbed::measure::{Kind, ResponseRecord};
 
 /// If two samples are further apart than this, the conditions between them are unknown.
 const BLIND: Duration = Duration::from_secs(1);
@@ -111,7 +111,7 @@ impl Bounds {
 
 /// A period in which no client was served although a node could have served.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unserved {
+pub struct LivenessViolation {
     /// Start of the period: the last response, or the time from which all required parts were healthy.
     pub since: Instant,
     /// Length of the period.
@@ -124,7 +124,7 @@ pub struct Unserved {
     pub candidate: NodeName,
 }
 
-impl Unserved {
+impl LivenessViolation {
     /// Returns the time beyond the allowed length.
     pub fn excess(&self) -> Duration {
         self.lasted.saturating_sub(self.allowed)
@@ -134,15 +134,15 @@ impl Unserved {
 /// Returns the worst violation of the rule in a drill. `provider` returns how long the address's provider was
 /// busy in a period.
 pub fn unserved(
-    answers: &[Answer],
+    answers: &[ResponseRecord],
     observed: Period,
     history: &History,
     layout: &Layout,
     bounds: &Bounds,
     provider: impl Fn(Period) -> Duration,
-) -> Option<Unserved> {
-    let mut worst: Option<Unserved> = None;
-    for (dark, owner) in dark(answers, observed, bounds.takeover) {
+) -> Option<LivenessViolation> {
+    let mut worst: Option<LivenessViolation> = None;
+    for (dark, owner) in outages(answers, observed, bounds.takeover) {
         let changes =
             history.0.iter().map(|(period, _)| period.to).filter(|at| (dark.from..dark.to).contains(at));
         for since in std::iter::once(dark.from).chain(changes) {
@@ -165,14 +165,20 @@ fn violation(
     history: &History,
     layout: &Layout,
     bounds: &Bounds,
-) -> Option<Unserved> {
+) -> Option<LivenessViolation> {
     let mut allowed = takeover;
     while dark.lasts() > allowed {
         let conditions: Vec<_> = history.between(dark.from, dark.from + allowed).collect();
         let (quorum, candidate) = could_serve(&conditions, owner, layout)?;
         let needed = takeover + more_time(&conditions, owner, &quorum, layout, bounds);
         if needed <= allowed {
-            return Some(Unserved { since: dark.from, lasted: dark.lasts(), allowed, quorum, candidate });
+            return Some(LivenessViolation {
+                since: dark.from,
+                lasted: dark.lasts(),
+                allowed,
+                quorum,
+                candidate,
+            });
         }
         allowed = needed;
     }
@@ -213,7 +219,7 @@ fn could_serve(
     if conditions.is_empty() || conditions.iter().any(is_excused) {
         return None;
     }
-    let always = |node: &NodePlace, wanted: fn(NodeCondition) -> bool| {
+    let always = |node: &NodeLayout, wanted: fn(NodeCondition) -> bool| {
         conditions.iter().all(|now| now.nodes.get(&node.name).is_some_and(|condition| wanted(*condition)))
     };
     let link = |now: &Conditions, from: &SiteName, to: &SiteName| {
@@ -242,7 +248,7 @@ fn could_serve(
             continue;
         }
         // A node connected to only some of them can keep disturbing their elections.
-        let disturbs = |other: &NodePlace| {
+        let disturbs = |other: &NodeLayout| {
             conditions.iter().filter(|now| now.nodes.get(&other.name).is_some_and(|node| node.runs())).any(
                 |now| {
                     let links: BTreeSet<_> = sites
@@ -258,8 +264,8 @@ fn could_serve(
             continue;
         }
         let answers =
-            |instance: &InstancePlace| conditions.iter().all(|now| now.instances.contains(&instance.name));
-        let serves = |node: &&&NodePlace| {
+            |instance: &InstanceLayout| conditions.iter().all(|now| now.instances.contains(&instance.name));
+        let serves = |node: &&&NodeLayout| {
             node.kind.may_own()
                 && always(node, |condition| condition == NodeCondition::Well)
                 && layout.instances.iter().any(|one| answers(one) && is_whole(&node.site, &one.site))
@@ -274,8 +280,8 @@ fn could_serve(
 
 /// Returns the periods longer than `than` in which no new connection got a response, each with the node that
 /// responded last.
-fn dark(answers: &[Answer], observed: Period, than: Duration) -> Vec<(Period, Option<&NodeName>)> {
-    let is_seen = |answer: &&Answer| {
+fn outages(answers: &[ResponseRecord], observed: Period, than: Duration) -> Vec<(Period, Option<&NodeName>)> {
+    let is_seen = |answer: &&ResponseRecord| {
         answer.kind == Kind::NewConnection
             && answer.floating
             && (observed.from..=observed.to).contains(&answer.received)
@@ -295,7 +301,7 @@ fn dark(answers: &[Answer], observed: Period, than: Duration) -> Vec<(Period, Op
     found
 }
 
-fn answering_node(answer: &Answer) -> Option<&NodeName> {
+fn answering_node(answer: &ResponseRecord) -> Option<&NodeName> {
     answer.identity.as_ref().map(|identity| &identity.node)
 }
 

@@ -5,14 +5,14 @@ mod store;
 
 pub use store::StoreFollower;
 
-use crate::engine::{Check, WatchItem};
+use crate::engine::{Check, DrillEvent};
 use crate::time::since;
-use liveness::Unserved;
+use liveness::LivenessViolation;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 use twinsite_model::{Event, Token};
-use twinsite_testbed::measure::announced::{self, Settled};
-use twinsite_testbed::measure::hosts::Answering;
+use twinsite_testbed::measure::announced::{self, SettledPeriod};
+use twinsite_testbed::measure::hosts::HostProbeAnalysis;
 use twinsite_testbed::measure::{Evidence, Recording, dual, holders, kernel, rooms};
 
 /// Name of the check that announcements follow the address in time. A machine stall can break it.
@@ -69,7 +69,7 @@ impl Audit {
     }
 
     /// Adds the probe results of a lab's hosts. `zero` is the start of the first step.
-    pub fn take_hosts(&mut self, answering: &Answering, zero: Instant) {
+    pub fn take_hosts(&mut self, answering: &HostProbeAnalysis, zero: Instant) {
         // An unproven result counts as a failure.
         self.two_hosts_ms = Some(ceil_ms(answering.two_hosts.total).max(u64::from(answering.unproven)));
         self.dark_frames = Some(answering.dark_frames);
@@ -81,18 +81,20 @@ impl Audit {
     }
 
     /// Adds the worst violation of the liveness rule, if there was one.
-    pub fn take_unserved(&mut self, unserved: Option<&Unserved>, zero: Instant) {
+    pub fn take_unserved(&mut self, unserved: Option<&LivenessViolation>, zero: Instant) {
         self.unserved_ms = Some(unserved.map_or(0, |unserved| ceil_ms(unserved.excess())));
-        self.evidence.extend(unserved.map(|Unserved { since: at, lasted, allowed, quorum, candidate }| {
-            let quorum: Vec<_> = quorum.iter().map(ToString::to_string).collect();
-            let line = format!(
-                "no answer for {} ms, {} are allowed: {} were well, and {candidate} could have served",
-                lasted.as_millis(),
-                allowed.as_millis(),
-                quorum.join(", ")
-            );
-            dated(&Evidence { at: *at, line }, zero)
-        }));
+        self.evidence.extend(unserved.map(
+            |LivenessViolation { since: at, lasted, allowed, quorum, candidate }| {
+                let quorum: Vec<_> = quorum.iter().map(ToString::to_string).collect();
+                let line = format!(
+                    "no answer for {} ms, {} are allowed: {} were well, and {candidate} could have served",
+                    lasted.as_millis(),
+                    allowed.as_millis(),
+                    quorum.join(", ")
+                );
+                dated(&Evidence { at: *at, line }, zero)
+            },
+        ));
     }
 
     /// Returns one check per invariant.
@@ -152,9 +154,9 @@ impl Audit {
 /// the report.
 pub fn audit(
     recording: &Recording,
-    journal: &[WatchItem],
+    journal: &[DrillEvent],
     writes: &[Token],
-    settled: &[Settled],
+    settled: &[SettledPeriod],
     zero: Instant,
 ) -> Audit {
     let slack = SLACK_MIN + recording.lag;
@@ -210,8 +212,8 @@ fn dated(Evidence { at, line }: &Evidence, zero: Instant) -> String {
 }
 
 /// Describes a split room: which participants were on which instance, and when.
-fn of_split(split: &rooms::Split, zero: Instant) -> String {
-    let met = |place: &rooms::Place| {
+fn of_split(split: &rooms::SplitRoom, zero: Instant) -> String {
+    let met = |place: &rooms::RoomVisit| {
         let (from, to) = (since(zero, place.from), since(zero, place.to));
         format!("participant {} on {} ({from:+} to {to:+} ms)", place.participant, place.instance)
     };

@@ -101,8 +101,8 @@ mod tests {
     use super::*;
     use std::time::Instant;
     use twinsite_model::Profile;
-    use twinsite_testbed::layout::{Layout, Shape, Store};
-    use twinsite_testbed::process::{Block, Launcher};
+    use twinsite_testbed::layout::{ClusterShape, Layout, StoreChoice};
+    use twinsite_testbed::process::{Launcher, LoopbackBlock};
 
     async fn redis_at(url: &str) -> redis::aio::MultiplexedConnection {
         let client = redis::Client::open(url).unwrap();
@@ -135,8 +135,9 @@ mod tests {
             crate::left_out("writes are followed through a flush of Redis: redis-server is not installed");
             return;
         }
-        let block = Block::claim().unwrap();
-        let layout = Layout::paired(block.number(), Profile::Lan, &Shape::default(), Store::OwnRedis);
+        let block = LoopbackBlock::claim().unwrap();
+        let layout =
+            Layout::paired(block.number(), Profile::Lan, &ClusterShape::default(), StoreChoice::OwnRedis);
         let folder = tempfile::tempdir().unwrap();
         let mut command = launcher.redis(layout.redis(), folder.path());
         command.stdout(std::process::Stdio::null()).kill_on_drop(true);

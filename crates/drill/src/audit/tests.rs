@@ -1,20 +1,20 @@
 use super::*;
 use std::time::Instant;
 use twinsite_model::{Incarnation, NodeId, Owner, Revision, WallTime};
-use twinsite_testbed::measure::hosts::Share;
-use twinsite_testbed::measure::{Answer, Identity, Kind};
+use twinsite_testbed::measure::hosts::DurationSummary;
+use twinsite_testbed::measure::{Kind, ResponderIdentity, ResponseRecord};
 
-fn answer(at: Instant, node: &str, epoch: u64) -> Answer {
-    Answer {
+fn answer(at: Instant, node: &str, epoch: u64) -> ResponseRecord {
+    ResponseRecord {
         kind: Kind::NewConnection,
         sent: Some(at),
         received: at,
-        identity: Some(Identity { node: node.parse().unwrap(), token: Some(Token::new(1, epoch)) }),
+        identity: Some(ResponderIdentity { node: node.parse().unwrap(), token: Some(Token::new(1, epoch)) }),
         floating: true,
     }
 }
 
-fn owner_changed(epoch: u64) -> WatchItem {
+fn owner_changed(epoch: u64) -> DrillEvent {
     let owner = Owner {
         node: NodeId(1),
         incarnation: Incarnation(1),
@@ -23,7 +23,7 @@ fn owner_changed(epoch: u64) -> WatchItem {
         revoked: false,
     };
     let event = Event::OwnerChanged { ip: "public".parse().unwrap(), owner };
-    WatchItem { revision: Revision(epoch), at: WallTime(0), event }
+    DrillEvent { revision: Revision(epoch), at: WallTime(0), event }
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_broken_fence_is_found() {
 }
 
 #[test]
-fn what_cannot_be_proven_is_not_passed_over() {
+fn an_unproven_result_fails_the_audit() {
     let found = audit(&Recording::default(), &[], &[], &[], Instant::now());
     assert_eq!(found.dual_answer_ms, 1);
     let start = Instant::now();
@@ -76,18 +76,18 @@ fn audits_of_several_runs_add_up() {
 }
 
 #[test]
-fn two_hosts_at_once_and_words_of_dark_ones_are_broken_and_so_is_what_is_not_proven() {
-    let two = Share { longest: Duration::from_micros(300), total: Duration::from_micros(300) };
-    let good = Answering::default();
-    let seen = |answering: Answering| {
+fn overlaps_blocked_frames_and_unproven_probes_fail_the_audit() {
+    let two = DurationSummary { longest: Duration::from_micros(300), total: Duration::from_micros(300) };
+    let good = HostProbeAnalysis::default();
+    let seen = |answering: HostProbeAnalysis| {
         let mut found = Audit::clean();
         found.take_hosts(&answering, Instant::now());
         (found.two_hosts_ms, found.dark_frames, found.broken().len())
     };
     assert_eq!(seen(good.clone()), (Some(0), Some(0), 0));
-    assert_eq!(seen(Answering { two_hosts: two, ..good.clone() }), (Some(1), Some(0), 1));
-    assert_eq!(seen(Answering { dark_frames: 2, ..good.clone() }), (Some(0), Some(2), 1));
-    assert_eq!(seen(Answering { unproven: true, ..good }), (Some(1), Some(0), 1));
+    assert_eq!(seen(HostProbeAnalysis { two_hosts: two, ..good.clone() }), (Some(1), Some(0), 1));
+    assert_eq!(seen(HostProbeAnalysis { dark_frames: 2, ..good.clone() }), (Some(0), Some(2), 1));
+    assert_eq!(seen(HostProbeAnalysis { unproven: true, ..good }), (Some(1), Some(0), 1));
     let mut total = Audit::clean();
     total.merge(Audit { two_hosts_ms: Some(2), ..Audit::clean() });
     total.merge(Audit { two_hosts_ms: Some(0), dark_frames: Some(1), ..Audit::clean() });

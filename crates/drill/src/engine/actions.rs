@@ -1,9 +1,10 @@
 //! Executes the steps of a scenario.
 
 use super::run::Run;
-use super::{ApiError, ClusterApi};
+use super::{ClusterApi, ClusterApiError};
 use crate::scenario::{
-    Action, Condition, Destination, NodeTarget, Processes, Recover, Repeat, SiteTarget, SpecChange, Step,
+    Action, Condition, MoveDestination, NodeTarget, Processes, RecoveryStep, RepeatStep, ScenarioStep,
+    SiteTarget, SpecChange,
 };
 use futures_util::future::BoxFuture;
 use std::fmt::{self, Write as _};
@@ -12,8 +13,8 @@ use tokio::time::sleep;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{NodeName, SiteName};
 use twinsite_testbed::process::ProcessName;
-use twinsite_testbed::provider::Provider;
-use twinsite_testbed::wan::Shape;
+use twinsite_testbed::provider::LabProvider;
+use twinsite_testbed::wan::LinkShape;
 
 /// How long each node of a rolling restart may take to be healthy again.
 const RESTART_PATIENCE: Duration = Duration::from_secs(30);
@@ -23,15 +24,15 @@ const ASK_PATIENCE: Duration = Duration::from_secs(5);
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 /// A step failed. The drill continues with its return phase.
-pub(super) struct Failed(pub(super) String);
+pub(super) struct StepError(pub(super) String);
 
-impl From<ApiError> for Failed {
-    fn from(error: ApiError) -> Self {
+impl From<ClusterApiError> for StepError {
+    fn from(error: ClusterApiError) -> Self {
         Self(error.to_string())
     }
 }
 
-impl From<super::BackendError> for Failed {
+impl From<super::BackendError> for StepError {
     fn from(error: super::BackendError) -> Self {
         Self(error.to_string())
     }
@@ -40,16 +41,16 @@ impl From<super::BackendError> for Failed {
 impl<'a> Run<'a> {
     /// Sends a request and retries it, as an operator would, while the leader changes or another operation
     /// comes first. Supervision continues meanwhile, because the response may depend on a restarted process.
-    pub(super) async fn ask<'b, T>(
+    pub(super) async fn call_with_retry<'b, T>(
         &mut self,
-        what: impl Fn(&'b dyn ClusterApi) -> BoxFuture<'b, Result<T, ApiError>>,
-    ) -> Result<T, ApiError>
+        what: impl Fn(&'b dyn ClusterApi) -> BoxFuture<'b, Result<T, ClusterApiError>>,
+    ) -> Result<T, ClusterApiError>
     where
         'a: 'b,
     {
         let deadline = Instant::now() + ASK_PATIENCE;
         loop {
-            match self.tended(what(self.api)).await {
+            match self.await_supervised(what(self.api)).await {
                 Err(error) if error.retryable && !error.forbidden && Instant::now() < deadline => {
                     sleep(ASK_AGAIN).await;
                 }
@@ -68,7 +69,7 @@ impl<'a> Run<'a> {
             if self.is_aborted() {
                 break;
             }
-            if let Err(Failed(why)) = done {
+            if let Err(StepError(why)) = done {
                 self.broken.push(format!("step {}: {why}", number + 1));
                 break;
             }
@@ -76,7 +77,7 @@ impl<'a> Run<'a> {
         self.step = None;
     }
 
-    async fn perform_step(&mut self, step: &Step) -> Result<(), Failed> {
+    async fn perform_step(&mut self, step: &ScenarioStep) -> Result<(), StepError> {
         self.pause(step.after.in_timing(&self.timing)).await;
         if self.is_aborted() {
             return Ok(());
@@ -87,7 +88,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    async fn repeat(&mut self, repeat: &Repeat) -> Result<(), Failed> {
+    async fn repeat(&mut self, repeat: &RepeatStep) -> Result<(), StepError> {
         let every = repeat.every.in_timing(&self.timing);
         for number in 1..=repeat.times {
             let began = Instant::now();
@@ -97,7 +98,9 @@ impl<'a> Run<'a> {
                     return Ok(());
                 }
                 let done = self.perform_and_look(&step.action).await;
-                done.map_err(|Failed(why)| Failed(format!("time {number} of {}: {why}", repeat.times)))?;
+                done.map_err(|StepError(why)| {
+                    StepError(format!("time {number} of {}: {why}", repeat.times))
+                })?;
             }
             if number < repeat.times {
                 self.pause((began + every).saturating_duration_since(Instant::now())).await;
@@ -106,49 +109,49 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    pub(super) fn did(&mut self, what: String) {
-        self.tell_now(&what);
+    pub(super) fn record_action(&mut self, what: String) {
+        self.report_progress(&what);
         self.actions.push((Instant::now(), what));
     }
 
-    async fn perform_and_look(&mut self, action: &Action) -> Result<(), Failed> {
-        self.look();
+    async fn perform_and_look(&mut self, action: &Action) -> Result<(), StepError> {
+        self.record_conditions();
         let done = self.perform_action(action).await;
-        self.look_after(action);
+        self.record_conditions_after(action);
         done
     }
 
-    async fn perform_action(&mut self, action: &Action) -> Result<(), Failed> {
+    async fn perform_action(&mut self, action: &Action) -> Result<(), StepError> {
         match action {
             Action::Kill(processes) => {
                 let processes = self.hit(processes).await;
-                self.did(format!("kill -9: {}", list(&processes)));
+                self.record_action(format!("kill -9: {}", list(&processes)));
                 self.backend.kill(&processes).await?;
             }
             Action::Freeze(processes) => {
                 let processes = self.hit(processes).await;
-                self.did(format!("SIGSTOP: {}", list(&processes)));
+                self.record_action(format!("SIGSTOP: {}", list(&processes)));
                 for process in &processes {
                     self.backend.freeze(process)?;
                 }
             }
             Action::Thaw(processes) => {
                 let processes = self.resolve(processes).await;
-                self.did(format!("SIGCONT: {}", list(&processes)));
+                self.record_action(format!("SIGCONT: {}", list(&processes)));
                 for process in &processes {
                     self.backend.thaw(process)?;
                 }
             }
             Action::Stop(processes) => {
                 let processes = self.hit(processes).await;
-                self.did(format!("SIGTERM: {}", list(&processes)));
+                self.record_action(format!("SIGTERM: {}", list(&processes)));
                 for process in &processes {
                     self.backend.terminate(process).await?;
                 }
             }
             Action::Start(processes) => {
                 let processes = self.resolve(processes).await;
-                self.did(format!("start: {}", list(&processes)));
+                self.record_action(format!("start: {}", list(&processes)));
                 for process in &processes {
                     self.backend.start(process)?;
                 }
@@ -156,11 +159,11 @@ impl<'a> Run<'a> {
             Action::Redis(action) => self.redis(*action).await?,
             Action::Upstream(upstream) => self.upstream(upstream)?,
             Action::Provider(trouble) => {
-                self.did(format!("trouble at the provider: {trouble}"));
-                self.provider()?.trouble(trouble).map_err(|error| Failed(error.to_string()))?;
+                self.record_action(format!("trouble at the provider: {trouble}"));
+                self.provider()?.trouble(trouble).map_err(|error| StepError(error.to_string()))?;
             }
             Action::HealProvider => {
-                self.did("the provider is well again".to_owned());
+                self.record_action("the provider is well again".to_owned());
                 self.provider()?.mend();
             }
             Action::CutHost(hosts) => self.cut_hosts(hosts).await?,
@@ -173,49 +176,49 @@ impl<'a> Run<'a> {
             Action::FreeDisk(hosts) => self.free_disks(hosts).await?,
             Action::Cut(cut) => {
                 let (from, to) = (self.roles.site(&cut.from), self.roles.site(&cut.to));
-                self.did(format!("cut: {from} -> {to}"));
+                self.record_action(format!("cut: {from} -> {to}"));
                 self.cut(&from, &to)?;
             }
             Action::Isolate(site) => self.isolate(site)?,
             Action::Shape(shaping) => {
                 let (from, to) = (self.roles.site(&shaping.from), self.roles.site(&shaping.to));
-                let shape = Shape {
+                let shape = LinkShape {
                     cut: self.backend.link(&from, &to).cut,
                     delay: shaping.delay.0,
                     jitter: shaping.jitter.0,
                     rate: shaping.rate,
                     loss: shaping.loss_percent,
                 };
-                self.did(format!("{from} -> {to}: {shape}"));
+                self.record_action(format!("{from} -> {to}: {shape}"));
                 self.backend.set_link(&from, &to, shape)?;
             }
             Action::HealLinks => {
-                self.did("all links whole".to_owned());
+                self.record_action("all links whole".to_owned());
                 self.backend.heal_links()?;
             }
             Action::Switchover(destination) => {
                 let to = self.roles.site(&destination.to);
-                self.did(format!("switchover to {to}"));
-                let begun = self.ask(|api| api.switchover(&to)).await;
+                self.record_action(format!("switchover to {to}"));
+                let begun = self.call_with_retry(|api| api.switchover(&to)).await;
                 self.as_wanted(destination, begun)?;
             }
             Action::Failover(destination) => {
                 let to = self.roles.site(&destination.to);
-                self.did(format!("failover to {to}"));
-                let begun = self.ask(|api| api.failover(&to)).await;
+                self.record_action(format!("failover to {to}"));
+                let begun = self.call_with_retry(|api| api.failover(&to)).await;
                 self.as_wanted(destination, begun)?;
             }
             Action::Pause(duration) => {
-                self.did(format!("pause for {duration}"));
-                self.ask(|api| api.pause(duration.0)).await?;
+                self.record_action(format!("pause for {duration}"));
+                self.call_with_retry(|api| api.pause(duration.0)).await?;
             }
             Action::Resume => {
-                self.did("resume".to_owned());
-                self.ask(|api| api.resume()).await?;
+                self.record_action("resume".to_owned());
+                self.call_with_retry(|api| api.resume()).await?;
             }
             Action::ResetBreaker => {
-                self.did("the breaker is closed".to_owned());
-                self.ask(|api| api.reset_breaker()).await?;
+                self.record_action("the breaker is closed".to_owned());
+                self.call_with_retry(|api| api.reset_breaker()).await?;
             }
             Action::Lead(leadership) => self.lead(&leadership.to).await?,
             Action::Apply(change) => self.apply(change).await?,
@@ -224,27 +227,31 @@ impl<'a> Run<'a> {
             Action::RestartRolling => self.restart_rolling().await?,
             Action::Wait(wait) => {
                 let within = wait.within.in_timing(&self.timing);
-                self.tell_now(&format!("waiting until {}", wait.until.as_str()));
+                self.report_progress(&format!("waiting until {}", wait.until.as_str()));
                 if !self.wait(wait.until, within).await {
-                    return Err(Failed(format!("not so within {within:?}: {}", wait.until.as_str())));
+                    return Err(StepError(format!("not so within {within:?}: {}", wait.until.as_str())));
                 }
             }
             // The scenario's validation has already rejected this.
-            Action::Repeat(_) => return Err(Failed("it repeats within itself".to_owned())),
+            Action::Repeat(_) => return Err(StepError("it repeats within itself".to_owned())),
         }
         Ok(())
     }
 
-    fn provider(&self) -> Result<&Provider, Failed> {
-        self.backend.provider().ok_or_else(|| Failed("no provider routes the floating address".to_owned()))
+    fn provider(&self) -> Result<&LabProvider, StepError> {
+        self.backend.provider().ok_or_else(|| StepError("no provider routes the floating address".to_owned()))
     }
 
     /// Checks that a move was started or refused, as the scenario expects.
-    fn as_wanted(&mut self, destination: &Destination, begun: Result<(), ApiError>) -> Result<(), Failed> {
+    fn as_wanted(
+        &mut self,
+        destination: &MoveDestination,
+        begun: Result<(), ClusterApiError>,
+    ) -> Result<(), StepError> {
         match begun {
-            Ok(()) if destination.refused => Err(Failed("it was not refused".to_owned())),
+            Ok(()) if destination.refused => Err(StepError("it was not refused".to_owned())),
             Err(error) if destination.refused && error.forbidden => {
-                self.did(format!("refused: {error}"));
+                self.record_action(format!("refused: {error}"));
                 Ok(())
             }
             begun => Ok(begun?),
@@ -252,21 +259,21 @@ impl<'a> Run<'a> {
     }
 
     /// Transfers the leadership to a voter among `to` that is not the leader. Has no effect if there is none.
-    async fn lead(&mut self, to: &NodeTarget) -> Result<(), Failed> {
+    async fn lead(&mut self, to: &NodeTarget) -> Result<(), StepError> {
         let leader = self.status().await.and_then(|status| status.leader);
         let others = self.roles.nodes(to);
         let votes = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.votes());
         let next = others.iter().filter(votes).find(|name| Some(*name) != leader.as_ref()).cloned();
         let Some(next) = next else {
-            self.did(format!("{to} leads already"));
+            self.record_action(format!("{to} leads already"));
             return Ok(());
         };
-        self.did(format!("leadership to {next}"));
-        self.ask(|api| api.lead(&next)).await?;
+        self.record_action(format!("leadership to {next}"));
+        self.call_with_retry(|api| api.lead(&next)).await?;
         let deadline = Instant::now() + ASK_PATIENCE;
         while self.status().await.and_then(|status| status.leader).as_ref() != Some(&next) {
             if Instant::now() >= deadline {
-                return Err(Failed(format!("{next} does not lead after {ASK_PATIENCE:?}")));
+                return Err(StepError(format!("{next} does not lead after {ASK_PATIENCE:?}")));
             }
             sleep(ASK_AGAIN).await;
         }
@@ -274,22 +281,22 @@ impl<'a> Run<'a> {
     }
 
     /// Changes the specification as an operator would: reads it, edits it and applies it.
-    async fn apply(&mut self, change: &SpecChange) -> Result<(), Failed> {
-        self.did("a changed specification".to_owned());
-        let before = self.ask(|api| api.spec()).await?;
+    async fn apply(&mut self, change: &SpecChange) -> Result<(), StepError> {
+        self.record_action("a changed specification".to_owned());
+        let before = self.call_with_retry(|api| api.spec()).await?;
         let spec = change.applied_to(&before);
-        self.ask(|api| api.apply(&spec)).await?;
+        self.call_with_retry(|api| api.apply(&spec)).await?;
         self.spec_before.get_or_insert_with(|| before.clone());
         self.spec_of_rollback = Some(before);
         Ok(())
     }
 
     /// Reverts the last change of the specification, as an operator would.
-    async fn roll_back(&mut self) -> Result<(), Failed> {
-        self.did("the specification from before the last change".to_owned());
+    async fn roll_back(&mut self) -> Result<(), StepError> {
+        self.record_action("the specification from before the last change".to_owned());
         let before = self.spec_of_rollback.take();
-        let before = before.ok_or_else(|| Failed("no specification was applied before".to_owned()))?;
-        self.ask(|api| api.apply(&before)).await?;
+        let before = before.ok_or_else(|| StepError("no specification was applied before".to_owned()))?;
+        self.call_with_retry(|api| api.apply(&before)).await?;
         Ok(())
     }
 
@@ -307,12 +314,12 @@ impl<'a> Run<'a> {
 
     fn cut(&mut self, from: &SiteName, to: &SiteName) -> Result<(), super::BackendError> {
         let shape = self.backend.link(from, to);
-        self.backend.set_link(from, to, Shape { cut: true, ..shape })
+        self.backend.set_link(from, to, LinkShape { cut: true, ..shape })
     }
 
-    fn isolate(&mut self, site: &SiteTarget) -> Result<(), Failed> {
+    fn isolate(&mut self, site: &SiteTarget) -> Result<(), StepError> {
         let site = self.roles.site(site);
-        self.did(format!("cut: {site} from all other sites"));
+        self.record_action(format!("cut: {site} from all other sites"));
         let others: Vec<_> = self.layout.sites.iter().filter(|other| **other != site).cloned().collect();
         for other in others {
             self.cut(&site, &other)?;
@@ -323,32 +330,32 @@ impl<'a> Run<'a> {
 
     /// Recovers from a permanent loss of quorum as an operator would. Stops the remaining nodes and makes one
     /// survivor the cluster.
-    async fn recover(&mut self, recover: &Recover) -> Result<(), Failed> {
+    async fn recover(&mut self, recover: &RecoveryStep) -> Result<(), StepError> {
         let candidates = self.roles.nodes(&recover.on);
         let may_own = |name: &&NodeName| self.layout.node(name).is_some_and(|node| node.kind.may_own());
         let survivor = candidates.iter().find(may_own).cloned();
-        let survivor = survivor.ok_or_else(|| Failed(format!("{}: nobody there may own", recover.on)))?;
+        let survivor = survivor.ok_or_else(|| StepError(format!("{}: nobody there may own", recover.on)))?;
         for node in candidates {
             self.backend.terminate(&ProcessName::Node(node)).await?;
         }
         let voters = self.layout.nodes.iter().filter(|node| node.kind != NodeKind::Edge);
         let lost: Vec<_> = voters.map(|node| node.name.clone()).filter(|name| *name != survivor).collect();
-        self.did(format!("forced recovery on {survivor}"));
+        self.record_action(format!("forced recovery on {survivor}"));
         self.backend.recover(&survivor, &lost, recover.attest_power_off).await?;
-        self.did(format!("start: {survivor}"));
+        self.record_action(format!("start: {survivor}"));
         self.backend.start(&ProcessName::Node(survivor))?;
         Ok(())
     }
 
     /// Restarts followers first, then the leader, and the owner last, so that each role changes only once.
-    async fn restart_rolling(&mut self) -> Result<(), Failed> {
+    async fn restart_rolling(&mut self) -> Result<(), StepError> {
         let status = self.api.status().await?;
         let owner = status.owner.map(|(owner, _)| owner);
         let mut nodes: Vec<_> = self.layout.nodes.iter().map(|node| node.name.clone()).collect();
         nodes.sort_by_key(|node| (Some(node) == owner.as_ref(), Some(node) == status.leader.as_ref()));
         for node in nodes {
             let processes = [ProcessName::Node(node.clone()), ProcessName::Guardian(node.clone())];
-            self.did(format!("restart: {node}"));
+            self.record_action(format!("restart: {node}"));
             self.roles.hit(&processes);
             for process in &processes {
                 self.backend.terminate(process).await?;
@@ -357,7 +364,7 @@ impl<'a> Run<'a> {
                 self.backend.start(process)?;
             }
             if !self.wait(Condition::Healthy, RESTART_PATIENCE).await {
-                return Err(Failed(format!(
+                return Err(StepError(format!(
                     "not healthy within {RESTART_PATIENCE:?} after {node} came back"
                 )));
             }

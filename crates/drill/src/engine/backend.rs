@@ -4,12 +4,12 @@ use futures_util::future::BoxFuture;
 use std::time::Duration;
 use twinsite_model::{NodeName, SiteName, UpstreamName};
 use twinsite_testbed::lab::Prober;
-use twinsite_testbed::lab::holding::HostKernel;
+use twinsite_testbed::lab::host_kernel::HostKernel;
 use twinsite_testbed::layout::Layout;
 use twinsite_testbed::measure::condition::NodeCondition;
-use twinsite_testbed::meeting::Answers;
-use twinsite_testbed::process::{Cluster, Log, PidTable, ProcessError, ProcessName, Restarted};
-use twinsite_testbed::provider::Provider;
+use twinsite_testbed::meeting::ResponseMode;
+use twinsite_testbed::process::{Cluster, Log, PidTable, ProcessError, ProcessName, RestartedProcess};
+use twinsite_testbed::provider::LabProvider;
 use twinsite_testbed::wan;
 
 /// A backend failed to carry out a step.
@@ -30,7 +30,7 @@ impl BackendError {
 }
 
 /// A running cluster that can be broken and repaired.
-pub trait Backend: Send {
+pub trait DrillBackend: Send {
     /// Returns the placement and addresses of the cluster's parts.
     fn layout(&self) -> &Layout;
 
@@ -47,7 +47,7 @@ pub trait Backend: Send {
     }
 
     /// The provider that routes the floating address, if one does.
-    fn provider(&self) -> Option<&Provider> {
+    fn provider(&self) -> Option<&LabProvider> {
         None
     }
 
@@ -86,10 +86,11 @@ pub trait Backend: Send {
     fn thaw(&mut self, process: &ProcessName) -> Result<(), BackendError>;
 
     /// Returns the traffic shaping of one direction between two sites.
-    fn link(&self, from: &SiteName, to: &SiteName) -> wan::Shape;
+    fn link(&self, from: &SiteName, to: &SiteName) -> wan::LinkShape;
 
     /// Sets the traffic shaping of one direction between two sites.
-    fn set_link(&mut self, from: &SiteName, to: &SiteName, shape: wan::Shape) -> Result<(), BackendError>;
+    fn set_link(&mut self, from: &SiteName, to: &SiteName, shape: wan::LinkShape)
+    -> Result<(), BackendError>;
 
     /// Silently drops all traffic to and from a node's host.
     fn cut_host(&mut self, node: &NodeName) -> Result<(), BackendError>;
@@ -110,7 +111,7 @@ pub trait Backend: Send {
     fn set_disk_full(&mut self, node: &NodeName, full: bool) -> Result<(), BackendError>;
 
     /// Sets how a meeting instance responds from now on.
-    fn set_answers(&mut self, instance: &UpstreamName, answers: Answers) -> Result<(), BackendError>;
+    fn set_answers(&mut self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), BackendError>;
 
     /// Repairs everything except processes: links, disks and the instances' responses.
     fn mend(&mut self) -> Result<(), BackendError>;
@@ -134,16 +135,16 @@ pub trait Backend: Send {
 
     /// Restarts processes that exited on their own, as a supervisor does, and returns them. Processes stopped
     /// on purpose stay down.
-    fn tend(&mut self) -> Result<Vec<Restarted>, BackendError>;
+    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError>;
 
     /// Returns the last log output of the nodes and guardians.
     fn logs(&self) -> Vec<Log>;
 
     /// Waits until everything visible from outside is healthy. Supervises the processes meanwhile.
-    fn wait_healthy(&mut self, within: Duration) -> BoxFuture<'_, Result<(), BackendError>>;
+    fn wait_healthy(&mut self, timeout: Duration) -> BoxFuture<'_, Result<(), BackendError>>;
 }
 
-impl Backend for Cluster {
+impl DrillBackend for Cluster {
     fn layout(&self) -> &Layout {
         Self::layout(self)
     }
@@ -160,7 +161,7 @@ impl Backend for Cluster {
         Self::kernels(self).map_err(BackendError::new)
     }
 
-    fn provider(&self) -> Option<&Provider> {
+    fn provider(&self) -> Option<&LabProvider> {
         Self::provider(self)
     }
 
@@ -200,11 +201,16 @@ impl Backend for Cluster {
         Self::thaw(self, process).map_err(BackendError::new)
     }
 
-    fn link(&self, from: &SiteName, to: &SiteName) -> wan::Shape {
+    fn link(&self, from: &SiteName, to: &SiteName) -> wan::LinkShape {
         Self::link(self, from, to)
     }
 
-    fn set_link(&mut self, from: &SiteName, to: &SiteName, shape: wan::Shape) -> Result<(), BackendError> {
+    fn set_link(
+        &mut self,
+        from: &SiteName,
+        to: &SiteName,
+        shape: wan::LinkShape,
+    ) -> Result<(), BackendError> {
         Self::set_link(self, from, to, shape).map_err(BackendError::new)
     }
 
@@ -232,7 +238,7 @@ impl Backend for Cluster {
         Self::set_disk_full(self, node, full).map_err(BackendError::new)
     }
 
-    fn set_answers(&mut self, instance: &UpstreamName, answers: Answers) -> Result<(), BackendError> {
+    fn set_answers(&mut self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), BackendError> {
         Self::set_answers(self, instance, answers).map_err(BackendError::new)
     }
 
@@ -263,7 +269,7 @@ impl Backend for Cluster {
         Box::pin(async move { Self::rebuild(self, &mut |_| ()).await.map_err(BackendError::new) })
     }
 
-    fn tend(&mut self) -> Result<Vec<Restarted>, BackendError> {
+    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError> {
         Self::tend(self).map_err(BackendError::new)
     }
 
@@ -271,7 +277,7 @@ impl Backend for Cluster {
         Self::logs(self)
     }
 
-    fn wait_healthy(&mut self, within: Duration) -> BoxFuture<'_, Result<(), BackendError>> {
-        Box::pin(async move { Self::wait_healthy(self, within).await.map_err(BackendError::new) })
+    fn wait_healthy(&mut self, timeout: Duration) -> BoxFuture<'_, Result<(), BackendError>> {
+        Box::pin(async move { Self::wait_healthy(self, timeout).await.map_err(BackendError::new) })
     }
 }

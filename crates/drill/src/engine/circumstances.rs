@@ -1,13 +1,13 @@
 //! A drill's effects on the cluster, as input for the liveness rule: conditions in time order, and excuses.
 
-use super::Backend;
+use super::DrillBackend;
 use super::run::{Circumstances, Run};
-use crate::audit::liveness::{Bounds, Conditions, Excuse, LinkCondition, Unserved, unserved};
+use crate::audit::liveness::{Bounds, Conditions, Excuse, LinkCondition, LivenessViolation, unserved};
 use crate::scenario::{Action, PolicyChange};
 use std::time::{Duration, Instant};
 use twinsite_testbed::measure::condition::NodeCondition;
 use twinsite_testbed::measure::hosts::Period;
-use twinsite_testbed::wan::{Percent, Shape};
+use twinsite_testbed::wan::{LinkShape, LossPercent};
 
 impl Circumstances {
     fn excuse(&self, now: Instant) -> Option<Excuse> {
@@ -33,7 +33,7 @@ impl Circumstances {
             Action::Apply(change) => {
                 let PolicyChange { observe_only, .. } = change.policy;
                 self.observe_only = observe_only.unwrap_or(self.observe_only);
-                self.nobody_can |= change.leaves_nobody();
+                self.nobody_can |= change.leaves_no_candidate();
             }
             Action::Rollback => self.nobody_can = false,
             _ => {}
@@ -51,7 +51,7 @@ impl Circumstances {
 
 impl Run<'_> {
     /// Records the current conditions.
-    pub(super) fn look(&mut self) {
+    pub(super) fn record_conditions(&mut self) {
         let now = Instant::now();
         let excuse = self.circumstances.excuse(now);
         let mut conditions = Conditions { excuse, ..conditions(self.backend, self.timing.round_trip_max()) };
@@ -63,15 +63,15 @@ impl Run<'_> {
     }
 
     /// Records the conditions after a step.
-    pub(super) fn look_after(&mut self, action: &Action) {
+    pub(super) fn record_conditions_after(&mut self, action: &Action) {
         if self.circumstances.take(action) {
-            self.look_at_person();
+            self.record_operator_action();
         }
-        self.look();
+        self.record_conditions();
     }
 
     /// Records that an operator has moved the address or changed the specification.
-    pub(super) fn look_at_person(&mut self) {
+    pub(super) fn record_operator_action(&mut self) {
         let conditions = Conditions { excuse: Some(Excuse::Person), ..Conditions::default() };
         self.circumstances.history.note(Instant::now(), conditions);
     }
@@ -81,12 +81,12 @@ impl Run<'_> {
         let history = std::mem::take(&mut self.circumstances.history);
         let recovered = self.circumstances.recovered;
         self.circumstances = Circumstances { history, recovered, ..Circumstances::default() };
-        self.look_at_person();
-        self.look();
+        self.record_operator_action();
+        self.record_conditions();
     }
 
     /// The worst period in which no client was served although a node could have served.
-    pub(super) fn unserved(&self, observed: Period) -> Option<Unserved> {
+    pub(super) fn unserved(&self, observed: Period) -> Option<LivenessViolation> {
         let provider = self.backend.provider();
         let worked = |period| provider.map_or(Duration::ZERO, |provider| provider.worked_in(period));
         let answers = self.recorder.recording().answers;
@@ -96,7 +96,7 @@ impl Run<'_> {
 }
 
 /// Returns the current conditions. Above `round_trip_max`, messages between nodes arrive too late.
-fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions {
+fn conditions(backend: &mut dyn DrillBackend, round_trip_max: Duration) -> Conditions {
     let layout = backend.layout().clone();
     let mut found = Conditions::default();
     for node in &layout.nodes {
@@ -117,9 +117,9 @@ fn conditions(backend: &mut dyn Backend, round_trip_max: Duration) -> Conditions
 
 /// Returns the condition of one direction, or `None` if it is healthy. A delay in one direction also delays
 /// the responses to the other.
-fn link_condition(there: Shape, back: Shape, round_trip_max: Duration) -> Option<LinkCondition> {
-    let delay = |shape: Shape| shape.delay + shape.jitter;
-    let is_narrow = |shape: Shape| shape.loss != Percent::ZERO || shape.rate.is_some();
+fn link_condition(there: LinkShape, back: LinkShape, round_trip_max: Duration) -> Option<LinkCondition> {
+    let delay = |shape: LinkShape| shape.delay + shape.jitter;
+    let is_narrow = |shape: LinkShape| shape.loss != LossPercent::ZERO || shape.rate.is_some();
     if there.cut {
         Some(LinkCondition::Cut)
     } else if is_narrow(there) || is_narrow(back) || delay(there) + delay(back) > round_trip_max {

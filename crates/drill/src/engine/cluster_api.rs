@@ -40,7 +40,7 @@ pub struct RedisStatus {
 
 /// One change of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WatchItem {
+pub struct DrillEvent {
     /// The revision of the change.
     pub revision: Revision,
     /// The leader's wall clock.
@@ -52,7 +52,7 @@ pub struct WatchItem {
 /// A request to the cluster failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
-pub struct ApiError {
+pub struct ClusterApiError {
     /// The cluster's error message.
     pub message: String,
     /// Whether a retry may succeed.
@@ -65,33 +65,33 @@ pub struct ApiError {
 /// implementation gives each call a timeout.
 pub trait ClusterApi: Send + Sync {
     /// Reads the cluster's status linearizably. Fails while there is no quorum.
-    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ApiError>>;
+    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterApiError>>;
 
     /// Streams all changes from now on, without gaps or duplicates when nodes die. The stream ends only when
     /// no node is reachable.
-    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<WatchItem>, ApiError>>;
+    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>>;
 
     /// Begins a planned move to the best node of a site.
-    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>>;
+    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 
     /// Begins a move even if the owner is unhealthy.
-    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>>;
+    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 
     /// Stops automatic moves.
-    fn pause(&self, duration: Duration) -> BoxFuture<'_, Result<(), ApiError>>;
+    fn pause(&self, duration: Duration) -> BoxFuture<'_, Result<(), ClusterApiError>>;
 
     /// Allows automatic moves.
-    fn resume(&self) -> BoxFuture<'_, Result<(), ApiError>>;
+    fn resume(&self) -> BoxFuture<'_, Result<(), ClusterApiError>>;
 
     /// Closes the breaker, so that earlier automatic moves no longer count.
-    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ApiError>>;
+    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ClusterApiError>>;
 
     /// The agreed specification.
-    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ApiError>>;
+    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ClusterApiError>>;
 
     /// Replaces the specification.
-    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ApiError>>;
+    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 
     /// Transfers the leadership to a node.
-    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ApiError>>;
+    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 }

@@ -2,13 +2,13 @@
 
 use super::actions::list;
 use super::run::Run;
-use super::{Backend, ClusterApi, ClusterStatus, EngineError};
+use super::{ClusterApi, ClusterStatus, DrillBackend, EngineError};
 use crate::scenario::Condition;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use twinsite_model::{SiteName, Verdict};
 use twinsite_testbed::layout::Layout;
-use twinsite_testbed::measure::Identity;
+use twinsite_testbed::measure::ResponderIdentity;
 use twinsite_testbed::process::ProcessName;
 
 const POLL: Duration = Duration::from_millis(20);
@@ -24,8 +24,8 @@ impl Run<'_> {
     }
 
     /// Waits for a condition. Returns false on timeout or abort.
-    pub(super) async fn wait(&mut self, condition: Condition, within: Duration) -> bool {
-        let deadline = Instant::now() + within;
+    pub(super) async fn wait(&mut self, condition: Condition, timeout: Duration) -> bool {
+        let deadline = Instant::now() + timeout;
         loop {
             self.tend();
             if self.holds(condition).await {
@@ -42,12 +42,12 @@ impl Run<'_> {
     pub(super) fn tend(&mut self) {
         let started = self.backend.tend().unwrap_or_default();
         if !started.is_empty() {
-            self.did(format!("start of what had ended by itself: {}", list(&started)));
+            self.record_action(format!("start of what had ended by itself: {}", list(&started)));
         }
-        self.look();
+        self.record_conditions();
     }
 
-    fn site_of(&self, identity: Option<Identity>) -> Option<&SiteName> {
+    fn site_of(&self, identity: Option<ResponderIdentity>) -> Option<&SiteName> {
         self.layout.node(&identity?.node).map(|node| &node.site)
     }
 
@@ -98,7 +98,7 @@ impl Run<'_> {
 }
 
 /// Whether the provider, if there is one, routes the floating address to its owner.
-fn is_routed_to_its_owner(backend: &dyn Backend, status: &ClusterStatus) -> bool {
+fn is_routed_to_its_owner(backend: &dyn DrillBackend, status: &ClusterStatus) -> bool {
     let Some(provider) = backend.provider() else { return true };
     status.owner.as_ref().is_some_and(|(owner, _)| provider.is_settled_at(owner))
 }
@@ -125,7 +125,7 @@ fn unhealthy(status: &ClusterStatus, layout: &Layout) -> Option<String> {
 
 /// Waits until the cluster reports itself healthy. Supervises the processes meanwhile.
 pub(super) async fn wait_healthy(
-    backend: &mut dyn Backend,
+    backend: &mut dyn DrillBackend,
     api: &dyn ClusterApi,
     within: Duration,
 ) -> Result<ClusterStatus, EngineError> {

@@ -1,7 +1,7 @@
 //! Reasons for which a drill cannot run.
 
 use super::backend::BackendError;
-use super::cluster_api::ApiError;
+use super::cluster_api::ClusterApiError;
 use std::time::Duration;
 
 /// A drill could not be run. A drill that runs and exceeds a limit yields a report, not an error.
@@ -23,7 +23,7 @@ pub enum EngineError {
     Backend(#[from] BackendError),
     /// A request to the cluster failed.
     #[error("the request to the cluster failed: {0}")]
-    Api(#[from] ApiError),
+    Api(#[from] ClusterApiError),
     /// The session store's write log could not be read.
     #[error("the session store's record of writes could not be read: {0}")]
     Store(#[from] redis::RedisError),

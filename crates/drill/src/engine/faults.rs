@@ -1,6 +1,6 @@
 //! Faults other than signals: those of hosts, disks, instance responses and Redis.
 
-use super::actions::{Failed, list};
+use super::actions::{StepError, list};
 use super::run::Run;
 use crate::scenario::{Hosts, Processes, RedisAction, Upstream};
 use twinsite_model::NodeName;
@@ -14,9 +14,9 @@ impl Run<'_> {
         nodes.into_iter().filter_map(name).collect()
     }
 
-    pub(super) async fn cut_hosts(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn cut_hosts(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("cut: the hosts of {}", list(&nodes)));
+        self.record_action(format!("cut: the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.cut_host(node)?;
         }
@@ -24,9 +24,9 @@ impl Run<'_> {
     }
 
     /// Freezes the guardians first, because a running guardian would kill its frozen node.
-    pub(super) async fn freeze_hosts(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn freeze_hosts(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("SIGSTOP of everything on the hosts of {}", list(&nodes)));
+        self.record_action(format!("SIGSTOP of everything on the hosts of {}", list(&nodes)));
         let guardians = nodes.iter().cloned().map(ProcessName::Guardian);
         for process in guardians.chain(nodes.iter().cloned().map(ProcessName::Node)) {
             self.backend.freeze(&process)?;
@@ -34,103 +34,103 @@ impl Run<'_> {
         Ok(())
     }
 
-    pub(super) async fn flush_firewalls(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn flush_firewalls(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("nft flush ruleset on the hosts of {}", list(&nodes)));
+        self.record_action(format!("nft flush ruleset on the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.flush_firewall(node)?;
         }
         Ok(())
     }
 
-    pub(super) async fn close_ports(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn close_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("dropped: what clients send to the hosts of {}", list(&nodes)));
+        self.record_action(format!("dropped: what clients send to the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_port_closed(node, true)?;
         }
         Ok(())
     }
 
-    pub(super) async fn open_ports(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn open_ports(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         self.status().await;
         let nodes = self.roles.nodes(&hosts.nodes);
-        self.did(format!("let through: what clients send to the hosts of {}", list(&nodes)));
+        self.record_action(format!("let through: what clients send to the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_port_closed(node, false)?;
         }
         Ok(())
     }
 
-    pub(super) async fn end_certificates(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn end_certificates(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("ended: the certificate for clients on the hosts of {}", list(&nodes)));
+        self.record_action(format!("ended: the certificate for clients on the hosts of {}", list(&nodes)));
         for node in &nodes {
             self.backend.end_certificate(node)?;
         }
         Ok(())
     }
 
-    pub(super) async fn fill_disks(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn fill_disks(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         let nodes = self.hosts(hosts).await;
-        self.did(format!("full: the disks of {}", list(&nodes)));
+        self.record_action(format!("full: the disks of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_disk_full(node, true)?;
         }
         Ok(())
     }
 
-    pub(super) async fn free_disks(&mut self, hosts: &Hosts) -> Result<(), Failed> {
+    pub(super) async fn free_disks(&mut self, hosts: &Hosts) -> Result<(), StepError> {
         self.status().await;
         let nodes = self.roles.nodes(&hosts.nodes);
-        self.did(format!("room on the disks of {}", list(&nodes)));
+        self.record_action(format!("room on the disks of {}", list(&nodes)));
         for node in &nodes {
             self.backend.set_disk_full(node, false)?;
         }
         Ok(())
     }
 
-    pub(super) fn upstream(&mut self, upstream: &Upstream) -> Result<(), Failed> {
+    pub(super) fn upstream(&mut self, upstream: &Upstream) -> Result<(), StepError> {
         let instances = self.roles.instances(&upstream.instances, &self.recorder.tunnels());
         self.roles.instances_hit.extend(instances.iter().cloned());
-        self.did(format!("answers of {}: {}", list(&instances), upstream.answer));
+        self.record_action(format!("answers of {}: {}", list(&instances), upstream.answer));
         for instance in &instances {
             self.backend.set_answers(instance, upstream.answer)?;
         }
         Ok(())
     }
 
-    pub(super) async fn redis(&mut self, action: RedisAction) -> Result<(), Failed> {
+    pub(super) async fn redis(&mut self, action: RedisAction) -> Result<(), StepError> {
         let redis = ProcessName::Redis;
         match action {
             RedisAction::Kill => {
-                self.did("kill -9: redis".to_owned());
+                self.record_action("kill -9: redis".to_owned());
                 self.backend.kill(&[redis]).await?;
                 self.redis_refuses = false; // a restarted Redis is a primary
             }
             RedisAction::Start => {
-                self.did("start: redis".to_owned());
+                self.record_action("start: redis".to_owned());
                 self.backend.start(&redis)?;
             }
             RedisAction::Freeze => {
-                self.did("SIGSTOP: redis".to_owned());
+                self.record_action("SIGSTOP: redis".to_owned());
                 self.backend.freeze(&redis)?;
             }
             RedisAction::Thaw => {
-                self.did("SIGCONT: redis".to_owned());
+                self.record_action("SIGCONT: redis".to_owned());
                 self.backend.thaw(&redis)?;
             }
             RedisAction::Flush => {
-                self.did("redis forgets everything".to_owned());
+                self.record_action("redis forgets everything".to_owned());
                 self.backend.flush_redis().await?;
             }
             RedisAction::Replica => {
-                self.did("redis becomes a replica of nobody".to_owned());
+                self.record_action("redis becomes a replica of nobody".to_owned());
                 self.backend.set_redis_replica(true).await?;
                 self.redis_refuses = true;
             }
             RedisAction::Promote => {
-                self.did("redis is a primary again".to_owned());
+                self.record_action("redis is a primary again".to_owned());
                 self.backend.set_redis_replica(false).await?;
                 self.redis_refuses = false;
             }

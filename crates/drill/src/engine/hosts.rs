@@ -1,23 +1,23 @@
 //! Converts the probe results of a lab's hosts for the report.
 
-use super::report::{AnsweringReport, HostReport};
+use super::report::{HostProbeReport, HostReport};
 use crate::audit::ceil_ms;
 use crate::time::whole_ms;
 use std::time::Instant;
-use twinsite_testbed::measure::hosts::{Answering, Period};
+use twinsite_testbed::measure::hosts::{HostProbeAnalysis, Period};
 
 /// Maximum number of timeline lines per host.
 const LINES_MAX: usize = 20;
 
 /// Returns the figures, with times relative to the fault.
-pub(super) fn report(found: &Answering, since: impl Fn(Instant) -> i64) -> AnsweringReport {
+pub(super) fn report(found: &HostProbeAnalysis, since: impl Fn(Instant) -> i64) -> HostProbeReport {
     let hosts = found.hosts.iter().map(|host| HostReport {
         node: host.host.to_string(),
         probes: host.probes,
         answers: host.answers,
         answered: host.periods.iter().map(|period| (since(period.from), since(period.to))).collect(),
     });
-    AnsweringReport {
+    HostProbeReport {
         two_hosts_ms: ceil_ms(found.two_hosts.total),
         two_hosts_longest_ms: ceil_ms(found.two_hosts.longest),
         nobody_ms: whole_ms(found.nobody.longest),
@@ -30,7 +30,7 @@ pub(super) fn report(found: &Answering, since: impl Fn(Instant) -> i64) -> Answe
 }
 
 /// Returns timeline lines for each host's first and last responses within a period.
-pub(super) fn lines(found: &Answering, within: Period) -> Vec<(Instant, String)> {
+pub(super) fn lines(found: &HostProbeAnalysis, within: Period) -> Vec<(Instant, String)> {
     let mut lines = Vec::new();
     for host in &found.hosts {
         let firsts = host.periods.iter().map(|period| (period.from, "first"));
@@ -48,22 +48,25 @@ pub(super) fn lines(found: &Answering, within: Period) -> Vec<(Instant, String)>
 mod tests {
     use super::*;
     use std::time::Duration;
-    use twinsite_testbed::measure::hosts::{HostAnswers, Share};
+    use twinsite_testbed::measure::hosts::{DurationSummary, HostAnswers};
 
     #[test]
-    fn what_is_not_nothing_is_not_rounded_away_and_times_are_since_the_fault() {
+    fn overlaps_round_up_and_times_count_from_the_fault() {
         let fault = Instant::now();
         let (before, after) =
             (fault.checked_sub(Duration::from_millis(20)).unwrap(), Duration::from_millis(30));
-        let found = Answering {
-            two_hosts: Share { longest: Duration::from_micros(10), total: Duration::from_micros(1_010) },
+        let found = HostProbeAnalysis {
+            two_hosts: DurationSummary {
+                longest: Duration::from_micros(10),
+                total: Duration::from_micros(1_010),
+            },
             hosts: vec![HostAnswers {
                 host: "gra-1".parse().unwrap(),
                 probes: 9,
                 answers: 5,
                 periods: vec![Period { from: before, to: fault + after }],
             }],
-            ..Answering::default()
+            ..HostProbeAnalysis::default()
         };
         let since = |at: Instant| match at.checked_duration_since(fault) {
             Some(after) => whole_ms(after).cast_signed(),

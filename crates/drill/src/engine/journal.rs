@@ -1,13 +1,13 @@
 //! Collects the cluster's events during a run.
 
-use super::{ClusterApi, EngineError, WatchItem};
+use super::{ClusterApi, DrillEvent, EngineError};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::task::JoinHandle;
 
 /// The changes of the cluster since the run began.
 #[derive(Debug)]
 pub(super) struct Journal {
-    pub(super) items: Arc<Mutex<Vec<WatchItem>>>,
+    pub(super) items: Arc<Mutex<Vec<DrillEvent>>>,
     pub(super) task: JoinHandle<()>,
 }
 
@@ -29,7 +29,7 @@ impl Journal {
         self.task.abort();
     }
 
-    pub(super) fn items(&self) -> Vec<WatchItem> {
+    pub(super) fn items(&self) -> Vec<DrillEvent> {
         self.items.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -23,35 +23,35 @@ pub(crate) mod spans;
 pub(crate) mod verdict;
 
 pub use crate::check::Check;
-pub use backend::{Backend, BackendError};
-pub use cluster_api::{ApiError, ClusterApi, ClusterStatus, RedisStatus, WatchItem};
+pub use backend::{BackendError, DrillBackend};
+pub use cluster_api::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent, RedisStatus};
 pub use error::EngineError;
 pub use report::{
-    AnsweringReport, Attempts, CountReport, GapMs, HostReport, LimitReport, Origin, PhasesMs, REPORT_VERSION,
-    Report, Requests, RunReport, TimelineEntry, TunnelReport, Verdict,
+    Attempts, CountReport, DrillReport, DrillVerdict, GapMs, HostProbeReport, HostReport, LimitReport,
+    Origin, PhasesMs, REPORT_VERSION, Requests, RunReport, TimelineEntry, TunnelReport,
 };
 pub use spans::{GapSpan, NodeSpans, PhaseSpan, Spans};
 
 use crate::audit::Audit;
-use crate::scenario::{LeaderPlace, NetworkNeeded, Scenario, StoreNeeded};
+use crate::scenario::{LeaderRequirement, NetworkRequirement, Scenario, StoreRequirement};
 use report::disturbs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
-use twinsite_machine::{Awake, Pulse};
-use twinsite_testbed::layout::{Ground, Store};
+use twinsite_machine::{CpuIdleInhibitor, StallMonitor};
+use twinsite_testbed::layout::{NetworkMode, StoreChoice};
 use twinsite_testbed::measure::Recorder;
 
 /// How a scenario is run.
 #[derive(Debug, Clone)]
-pub struct Options {
+pub struct DrillOptions {
     /// Number of runs.
     pub runs: u32,
     /// Cancel this to abort the drill. The current run restores the cluster, and the verdict is `aborted`.
     pub abort: CancellationToken,
 }
 
-impl Default for Options {
+impl Default for DrillOptions {
     fn default() -> Self {
         Self { runs: 1, abort: CancellationToken::new() }
     }
@@ -71,12 +71,12 @@ pub struct DrillProgress {
 }
 
 /// Checks that the scenario can run on a cluster with this store and network mode.
-pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), EngineError> {
-    if scenario.guards.store == StoreNeeded::OwnRedis && *store != Store::OwnRedis {
+pub fn suits(scenario: &Scenario, ground: NetworkMode, store: &StoreChoice) -> Result<(), EngineError> {
+    if scenario.guards.store == StoreRequirement::OwnRedis && *store != StoreChoice::OwnRedis {
         let problem = "it breaks Redis, so it needs one of its own; run it without --redis and --embedded";
         return Err(EngineError::Guard(problem.to_owned()));
     }
-    if scenario.guards.network == NetworkNeeded::Lab && ground != Ground::Lab {
+    if scenario.guards.network == NetworkRequirement::Lab && ground != NetworkMode::Lab {
         let problem = "it is about packets on a network; run it with --lab, as root";
         return Err(EngineError::Guard(problem.to_owned()));
     }
@@ -85,14 +85,14 @@ pub fn suits(scenario: &Scenario, ground: Ground, store: &Store) -> Result<(), E
 
 /// Waits until the cluster is healthy, both from outside and by its own status. Then moves the leader to the
 /// requested place.
-pub async fn made_ready(
-    backend: &mut dyn Backend,
+pub async fn make_ready(
+    backend: &mut dyn DrillBackend,
     api: &dyn ClusterApi,
-    leader: LeaderPlace,
-    within: Duration,
+    leader: LeaderRequirement,
+    timeout: Duration,
 ) -> Result<ClusterStatus, EngineError> {
-    backend.wait_healthy(within).await?;
-    let healthy = conditions::wait_healthy(backend, api, within).await?;
+    backend.wait_healthy(timeout).await?;
+    let healthy = conditions::wait_healthy(backend, api, timeout).await?;
     run::arrange_leader(leader, api, backend.layout(), healthy).await
 }
 
@@ -100,18 +100,18 @@ pub async fn made_ready(
 /// abort also leaves it healthy: waiting steps end early, and the return phase follows.
 pub async fn run(
     scenario: &Scenario,
-    backend: &mut dyn Backend,
+    backend: &mut dyn DrillBackend,
     api: &dyn ClusterApi,
-    options: &Options,
+    options: &DrillOptions,
     progress: &mut (dyn FnMut(DrillProgress) + Send),
-) -> Result<Report, EngineError> {
+) -> Result<DrillReport, EngineError> {
     suits(scenario, backend.layout().ground, &backend.layout().store)?;
     let (runs, began) = (options.runs.max(1), crate::time::wall_now());
     let mut reports = Vec::new();
     let mut audit = Audit::clean();
     let mut aborted = false;
-    let _awake = Awake::keep();
-    let pulse = Pulse::start()?;
+    let _awake = CpuIdleInhibitor::keep();
+    let pulse = StallMonitor::start()?;
     for number in 1..=runs {
         let mut tell = |now: &str, clients: Option<&Arc<Recorder>>| {
             progress(DrillProgress { run: number, runs, now: now.to_owned(), clients: clients.cloned() });
@@ -140,7 +140,7 @@ pub async fn run(
         }
     }
     let mut report = verdict::judge(scenario, backend.layout(), began, reports, audit, aborted);
-    if matches!(report.verdict, Verdict::Pass | Verdict::Aborted) {
+    if matches!(report.verdict, DrillVerdict::Pass | DrillVerdict::Aborted) {
         report.runs.iter_mut().for_each(|run| run.logs.clear());
     }
     Ok(report)

@@ -2,19 +2,19 @@
 
 use super::report::{RunReport, TimelineEntry};
 use super::run::{QUIET_BEFORE, Run, TEND_EVERY};
-use super::{ClusterStatus, EngineError, WatchItem, hosts, phases, spans};
+use super::{ClusterStatus, DrillEvent, EngineError, hosts, phases, spans};
 use crate::audit;
 use crate::audit::Audit;
 use crate::check::Check;
-use crate::scenario::{Condition, WayBackKind};
+use crate::scenario::{Condition, ReturnMethod};
 use crate::time::{since, wall_now, whole_ms};
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use twinsite_model::{SiteName, WallTime};
 use twinsite_testbed::lab::Prober;
-use twinsite_testbed::layout::{Ground, Layout};
-use twinsite_testbed::measure::announced::Settled;
+use twinsite_testbed::layout::{Layout, NetworkMode};
+use twinsite_testbed::measure::announced::SettledPeriod;
 use twinsite_testbed::measure::hosts::{Period, find as who_answered};
 use twinsite_testbed::measure::{Kind, Recording, gap};
 use twinsite_testbed::process::ProcessName;
@@ -24,15 +24,15 @@ const ANNOUNCE_GRACE: Duration = Duration::from_millis(500);
 /// How long clients continue after the return phase, so that the audit also covers the healed cluster.
 const HEALED_HOLD: Duration = Duration::from_millis(1_500);
 
-fn gaps(ground: Ground, seen: &Recording, from: Instant, to: Instant) -> super::GapMs {
+fn gaps(ground: NetworkMode, seen: &Recording, from: Instant, to: Instant) -> super::GapMs {
     let lasts = |gap: Option<Period>| gap.map(|gap| gap.lasts());
     let connections = lasts(gap::http(&seen.answers, Kind::NewConnection, from, to));
     let keep_alive = lasts(gap::http(&seen.answers, Kind::KeepAlive, from, to));
     let http = match ground {
-        Ground::Loopback => connections.max(keep_alive),
+        NetworkMode::Loopback => connections.max(keep_alive),
         // On a connection to a silent host, the wait depends on the client's kernel. It retransmits with
         // exponential backoff and only then learns that another host has the address.
-        Ground::Lab => connections,
+        NetworkMode::Lab => connections,
     };
     super::GapMs {
         http: http.map(whole_ms),
@@ -48,7 +48,7 @@ fn timeline(
     fault: Instant,
     fault_wall: WallTime,
     actions: &[(Instant, String)],
-    journal: &[WatchItem],
+    journal: &[DrillEvent],
 ) -> Vec<TimelineEntry> {
     let mut entries = Vec::new();
     for (at, what) in actions {
@@ -59,12 +59,12 @@ fn timeline(
         node.map_or_else(|| format!("node {id}"), |node| node.name.to_string())
     };
     for item in journal {
-        if let Some(what) = phases::in_words(&item.event, name) {
+        if let Some(what) = phases::describe_event(&item.event, name) {
             let at_ms = item.at.0.cast_signed() - fault_wall.0.cast_signed();
             entries.push(TimelineEntry { at_ms, source: "cluster".into(), what });
         }
     }
-    for (at, what) in phases::who_answered(&seen.answers, fault) {
+    for (at, what) in phases::owner_response_lines(&seen.answers, fault) {
         entries.push(TimelineEntry { at_ms: since(fault, at), source: "clients".into(), what });
     }
     entries.sort_by_key(|entry| entry.at_ms);
@@ -83,7 +83,7 @@ impl Run<'_> {
         self.perform_steps().await;
 
         if !self.is_aborted() {
-            self.tell_now("watching it settle");
+            self.report_progress("watching it settle");
         }
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
         self.wait_settled(settle).await;
@@ -93,10 +93,10 @@ impl Run<'_> {
         let after = self.status().await;
         let aborted = self.is_aborted();
         if aborted {
-            self.did("aborted".to_owned());
+            self.record_action("aborted".to_owned());
         }
         // Only the audit applies to an aborted drill.
-        let expectations = if aborted { Vec::new() } else { self.look_at_outcome(after.as_ref()) };
+        let expectations = if aborted { Vec::new() } else { self.check_outcome(after.as_ref()) };
         let (settled_site, silent_sites) = (self.owner_site(after.as_ref()), self.sites_without_nodes());
         let seen = self.recorder.recording();
         let own_gap = self.own_gap(&seen, fault, observed_at);
@@ -187,11 +187,11 @@ impl Run<'_> {
 
     /// Waits for correct announcements if a provider routes the address. Nodes learn the route by polling,
     /// and instances learn it from the nodes.
-    async fn wait_announced(&mut self, within: Duration) {
+    async fn wait_announced(&mut self, timeout: Duration) {
         if self.backend.provider().is_none() {
             return;
         }
-        let deadline = Instant::now() + within;
+        let deadline = Instant::now() + timeout;
         loop {
             let status = self.status().await;
             let (site, silent) = (self.owner_site(status.as_ref()), self.sites_without_nodes());
@@ -238,19 +238,19 @@ impl Run<'_> {
         to: Instant,
         owner_site: Option<&SiteName>,
         silent: &[SiteName],
-    ) -> Settled {
+    ) -> SettledPeriod {
         let instances = self.layout.instances.iter().filter(|instance| !silent.contains(&instance.site));
         let expected = instances
             .map(|instance| (instance.name.clone(), self.layout.announced(&instance.site, owner_site)))
             .collect();
-        Settled { from, to: to.max(from), expected }
+        SettledPeriod { from, to: to.max(from), expected }
     }
 
     /// Restores the cluster. Returns the time since which it is healthy, or `None` if it was rebuilt.
     pub(super) async fn way_back(&mut self) -> Result<Option<Instant>, EngineError> {
-        self.tell_now("the way back");
+        self.report_progress("the way back");
         let within = self.scenario.way_back.within.in_timing(&self.timing);
-        if self.scenario.way_back.by == WayBackKind::Rebuild {
+        if self.scenario.way_back.by == ReturnMethod::Rebuild {
             self.rebuild().await?;
             return Ok(None);
         }
@@ -277,13 +277,13 @@ impl Run<'_> {
     }
 
     /// Reverts changes to Redis and the specification, and waits until the cluster is healthy.
-    async fn wait_restored(&mut self, within: Duration) -> Result<(), EngineError> {
+    async fn wait_restored(&mut self, timeout: Duration) -> Result<(), EngineError> {
         if self.redis_refuses {
             self.backend.set_redis_replica(false).await?;
         }
-        super::conditions::wait_healthy(self.backend, self.api, within).await?;
+        super::conditions::wait_healthy(self.backend, self.api, timeout).await?;
         if let Some(spec) = self.spec_before.take() {
-            self.ask(|api| api.apply(&spec)).await?;
+            self.call_with_retry(|api| api.apply(&spec)).await?;
         }
         self.forget_excuses();
         Ok(())
@@ -291,7 +291,7 @@ impl Run<'_> {
 
     /// Stops the clients if they are running. Returns the time when they stopped.
     async fn end_clients(&mut self) -> Instant {
-        self.look();
+        self.record_conditions();
         let ended = *self.clients_ended.get_or_insert_with(Instant::now);
         self.load.stop().await;
         ended
@@ -310,7 +310,7 @@ impl Run<'_> {
         self.backend.rebuild().await.map_err(EngineError::from)
     }
 
-    fn look_at_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
+    fn check_outcome(&mut self, after: Option<&ClusterStatus>) -> Vec<Check> {
         let Some(after) = after else {
             self.broken.push("the cluster could not be asked for its state afterwards".to_owned());
             return Vec::new();

@@ -1,16 +1,16 @@
 //! Derives phase durations and timeline lines from the cluster's journal and the clients' responses.
 
-use super::WatchItem;
+use super::DrillEvent;
 use super::report::PhasesMs;
 use super::spans::PhaseSpan;
 use std::collections::BTreeMap;
 use std::time::Instant;
 use twinsite_model::{Event, NodeId, OperationId, Step, WallTime, event};
-use twinsite_testbed::measure::{Answer, Identity};
+use twinsite_testbed::measure::{ResponderIdentity, ResponseRecord};
 
 /// Returns the phases of every move after the fault. The first move also has the phase `detect`, from the
 /// fault to the decision.
-pub(crate) fn spans(journal: &[WatchItem], fault: WallTime) -> Vec<PhaseSpan> {
+pub(crate) fn spans(journal: &[DrillEvent], fault: WallTime) -> Vec<PhaseSpan> {
     let since = |at: WallTime| at.0.cast_signed().saturating_sub(fault.0.cast_signed());
     let mut spans = Vec::new();
     let mut moves = Vec::new();
@@ -70,7 +70,7 @@ pub(crate) fn of(spans: &[PhaseSpan]) -> PhasesMs {
 }
 
 /// Describes an event in one line. Returns `None` for events that are irrelevant to a drill.
-pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
+pub(crate) fn describe_event(event: &Event, name: impl Fn(NodeId) -> String) -> Option<String> {
     Some(match event {
         Event::OperationBegan { kind, reason, target, .. } => {
             format!("{} to {} begins: {}", kind.as_str(), name(*target), reason.as_str())
@@ -114,8 +114,8 @@ pub(crate) fn in_words(event: &Event, name: impl Fn(NodeId) -> String) -> Option
 }
 
 /// Returns timeline lines for each owner's last and first response after the fault.
-pub(crate) fn who_answered(answers: &[Answer], fault: Instant) -> Vec<(Instant, String)> {
-    let mut spans: BTreeMap<&Identity, (Instant, Instant)> = BTreeMap::new();
+pub(crate) fn owner_response_lines(answers: &[ResponseRecord], fault: Instant) -> Vec<(Instant, String)> {
+    let mut spans: BTreeMap<&ResponderIdentity, (Instant, Instant)> = BTreeMap::new();
     let traced = answers.iter().filter(|answer| answer.floating);
     for (identity, received) in traced.filter_map(|answer| Some((answer.identity.as_ref()?, answer.received)))
     {
@@ -141,15 +141,15 @@ mod tests {
     use super::*;
     use twinsite_model::{FloatingIpName, OperationKind, Outcome, Reason, Revision, StepResult};
 
-    fn item(at: u64, event: Event) -> WatchItem {
-        WatchItem { revision: Revision(at), at: WallTime(at), event }
+    fn item(at: u64, event: Event) -> DrillEvent {
+        DrillEvent { revision: Revision(at), at: WallTime(at), event }
     }
 
     fn ip() -> FloatingIpName {
         "public".parse().unwrap()
     }
 
-    fn began(at: u64, operation: u64) -> WatchItem {
+    fn began(at: u64, operation: u64) -> DrillEvent {
         let event = Event::OperationBegan {
             ip: ip(),
             operation: OperationId(operation),
@@ -161,7 +161,7 @@ mod tests {
         item(at, event)
     }
 
-    fn step(operation: u64, step: Step, from: u64, to: u64) -> [WatchItem; 2] {
+    fn step(operation: u64, step: Step, from: u64, to: u64) -> [DrillEvent; 2] {
         let operation = OperationId(operation);
         [
             item(from, Event::StepStarted { ip: ip(), operation, step }),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn phases_are_those_of_each_move_and_the_numbers_those_of_the_first() {
+    fn spans_cover_all_moves_and_durations_only_the_first() {
         let mut journal = vec![began(1_040, 7)];
         journal.extend(step(7, Step::Fence, 1_040, 1_100));
         journal.push(step(7, Step::Move, 0, 1_105)[1].clone());

@@ -1,6 +1,6 @@
 //! The report as text. Colours are terminal codes, which `anstream` strips if the output is not a terminal.
 
-use super::report::{Report, RunReport, Verdict};
+use super::report::{DrillReport, DrillVerdict, RunReport};
 use anstyle::{AnsiColor, Style};
 use std::io::{self, Write};
 
@@ -10,7 +10,7 @@ const WARN: Style = AnsiColor::Yellow.on_default().bold();
 const DIM: Style = Style::new().dimmed();
 const STRONG: Style = Style::new().bold();
 
-impl Report {
+impl DrillReport {
     /// Writes the report as text. Pass an `anstream` stream, so that colours are stripped if the output is not a terminal.
     pub fn write_text(&self, out: &mut dyn Write) -> io::Result<()> {
         let runs = self.runs.len();
@@ -71,13 +71,13 @@ impl Report {
         }
         writeln!(out)?;
         let style = match self.verdict {
-            Verdict::Pass => GOOD,
-            Verdict::Fail => BAD,
-            Verdict::Aborted | Verdict::Disturbed => WARN,
+            DrillVerdict::Pass => GOOD,
+            DrillVerdict::Fail => BAD,
+            DrillVerdict::Aborted | DrillVerdict::Disturbed => WARN,
         };
         write!(out, "{style}{}{style:#}", self.verdict.as_str())?;
         match self.verdict {
-            Verdict::Disturbed => {
+            DrillVerdict::Disturbed => {
                 writeln!(
                     out,
                     ": this machine itself stood still; run it again when nothing else is done here"

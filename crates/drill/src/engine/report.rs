@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use twinsite_machine::DISTURBS;
 use twinsite_model::{Profile, Timing};
-use twinsite_testbed::measure::{Counts, gap};
+use twinsite_testbed::measure::{ClientRequestCounts, gap};
 use twinsite_testbed::process::Log;
 
 /// Version of the report's JSON. It increases when a field changes its meaning or is removed.
@@ -18,10 +18,10 @@ pub const REPORT_VERSION: u32 = 1;
 /// How a drill ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum DrillVerdict {
     /// Every invariant, limit and expectation held.
     Pass,
-    /// A check failed. [`Report::broken`] lists the failures.
+    /// A check failed. [`DrillReport::broken`] lists the failures.
     Fail,
     /// The drill was aborted and the cluster restored. The audit passed.
     Aborted,
@@ -29,7 +29,7 @@ pub enum Verdict {
     Disturbed,
 }
 
-impl Verdict {
+impl DrillVerdict {
     /// Returns the display name.
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl Origin {
 
 /// The report of all runs of a scenario.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Report {
+pub struct DrillReport {
     /// The version of this format, [`REPORT_VERSION`].
     pub version: u32,
     /// The environment of the measurement.
@@ -90,7 +90,7 @@ pub struct Report {
     /// The scenario's one-sentence description.
     pub description: String,
     /// The drill's outcome.
-    pub verdict: Verdict,
+    pub verdict: DrillVerdict,
     /// The timings: `lan` or `wan`.
     pub profile: String,
     /// The session store: `redis` or `embedded`.
@@ -169,7 +169,7 @@ pub struct RunReport {
     pub participants_lost: u64,
     /// Probe results per host. Only in a lab, where each host can be probed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub answering: Option<AnsweringReport>,
+    pub answering: Option<HostProbeReport>,
     /// The owner before the first step.
     pub owner_before: Option<String>,
     /// The owner after the cluster settled.
@@ -250,8 +250,8 @@ pub struct Requests {
     pub failures: BTreeMap<String, u64>,
 }
 
-impl From<&Counts> for Requests {
-    fn from(counts: &Counts) -> Self {
+impl From<&ClientRequestCounts> for Requests {
+    fn from(counts: &ClientRequestCounts) -> Self {
         let failures = counts.failed.iter().map(|(failure, count)| (failure.to_string(), *count));
         Self {
             ok: counts.ok,
@@ -276,7 +276,7 @@ pub struct Attempts {
 
 impl Attempts {
     /// Sums the attempts of keep-alive clients and new connections.
-    pub fn of(requests: &Counts, connects: &Counts) -> Self {
+    pub fn of(requests: &ClientRequestCounts, connects: &ClientRequestCounts) -> Self {
         let mut attempts = Self { refused: requests.refused() + connects.refused(), ..Self::default() };
         for (client, counts) in [("browser", requests), ("new connection", connects)] {
             for (failure, count) in counts.broken() {
@@ -307,7 +307,7 @@ impl From<gap::Tunnels> for TunnelReport {
 
 /// Which hosts of a lab answered continuous probes of the floating address; see `measure::hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AnsweringReport {
+pub struct HostProbeReport {
     /// Total proven time in which two hosts answered simultaneously, including the return phase. Must be 0.
     pub two_hosts_ms: u64,
     /// The longest continuous period in which two hosts answered.
@@ -364,7 +364,7 @@ impl RunReport {
     }
 }
 
-impl Report {
+impl DrillReport {
     /// Whether clients ran and an audit was made. A real incident has only the nodes' observations.
     pub fn is_audited(&self) -> bool {
         self.origin != Origin::Real
@@ -372,7 +372,7 @@ impl Report {
 
     /// Whether every invariant, limit and expectation held.
     pub fn passed(&self) -> bool {
-        self.verdict == Verdict::Pass
+        self.verdict == DrillVerdict::Pass
     }
 
     /// Serialises the report as JSON.

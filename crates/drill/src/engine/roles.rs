@@ -5,7 +5,7 @@ use crate::scenario::{InstanceTarget, NodeTarget, Processes, SiteTarget};
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{NodeName, SiteName, Token, UpstreamName};
-use twinsite_testbed::layout::{Layout, NodePlace};
+use twinsite_testbed::layout::{Layout, NodeLayout};
 use twinsite_testbed::measure::Tunnel;
 use twinsite_testbed::process::ProcessName;
 
@@ -66,7 +66,7 @@ impl Roles {
     }
 
     pub(super) fn nodes(&self, target: &NodeTarget) -> Vec<NodeName> {
-        let chosen = |choose: &dyn Fn(&NodePlace) -> bool| {
+        let chosen = |choose: &dyn Fn(&NodeLayout) -> bool| {
             self.layout.nodes.iter().filter(|node| choose(node)).map(|node| node.name.clone()).collect()
         };
         match target {

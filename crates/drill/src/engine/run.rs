@@ -2,10 +2,10 @@
 
 use super::journal::Journal;
 use super::roles::Roles;
-use super::{Backend, ClusterApi, ClusterStatus, EngineError};
+use super::{ClusterApi, ClusterStatus, DrillBackend, EngineError};
 use crate::audit::StoreFollower;
 use crate::audit::liveness::History;
-use crate::scenario::{Condition, LeaderPlace, Scenario};
+use crate::scenario::{Condition, LeaderRequirement, Scenario};
 use futures_util::future::BoxFuture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use twinsite_model::spec::NodeKind;
 use twinsite_model::{ClusterSpec, Timing};
 use twinsite_testbed::lab::Prober;
 use twinsite_testbed::layout::Layout;
-use twinsite_testbed::load::Load;
+use twinsite_testbed::load::LoadGenerator;
 use twinsite_testbed::measure::Recorder;
 use twinsite_testbed::measure::kernel::Sampler;
 
@@ -27,13 +27,13 @@ pub(super) const QUIET_BEFORE: Duration = Duration::from_millis(300);
 pub(super) const TEND_EVERY: Duration = Duration::from_millis(100);
 
 /// Progress callback. Receives the current activity, and the clients' recorder once they have started.
-pub(super) type Tell<'a> = dyn FnMut(&str, Option<&Arc<Recorder>>) + Send + 'a;
+pub(super) type ProgressCallback<'a> = dyn FnMut(&str, Option<&Arc<Recorder>>) + Send + 'a;
 
 pub(super) struct Run<'a> {
     pub(super) scenario: &'a Scenario,
-    pub(super) backend: &'a mut dyn Backend,
+    pub(super) backend: &'a mut dyn DrillBackend,
     pub(super) api: &'a dyn ClusterApi,
-    pub(super) tell: &'a mut Tell<'a>,
+    pub(super) tell: &'a mut ProgressCallback<'a>,
     /// Cancelled when an abort is requested. The return phase ignores the abort.
     pub(super) abort: CancellationToken,
     pub(super) layout: Layout,
@@ -56,7 +56,7 @@ pub(super) struct Run<'a> {
     pub(super) clients_ended: Option<Instant>,
     /// Whether Redis was made a replica.
     pub(super) redis_refuses: bool,
-    pub(super) load: Load,
+    pub(super) load: LoadGenerator,
     pub(super) sampler: Sampler,
     pub(super) prober: Option<Prober>,
     pub(super) journal: Journal,
@@ -68,10 +68,10 @@ impl<'a> Run<'a> {
     /// Prepares a run, up to its first step.
     pub(super) async fn new(
         scenario: &'a Scenario,
-        backend: &'a mut dyn Backend,
+        backend: &'a mut dyn DrillBackend,
         api: &'a dyn ClusterApi,
         abort: CancellationToken,
-        tell: &'a mut Tell<'a>,
+        tell: &'a mut ProgressCallback<'a>,
     ) -> Result<Self, EngineError> {
         let layout = backend.layout().clone();
         let timing = Timing::of(layout.profile);
@@ -91,7 +91,7 @@ impl<'a> Run<'a> {
             None => None,
         };
         tell("clients begin", None);
-        let load = Load::start(&scenario.load.plan(), &layout);
+        let load = LoadGenerator::start(&scenario.load.plan(), &layout);
         let recorder = Arc::clone(load.recorder());
         let prober = backend.prober()?;
         let kernels = backend.kernels()?;
@@ -135,7 +135,7 @@ impl<'a> Run<'a> {
         Ok(run)
     }
 
-    pub(super) fn tell_now(&mut self, now: &str) {
+    pub(super) fn report_progress(&mut self, now: &str) {
         let step = self.step.map(|(number, of)| format!("step {number}/{of}: ")).unwrap_or_default();
         (self.tell)(&format!("{step}{now}"), Some(&self.recorder));
     }
@@ -159,7 +159,7 @@ impl<'a> Run<'a> {
     }
 
     /// Waits for a response while supervising the processes.
-    pub(super) async fn tended<T>(&mut self, mut answer: BoxFuture<'_, T>) -> T {
+    pub(super) async fn await_supervised<T>(&mut self, mut answer: BoxFuture<'_, T>) -> T {
         loop {
             match timeout(TEND_EVERY, &mut answer).await {
                 Ok(answer) => return answer,
@@ -170,7 +170,7 @@ impl<'a> Run<'a> {
 }
 
 pub(super) async fn arrange_leader(
-    place: LeaderPlace,
+    place: LeaderRequirement,
     api: &dyn ClusterApi,
     layout: &Layout,
     mut status: ClusterStatus,
@@ -182,11 +182,11 @@ pub(super) async fn arrange_leader(
         let fits = |name: &twinsite_model::NodeName| {
             let Some(node) = layout.node(name) else { return false };
             match place {
-                LeaderPlace::Any => true,
-                LeaderPlace::AwayFromOwnerSite => Some(&node.site) != owner_site,
-                LeaderPlace::AtOwnerSite => Some(&node.site) == owner_site,
-                LeaderPlace::Owner => status.owner.as_ref().is_some_and(|(owner, _)| owner == name),
-                LeaderPlace::Witness => node.kind == NodeKind::Witness,
+                LeaderRequirement::Any => true,
+                LeaderRequirement::AwayFromOwnerSite => Some(&node.site) != owner_site,
+                LeaderRequirement::AtOwnerSite => Some(&node.site) == owner_site,
+                LeaderRequirement::Owner => status.owner.as_ref().is_some_and(|(owner, _)| owner == name),
+                LeaderRequirement::Witness => node.kind == NodeKind::Witness,
             }
         };
         if status.leader.as_ref().is_some_and(&fits) {

@@ -82,20 +82,20 @@ pub(crate) fn of_clients(seen: &Recording, observed: Period, since: impl Fn(Inst
 mod tests {
     use super::*;
     use std::time::Duration;
-    use twinsite_testbed::measure::{Answer, Identity};
+    use twinsite_testbed::measure::{ResponderIdentity, ResponseRecord};
 
     #[test]
-    fn what_clients_saw_is_told_since_the_fault() {
+    fn client_spans_are_relative_to_the_fault() {
         let fault = Instant::now() + Duration::from_secs(1);
         let at = |ms: i64| {
             let away = Duration::from_millis(ms.unsigned_abs());
             if ms < 0 { fault.checked_sub(away).unwrap() } else { fault + away }
         };
-        let answer = |node: &str, ms| Answer {
+        let answer = |node: &str, ms| ResponseRecord {
             kind: Kind::NewConnection,
             sent: None,
             received: at(ms),
-            identity: Some(Identity { node: node.parse().unwrap(), token: None }),
+            identity: Some(ResponderIdentity { node: node.parse().unwrap(), token: None }),
             floating: true,
         };
         let answers =

@@ -1,23 +1,23 @@
 //! Derives the verdict from expectations, limits and the audit.
 
-use super::report::{CountReport, LimitReport, Origin, REPORT_VERSION, Report, RunReport, Verdict};
-use super::{ClusterStatus, WatchItem};
+use super::report::{CountReport, DrillReport, DrillVerdict, LimitReport, Origin, REPORT_VERSION, RunReport};
+use super::{ClusterStatus, DrillEvent};
 use crate::audit::{self, Audit};
 use crate::check::Check;
-use crate::scenario::{Expect, Limits, OwnerExpected, Scenario};
+use crate::scenario::{Limits, OwnerExpectation, Scenario, ScenarioExpectations};
 use crate::time::whole_ms;
 use twinsite_model::{Event, NodeName, Profile, SiteName, WallTime};
-use twinsite_testbed::layout::{Ground, Layout, Store};
+use twinsite_testbed::layout::{Layout, NetworkMode, StoreChoice};
 
 /// Counts the changes of owner.
-pub(crate) fn moves(journal: &[WatchItem]) -> u32 {
+pub(crate) fn moves(journal: &[DrillEvent]) -> u32 {
     let changed = journal.iter().filter(|item| matches!(item.event, Event::OwnerChanged { .. }));
     u32::try_from(changed.count()).unwrap_or(u32::MAX)
 }
 
 /// Checks each of the scenario's expectations.
 pub(crate) fn expectations<'a>(
-    expect: &Expect,
+    expect: &ScenarioExpectations,
     site_of: impl Fn(&NodeName) -> Option<&'a SiteName>,
     before: &ClusterStatus,
     after: &ClusterStatus,
@@ -27,11 +27,11 @@ pub(crate) fn expectations<'a>(
     let (old, new) = (before.owner.as_ref(), after.owner.as_ref());
     let site = new.and_then(|(node, _)| site_of(node));
     let right = match expect.owner {
-        OwnerExpected::Any => new.is_some(),
-        OwnerExpected::Unchanged => new.is_some() && new == old,
-        OwnerExpected::Changed => new.is_some_and(|(node, _)| old.is_none_or(|(old, _)| old != node)),
-        OwnerExpected::AtOtherSite => site == Some(other_site),
-        OwnerExpected::NewToken => new.is_some_and(|(_, token)| old.is_none_or(|(_, old)| token > old)),
+        OwnerExpectation::Any => new.is_some(),
+        OwnerExpectation::Unchanged => new.is_some() && new == old,
+        OwnerExpectation::Changed => new.is_some_and(|(node, _)| old.is_none_or(|(old, _)| old != node)),
+        OwnerExpectation::AtOtherSite => site == Some(other_site),
+        OwnerExpectation::NewToken => new.is_some_and(|(_, token)| old.is_none_or(|(_, old)| token > old)),
     };
     let word = |owner: Option<&(NodeName, twinsite_model::Token)>| {
         owner.map_or_else(|| "nobody".to_owned(), |(node, token)| format!("{node} ({token})"))
@@ -60,14 +60,14 @@ pub(super) fn judge(
     runs: Vec<RunReport>,
     audit: Audit,
     aborted: bool,
-) -> Report {
-    let measured_on = MeasuredOn {
+) -> DrillReport {
+    let measured_on = MeasurementContext {
         origin: match layout.ground {
-            Ground::Loopback => Origin::Loopback,
-            Ground::Lab => Origin::Lab,
+            NetworkMode::Loopback => Origin::Loopback,
+            NetworkMode::Lab => Origin::Lab,
         },
         profile: layout.profile,
-        embedded: layout.store == Store::Embedded,
+        embedded: layout.store == StoreChoice::Embedded,
         limits: scenario.limits_on(layout.ground),
         aborted,
     };
@@ -75,7 +75,7 @@ pub(super) fn judge(
 }
 
 /// The environment of a measurement, and the limits that apply there.
-pub(crate) struct MeasuredOn {
+pub(crate) struct MeasurementContext {
     pub(crate) origin: Origin,
     pub(crate) profile: Profile,
     pub(crate) embedded: bool,
@@ -87,15 +87,15 @@ pub(crate) struct MeasuredOn {
 /// Builds the report and its verdict for any environment.
 pub(crate) fn judge_on(
     scenario: &Scenario,
-    on: &MeasuredOn,
+    on: &MeasurementContext,
     began: WallTime,
     runs: Vec<RunReport>,
     audit: Audit,
-) -> Report {
+) -> DrillReport {
     let limits = &on.limits;
     let counts = counts(limits, &runs);
     let is_disturbed = |run: &RunReport| run.is_disturbed(on.profile);
-    let mut broken = Broken::default();
+    let mut broken = FailureList::default();
     for check in audit.checks().into_iter().filter(|check| !check.holds) {
         let takes_time = [audit::ANNOUNCED, audit::SERVED].contains(&&*check.name);
         broken.note(takes_time && runs.iter().any(is_disturbed), check.line);
@@ -127,17 +127,17 @@ pub(crate) fn judge_on(
             None => broken.note(median_means_nothing, format!("{}: nothing was measured", limit.name)),
         }
     }
-    Report {
+    DrillReport {
         version: REPORT_VERSION,
         origin: on.origin,
         began_ms: began.0,
         scenario: scenario.name().to_owned(),
         description: scenario.description.clone(),
         verdict: match (broken.lines.is_empty(), on.aborted) {
-            (false, _) if broken.all_excused => Verdict::Disturbed,
-            (false, _) => Verdict::Fail,
-            (true, true) => Verdict::Aborted,
-            (true, false) => Verdict::Pass,
+            (false, _) if broken.all_excused => DrillVerdict::Disturbed,
+            (false, _) => DrillVerdict::Fail,
+            (true, true) => DrillVerdict::Aborted,
+            (true, false) => DrillVerdict::Pass,
         },
         profile: on.profile.to_string(),
         store: if on.embedded { "embedded".into() } else { "redis".into() },
@@ -150,19 +150,19 @@ pub(crate) fn judge_on(
 }
 
 /// The failures found so far.
-struct Broken {
+struct FailureList {
     lines: Vec<String>,
     /// Whether a machine stall explains all failures.
     all_excused: bool,
 }
 
-impl Default for Broken {
+impl Default for FailureList {
     fn default() -> Self {
         Self { lines: Vec::new(), all_excused: true }
     }
 }
 
-impl Broken {
+impl FailureList {
     fn note(&mut self, is_excused: bool, line: String) {
         self.all_excused &= is_excused;
         self.lines.push(line);
@@ -242,15 +242,15 @@ mod tests {
     }
 
     /// Returns the verdict for runs with these gaps and machine stalls, in milliseconds. The gap limit is 500.
-    fn judged(runs: &[(u64, u64)], broken: &[&str], audit: Audit) -> Verdict {
+    fn judged(runs: &[(u64, u64)], broken: &[&str], audit: Audit) -> DrillVerdict {
         let text = "version = 1\nname = \"x\"\ndescription = \"X.\"\n[[step]]\ndo.kill = { nodes = \"owner\" }\n\
                     [limits]\nhttp_gap = \"500ms\"\n";
         let scenario = Scenario::parse("x.toml", text).unwrap();
-        let on = MeasuredOn {
+        let on = MeasurementContext {
             origin: Origin::Loopback,
             profile: Profile::Lan,
             embedded: true,
-            limits: scenario.limits_on(Ground::Loopback),
+            limits: scenario.limits_on(NetworkMode::Loopback),
             aborted: false,
         };
         let run = |(gap, stalled): &(u64, u64)| RunReport {
@@ -263,21 +263,25 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_stood_still_excuses_what_came_late() {
-        assert_eq!(judged(&[(501, 54)], &[], Audit::clean()), Verdict::Fail);
-        assert_eq!(judged(&[(501, 55)], &[], Audit::clean()), Verdict::Disturbed);
-        assert_eq!(judged(&[(500, 100)], &[], Audit::clean()), Verdict::Pass, "it held all the same");
-        assert_eq!(judged(&[(400, 100)], &["not healed"], Audit::clean()), Verdict::Disturbed);
-        assert_eq!(judged(&[(400, 0), (400, 100)], &["not healed"], Audit::clean()), Verdict::Fail);
+    fn a_machine_stall_excuses_missed_time_limits() {
+        assert_eq!(judged(&[(501, 54)], &[], Audit::clean()), DrillVerdict::Fail);
+        assert_eq!(judged(&[(501, 55)], &[], Audit::clean()), DrillVerdict::Disturbed);
+        assert_eq!(judged(&[(500, 100)], &[], Audit::clean()), DrillVerdict::Pass, "it held all the same");
+        assert_eq!(judged(&[(400, 100)], &["not healed"], Audit::clean()), DrillVerdict::Disturbed);
+        assert_eq!(judged(&[(400, 0), (400, 100)], &["not healed"], Audit::clean()), DrillVerdict::Fail);
         let slow = [(501, 100), (501, 0), (501, 0)];
-        assert_eq!(judged(&slow, &[], Audit::clean()), Verdict::Fail, "the median is of a machine that ran");
+        assert_eq!(
+            judged(&slow, &[], Audit::clean()),
+            DrillVerdict::Fail,
+            "the median is of a machine that ran"
+        );
         let wrong = Audit { announced_mismatch_ms: 300, ..Audit::clean() };
-        assert_eq!(judged(&[(400, 100)], &[], wrong.clone()), Verdict::Disturbed);
-        assert_eq!(judged(&[(400, 0)], &[], wrong), Verdict::Fail);
+        assert_eq!(judged(&[(400, 100)], &[], wrong.clone()), DrillVerdict::Disturbed);
+        assert_eq!(judged(&[(400, 0)], &[], wrong), DrillVerdict::Fail);
     }
 
     #[test]
-    fn nothing_excuses_what_must_hold_at_any_speed() {
+    fn a_machine_stall_never_excuses_a_safety_violation() {
         let clean = Audit::clean;
         for audit in [
             Audit { dual_answer_ms: 1, ..clean() },
@@ -287,7 +291,7 @@ mod tests {
             Audit { two_hosts_ms: Some(1), ..clean() },
             Audit { dark_frames: Some(1), ..clean() },
         ] {
-            assert_eq!(judged(&[(501, 5_000)], &[], audit.clone()), Verdict::Fail, "{audit:?}");
+            assert_eq!(judged(&[(501, 5_000)], &[], audit.clone()), DrillVerdict::Fail, "{audit:?}");
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Finds the parts of a scenario that are not allowed on a live cluster.
 
 use crate::scenario::{
-    Action, Condition, Destination, LeaderPlace, Limits, NetworkNeeded, Scenario, ScenarioError, Step,
-    StoreNeeded, WayBackKind, place,
+    Action, Condition, LeaderRequirement, Limits, MoveDestination, NetworkRequirement, ReturnMethod,
+    Scenario, ScenarioError, ScenarioStep, StoreRequirement, place,
 };
 use std::ops::Range;
 
@@ -11,18 +11,18 @@ use std::ops::Range;
 pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioError> {
     let mut findings = Findings { file, text, errors: Vec::new() };
     let guards = &scenario.guards;
-    if guards.store == StoreNeeded::OwnRedis {
+    if guards.store == StoreRequirement::OwnRedis {
         findings.add(None, "guards.store", "a live cluster's Redis is not the drill's own; run it in a lab");
     }
-    if guards.network == NetworkNeeded::Lab {
+    if guards.network == NetworkRequirement::Lab {
         findings.add(None, "guards.network", "it is about a lab's network; run it in a lab");
     }
-    if matches!(guards.leader, LeaderPlace::Owner | LeaderPlace::AtOwnerSite) {
+    if matches!(guards.leader, LeaderRequirement::Owner | LeaderRequirement::AtOwnerSite) {
         let problem = "on a live cluster the leader is not put where a failure would cost most; use any or \
                        away-from-owner-site";
         findings.add(None, "guards.leader", problem);
     }
-    if scenario.way_back.by == WayBackKind::Rebuild {
+    if scenario.way_back.by == ReturnMethod::Rebuild {
         findings.add(None, "return.by", "a live cluster is never built anew; run it in a lab");
     }
     if scenario.expect.forced_recoveries > 0 {
@@ -33,7 +33,7 @@ pub fn admissible(file: &str, text: &str, scenario: &Scenario) -> Vec<ScenarioEr
         );
     }
     for (number, step) in scenario.steps.iter().enumerate() {
-        findings.look_at(&step.span(), &format!("step {}", number + 1), step.get_ref());
+        findings.check_step(&step.span(), &format!("step {}", number + 1), step.get_ref());
     }
     findings.errors
 }
@@ -54,10 +54,10 @@ impl Findings<'_> {
         });
     }
 
-    fn look_at(&mut self, span: &Range<usize>, key: &str, step: &Step) {
+    fn check_step(&mut self, span: &Range<usize>, key: &str, step: &ScenarioStep) {
         if let Action::Repeat(repeat) = &step.action {
             for (number, step) in repeat.steps.iter().enumerate() {
-                self.look_at(span, &format!("{key}.do.repeat.steps {}", number + 1), step);
+                self.check_step(span, &format!("{key}.do.repeat.steps {}", number + 1), step);
             }
         } else if let Err((part, why)) = allowed(&step.action) {
             self.add(Some(span), &format!("{key}.do.{part}"), why);
@@ -74,7 +74,7 @@ fn allowed(action: &Action) -> Result<(), (&'static str, &'static str)> {
     const PROVIDER: &str = "the provider of a live cluster is the real one; run it in a lab";
     const SPECIFICATION: &str = "the specification of a live cluster is not changed by a drill";
     match action {
-        Action::Switchover(Destination { refused: false, .. })
+        Action::Switchover(MoveDestination { refused: false, .. })
         | Action::Pause(_)
         | Action::Resume
         | Action::Lead(_)

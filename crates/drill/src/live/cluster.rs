@@ -1,10 +1,10 @@
 //! The additional cluster calls of a live drill, and its probes from outside.
 
-use crate::engine::{ApiError, ClusterApi, ClusterStatus};
+use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus};
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use twinsite_model::{DrillId, NodeName, SiteName};
-use twinsite_testbed::measure::{Identity, Recording};
+use twinsite_testbed::measure::{Recording, ResponderIdentity};
 
 /// The cluster's status, plus the state that concerns drills.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,12 +33,12 @@ pub struct PlannedMove {
     /// Tunnels that would reconnect.
     pub tunnels: Option<u32>,
     /// The safety rules, as evaluated now.
-    pub rules: Vec<RuleSeen>,
+    pub rules: Vec<RuleEvaluation>,
 }
 
 /// The result of evaluating a safety rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct RuleSeen {
+pub struct RuleEvaluation {
     /// The rule's name.
     pub name: String,
     /// Whether the rule is satisfied.
@@ -50,18 +50,18 @@ pub struct RuleSeen {
 /// The live cluster. As with [`ClusterApi`], calls follow the leader, and the implementation gives them a timeout.
 pub trait LiveCluster: ClusterApi {
     /// Reads the status that a drill needs, linearizably. Fails while there is no quorum.
-    fn look(&self) -> BoxFuture<'_, Result<LiveStatus, ApiError>>;
+    fn live_status(&self) -> BoxFuture<'_, Result<LiveStatus, ClusterApiError>>;
 
     /// Predicts the effect of a planned move to a site. Read-only.
-    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ApiError>>;
+    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ClusterApiError>>;
 
     /// Cancels the move in progress. Fails once the move can only go forward.
-    fn call_off<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ApiError>>;
+    fn cancel_move<'a>(&'a self, why: &'a str) -> BoxFuture<'a, Result<(), ClusterApiError>>;
 }
 
 /// The observations of a drill's clients so far.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Seen {
+pub struct ClientObservations {
     /// The longest time without a response since the first step, including an ongoing gap.
     pub gap: Duration,
     /// New connections that got a response.
@@ -75,7 +75,7 @@ pub struct Seen {
     /// Requests that found no listener for as long as a patient client waits.
     pub given_up: u64,
     /// Time and identity of the last response that names its node.
-    pub newest: Option<(Instant, Identity)>,
+    pub newest: Option<(Instant, ResponderIdentity)>,
 }
 
 /// The clients of a drill, at the node that runs it.
@@ -84,7 +84,7 @@ pub trait Probes: Send + Sync {
     fn begin(&self);
 
     /// Returns the observations so far.
-    fn seen(&self) -> Seen;
+    fn seen(&self) -> ClientObservations;
 
     /// Returns the full recording.
     fn recording(&self) -> Recording;

@@ -1,7 +1,7 @@
 //! Limits that end a drill while it runs, and how long a drill may last.
 
-use super::cluster::Seen;
-use crate::scenario::{Action, Limits, Scenario, Step};
+use super::cluster::ClientObservations;
+use crate::scenario::{Action, Limits, Scenario, ScenarioStep};
 use std::time::Duration;
 use twinsite_model::Timing;
 use twinsite_model::spec::HumanDuration;
@@ -20,7 +20,7 @@ pub(super) const BEFORE: Duration = Duration::from_secs(1);
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 /// Describes the first exceeded limit, if any. A limit on the median of runs applies here to the single run.
-pub(super) fn exceeded(limits: &Limits, timing: &Timing, seen: &Seen) -> Option<String> {
+pub(super) fn exceeded(limits: &Limits, timing: &Timing, seen: &ClientObservations) -> Option<String> {
     if let Some(limit) = limits.http_gap.as_ref().map(|limit| limit.in_timing(timing))
         && seen.gap > limit
     {
@@ -48,7 +48,7 @@ pub(super) fn steps_at_most(scenario: &Scenario, timing: &Timing) -> Duration {
     (BEFORE + ANSWER_MAX).saturating_add(steps).saturating_add(observed)
 }
 
-fn step_at_most(step: &Step, timing: &Timing) -> Duration {
+fn step_at_most(step: &ScenarioStep, timing: &Timing) -> Duration {
     let action = match &step.action {
         Action::Wait(wait) => wait.within.in_timing(timing),
         Action::Lead(_) => ASK_MAX + LEAD_MAX,
@@ -82,18 +82,18 @@ mod tests {
     fn the_first_limit_that_is_exceeded_is_named() {
         let scenario = builtin("switchover-and-back").unwrap().scenario().unwrap();
         let timing = Timing::of(Profile::Lan);
-        let seen = Seen { gap: 150 * MS, refused: 90, ..Seen::default() };
+        let seen = ClientObservations { gap: 150 * MS, refused: 90, ..ClientObservations::default() };
         assert_eq!(exceeded(&scenario.limits, &timing, &seen), None, "refused attempts have no limit there");
-        let late = Seen { gap: 151 * MS, ..seen.clone() };
+        let late = ClientObservations { gap: 151 * MS, ..seen.clone() };
         assert!(exceeded(&scenario.limits, &timing, &late).unwrap().contains("limits.http_gap is 150 ms"));
-        let lost = Seen { given_up: 1, ..seen.clone() };
+        let lost = ClientObservations { given_up: 1, ..seen.clone() };
         assert!(exceeded(&scenario.limits, &timing, &lost).unwrap().contains("limits.failed_requests is 0"));
-        let broken = Seen { broken: 1, ..seen };
+        let broken = ClientObservations { broken: 1, ..seen };
         assert!(exceeded(&scenario.limits, &timing, &broken).unwrap().contains("broken_attempts"));
     }
 
     #[test]
-    fn a_drills_time_is_the_sum_of_all_that_it_may_wait_for() {
+    fn the_maximum_duration_is_the_sum_of_all_timeouts() {
         let timing = Timing::of(Profile::Lan);
         let lasts = |name: &str| lasts_at_most(&builtin(name).unwrap().scenario().unwrap(), &timing).0;
         // Three moves and waits of a minute in all, settling, and a way back.

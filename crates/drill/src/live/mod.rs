@@ -7,24 +7,24 @@
 //! drill as usual. The drill then only lifts its own pause and leaves the address where the cluster has put
 //! it.
 
+mod abort_monitor;
 mod admissible;
 mod cluster;
 mod limits;
-mod places;
 mod preview;
 mod probes;
 mod report;
+mod roles;
 mod run;
 mod steps;
-mod watchman;
 
 pub use admissible::{admissible, not_measured};
-pub use cluster::{LiveCluster, LiveStatus, PlannedMove, Probes, RuleSeen, Seen};
+pub use cluster::{ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation};
 pub use limits::lasts_at_most;
-pub use preview::{Guard, NotReady, PlannedStep, Preview, prepare};
+pub use preview::{Guard, Preview, PreviewError, PreviewStep, prepare};
 pub use probes::HttpProbes;
 pub use report::summary;
-pub use run::{Finished, Mandate, Phase, Progress, run};
+pub use run::{DrillContext, LiveDrillProgress, LiveDrillResult, Phase, run};
 
 #[cfg(test)]
 mod tests;

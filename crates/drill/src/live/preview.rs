@@ -3,9 +3,9 @@
 use super::admissible::not_measured;
 use super::cluster::{LiveCluster, LiveStatus, PlannedMove};
 use super::limits::lasts_at_most;
-use super::places::Places;
-use crate::engine::ApiError;
-use crate::scenario::{Action, LeaderPlace, NodeTarget, Scenario, Step};
+use super::roles::LiveRoles;
+use crate::engine::ClusterApiError;
+use crate::scenario::{Action, LeaderRequirement, NodeTarget, Scenario, ScenarioStep};
 use std::time::Duration;
 use twinsite_model::drill::DRILL_LENGTH_MAX;
 use twinsite_model::spec::{FloatingIpSpec, HumanDuration};
@@ -16,10 +16,10 @@ const STEPS_MAX: usize = 200;
 
 /// The reason why a drill cannot be previewed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NotReady {
+pub enum PreviewError {
     /// A request to the cluster failed.
     #[error("the request to the cluster failed: {0}")]
-    Api(#[from] ApiError),
+    Api(#[from] ClusterApiError),
     /// The cluster's state allows no drill.
     #[error("{0}")]
     Cluster(String),
@@ -49,7 +49,7 @@ pub struct Preview {
     /// The owner's site.
     pub owner_site: SiteName,
     /// The steps in order, including the return phase.
-    pub steps: Vec<PlannedStep>,
+    pub steps: Vec<PreviewStep>,
     /// The preconditions that were checked.
     pub guards: Vec<Guard>,
     /// The drill's maximum duration.
@@ -66,7 +66,7 @@ pub struct Preview {
 
 /// One step of a preview.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PlannedStep {
+pub struct PreviewStep {
     /// Description of the step.
     pub what: String,
     /// The site to which the step moves the address, if any.
@@ -97,14 +97,14 @@ pub async fn prepare(
     spec: &ClusterSpec,
     ip: &FloatingIpSpec,
     live: &dyn LiveCluster,
-) -> Result<Preview, NotReady> {
+) -> Result<Preview, PreviewError> {
     // Check the duration before expanding the steps, because it also bounds their number.
     let lasts_at_most = lasts_at_most(scenario, &spec.timing());
     if lasts_at_most.0 > DRILL_LENGTH_MAX {
-        return Err(NotReady::TooLong(lasts_at_most));
+        return Err(PreviewError::TooLong(lasts_at_most));
     }
-    let status = live.look().await?;
-    let places = Places::new(spec, ip, &status.cluster).map_err(NotReady::Cluster)?;
+    let status = live.live_status().await?;
+    let places = LiveRoles::new(spec, ip, &status.cluster).map_err(PreviewError::Cluster)?;
     let steps = planned(scenario, &places)?;
     let mut guards = about_cluster(scenario, spec, &places, &status);
     let mut preview = Preview {
@@ -144,15 +144,15 @@ pub async fn prepare(
 }
 
 /// Returns the steps with repetitions expanded, plus the return phase.
-fn planned(scenario: &Scenario, places: &Places) -> Result<Vec<PlannedStep>, NotReady> {
+fn planned(scenario: &Scenario, places: &LiveRoles) -> Result<Vec<PreviewStep>, PreviewError> {
     let mut steps = Vec::new();
     for (number, step) in scenario.steps().enumerate() {
-        let problem = |problem| NotReady::Step { step: number + 1, problem };
+        let problem = |problem| PreviewError::Step { step: number + 1, problem };
         add(&mut steps, step, places).map_err(problem)?;
     }
     let at_end = steps.iter().rev().find_map(|step| step.moves_to.as_ref());
     if at_end.is_some_and(|site| *site != places.owner_site) {
-        steps.push(PlannedStep {
+        steps.push(PreviewStep {
             what: format!("the way back: switchover to {}", places.owner_site),
             moves_to: Some(places.owner_site.clone()),
         });
@@ -160,7 +160,7 @@ fn planned(scenario: &Scenario, places: &Places) -> Result<Vec<PlannedStep>, Not
     Ok(steps)
 }
 
-fn add(steps: &mut Vec<PlannedStep>, step: &Step, places: &Places) -> Result<(), String> {
+fn add(steps: &mut Vec<PreviewStep>, step: &ScenarioStep, places: &LiveRoles) -> Result<(), String> {
     let (what, moves_to) = match &step.action {
         Action::Switchover(destination) => {
             let site = places.site(&destination.to);
@@ -188,14 +188,14 @@ fn add(steps: &mut Vec<PlannedStep>, step: &Step, places: &Places) -> Result<(),
         // `admissible` has already rejected this.
         _ => return Err("it is not done on a live cluster".to_owned()),
     };
-    steps.push(PlannedStep { what, moves_to });
+    steps.push(PreviewStep { what, moves_to });
     Ok(())
 }
 
 fn about_cluster(
     scenario: &Scenario,
     spec: &ClusterSpec,
-    places: &Places,
+    places: &LiveRoles,
     status: &LiveStatus,
 ) -> Vec<Guard> {
     let guard = |name: &str, holds, detail: String| Guard { name: name.to_owned(), holds, detail };
@@ -208,10 +208,10 @@ fn about_cluster(
     let leader = status.cluster.leader.as_ref();
     let leader_site = leader.and_then(|leader| places.site_of(leader));
     let (holds, wish) = match scenario.guards.leader {
-        LeaderPlace::AwayFromOwnerSite => {
+        LeaderRequirement::AwayFromOwnerSite => {
             (leader_site.is_some_and(|site| *site != places.owner_site), " away from the owner's site")
         }
-        LeaderPlace::Witness => {
+        LeaderRequirement::Witness => {
             let witnesses = places.voters(&NodeTarget::Witness, None);
             (leader.is_some_and(|leader| witnesses.contains(leader)), " on the witness")
         }
@@ -250,7 +250,7 @@ fn about_move(site: &SiteName, plan: &PlannedMove) -> Guard {
 }
 
 /// Checks that the owner's site can take the address back, before the address leaves it.
-fn way_back(places: &Places, status: &LiveStatus) -> Guard {
+fn way_back(places: &LiveRoles, status: &LiveStatus) -> Guard {
     let site = &places.owner_site;
     let upstreams = places.upstreams().filter(|(at, _)| *at == site);
     let healthy =

@@ -4,16 +4,16 @@
 //! Each connection also counts as a patient client's request: a failed attempt is retried for as long as such
 //! a client waits.
 
-use super::cluster::{Probes, Seen};
+use super::cluster::{ClientObservations, Probes};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tokio_util::sync::{CancellationToken, DropGuard};
-use twinsite_testbed::load::http::{Failure, ask_once};
+use twinsite_testbed::load::http::{Failure, get_once};
 use twinsite_testbed::load::{IDENTITY_PATH, PATIENCE};
-use twinsite_testbed::measure::{Answer, Identity, Kind, Recorder, Recording};
+use twinsite_testbed::measure::{Kind, Recorder, Recording, ResponderIdentity, ResponseRecord};
 
 /// The pause between new connections.
 const EVERY: Duration = Duration::from_millis(20);
@@ -27,12 +27,12 @@ const AT_ONCE: usize = 128;
 /// Clients that run until dropped.
 #[derive(Debug)]
 pub struct HttpProbes {
-    shared: Arc<Shared>,
+    shared: Arc<LiveProbeState>,
     _stop: DropGuard,
 }
 
 #[derive(Debug)]
-struct Shared {
+struct LiveProbeState {
     to: SocketAddr,
     from: IpAddr,
     recorder: Recorder,
@@ -48,9 +48,9 @@ impl HttpProbes {
             IpAddr::from(Ipv6Addr::UNSPECIFIED)
         };
         let tracker = Mutex::new(Tracker::new(Instant::now()));
-        let shared = Arc::new(Shared { to, from, recorder: Recorder::default(), tracker });
+        let shared = Arc::new(LiveProbeState { to, from, recorder: Recorder::default(), tracker });
         let stop = CancellationToken::new();
-        let (asking, stopped) = (ask_for_ever(Arc::clone(&shared)), stop.clone());
+        let (asking, stopped) = (probe_loop(Arc::clone(&shared)), stop.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(asking).await });
         Self { shared, _stop: stop.drop_guard() }
     }
@@ -61,7 +61,7 @@ impl Probes for HttpProbes {
         self.shared.tracker().begin(Instant::now());
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> ClientObservations {
         self.shared.tracker().seen(Instant::now())
     }
 
@@ -70,7 +70,7 @@ impl Probes for HttpProbes {
     }
 }
 
-impl Shared {
+impl LiveProbeState {
     fn tracker(&self) -> MutexGuard<'_, Tracker> {
         self.tracker.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,10 +78,10 @@ impl Shared {
     /// Makes one attempt and records a response.
     async fn attempt(&self) -> Result<(), Failure> {
         let sent = Instant::now();
-        let answer = ask_once(self.from, self.to, IDENTITY_PATH, ATTEMPT_MAX).await?;
+        let answer = get_once(self.from, self.to, IDENTITY_PATH, ATTEMPT_MAX).await?;
         let received = Instant::now();
         self.tracker().answered(received, answer.identity.clone());
-        self.recorder.answer(Answer {
+        self.recorder.answer(ResponseRecord {
             kind: Kind::NewConnection,
             sent: Some(sent),
             received,
@@ -113,7 +113,7 @@ impl Shared {
     }
 }
 
-async fn ask_for_ever(shared: Arc<Shared>) {
+async fn probe_loop(shared: Arc<LiveProbeState>) {
     let mut ticks = interval(EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     let room = Arc::new(Semaphore::new(AT_ONCE));
@@ -136,21 +136,22 @@ async fn ask_for_ever(shared: Arc<Shared>) {
 struct Tracker {
     last: Instant,
     longest: Duration,
-    seen: Seen,
+    seen: ClientObservations,
 }
 
 impl Tracker {
     fn new(now: Instant) -> Self {
-        Self { last: now, longest: Duration::ZERO, seen: Seen::default() }
+        Self { last: now, longest: Duration::ZERO, seen: ClientObservations::default() }
     }
 
     /// Resets the counts. Keeps the identity of the last responder.
     fn begin(&mut self, now: Instant) {
         let newest = self.seen.newest.take();
-        *self = Self { seen: Seen { newest, ..Seen::default() }, ..Self::new(now) };
+        *self =
+            Self { seen: ClientObservations { newest, ..ClientObservations::default() }, ..Self::new(now) };
     }
 
-    fn answered(&mut self, at: Instant, identity: Option<Identity>) {
+    fn answered(&mut self, at: Instant, identity: Option<ResponderIdentity>) {
         self.longest = self.longest.max(at.saturating_duration_since(self.last));
         self.last = self.last.max(at);
         if let Some(identity) = identity {
@@ -179,9 +180,9 @@ impl Tracker {
         self.seen.given_up += 1;
     }
 
-    fn seen(&self, now: Instant) -> Seen {
+    fn seen(&self, now: Instant) -> ClientObservations {
         let gap = self.longest.max(now.saturating_duration_since(self.last));
-        Seen { gap, ..self.seen.clone() }
+        ClientObservations { gap, ..self.seen.clone() }
     }
 }
 
@@ -204,11 +205,14 @@ mod tests {
         tracker.answered(start + 325 * MS, None);
         assert_eq!(tracker.seen(start + 340 * MS).gap, 300 * MS);
         tracker.begin(start + 1_000 * MS);
-        assert_eq!(tracker.seen(start + 1_005 * MS), Seen { gap: 5 * MS, ..Seen::default() });
+        assert_eq!(
+            tracker.seen(start + 1_005 * MS),
+            ClientObservations { gap: 5 * MS, ..ClientObservations::default() }
+        );
     }
 
     #[test]
-    fn attempts_are_counted_by_what_they_found() {
+    fn attempts_are_counted_by_outcome() {
         let mut tracker = Tracker::new(Instant::now());
         for outcome in [Ok(()), Err(Failure::Refused), Err(Failure::Broken)] {
             tracker.connected(outcome);
@@ -220,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nobody_there_is_a_gap_that_grows() {
+    async fn without_a_listener_the_gap_grows() {
         // Bound but not listening: connections are refused, and no other process can take the port.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();

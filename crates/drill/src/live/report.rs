@@ -1,10 +1,10 @@
 //! Builds the report of a live drill, and the summary that the cluster replicates.
 
 use crate::audit::{Audit, audit};
-use crate::engine::verdict::{MeasuredOn, judge_on};
+use crate::engine::verdict::{MeasurementContext, judge_on};
 use crate::engine::{
-    Attempts, Check, GapMs, Origin, Report, Requests, RunReport, TimelineEntry, TunnelReport, Verdict,
-    WatchItem, phases, spans,
+    Attempts, Check, DrillEvent, DrillReport, DrillVerdict, GapMs, Origin, Requests, RunReport,
+    TimelineEntry, TunnelReport, phases, spans,
 };
 use crate::scenario::{Limits, Scenario};
 use crate::time::{since, whole_ms};
@@ -16,7 +16,7 @@ use twinsite_testbed::measure::hosts::Period;
 use twinsite_testbed::measure::{Kind, Recording, gap};
 
 /// The inputs of a report.
-pub(super) struct Measured<'a> {
+pub(super) struct ReportInput<'a> {
     pub(super) scenario: &'a Scenario,
     pub(super) spec: &'a ClusterSpec,
     pub(super) ip: &'a FloatingIpName,
@@ -24,7 +24,7 @@ pub(super) struct Measured<'a> {
     pub(super) began: WallTime,
     pub(super) fault: (Instant, WallTime),
     pub(super) recording: Recording,
-    pub(super) journal: Vec<WatchItem>,
+    pub(super) journal: Vec<DrillEvent>,
     pub(super) actions: Vec<(Instant, String)>,
     pub(super) expectations: Vec<Check>,
     pub(super) broken: Vec<String>,
@@ -33,9 +33,9 @@ pub(super) struct Measured<'a> {
     pub(super) owners: (Option<String>, Option<String>),
 }
 
-impl Measured<'_> {
+impl ReportInput<'_> {
     /// Builds the report. The gap also covers the return phase, because that affects users too.
-    pub(super) fn report(self) -> Report {
+    pub(super) fn report(self) -> DrillReport {
         let (fault, fault_wall) = self.fault;
         let journal: Vec<_> =
             self.journal.iter().filter(|item| is_about(&item.event, self.ip)).cloned().collect();
@@ -73,7 +73,7 @@ impl Measured<'_> {
         let mut report = judge_on(self.scenario, &on, self.began, vec![run], audit);
         // As in a local drill, only the audit decides the verdict of an aborted drill.
         if self.aborted && is_clean {
-            report.verdict = Verdict::Aborted;
+            report.verdict = DrillVerdict::Aborted;
         }
         report
     }
@@ -88,9 +88,9 @@ impl Measured<'_> {
         let done = self.actions.iter().map(|(at, what)| entry(since(fault, *at), "drill", what.clone()));
         let told = self.journal.iter().filter(|item| is_about(&item.event, self.ip)).filter_map(|item| {
             let at = item.at.0.cast_signed() - fault_wall.0.cast_signed();
-            Some(entry(at, "cluster", phases::in_words(&item.event, name)?))
+            Some(entry(at, "cluster", phases::describe_event(&item.event, name)?))
         });
-        let answered = phases::who_answered(&self.recording.answers, fault);
+        let answered = phases::owner_response_lines(&self.recording.answers, fault);
         let answered = answered.into_iter().map(|(at, what)| entry(since(fault, at), "clients", what));
         let mut entries: Vec<_> = done.chain(told).chain(answered).collect();
         entries.sort_by_key(|entry| entry.at_ms);
@@ -98,8 +98,8 @@ impl Measured<'_> {
     }
 }
 
-fn measured_on(spec: &ClusterSpec, limits: Limits) -> MeasuredOn {
-    MeasuredOn {
+fn measured_on(spec: &ClusterSpec, limits: Limits) -> MeasurementContext {
+    MeasurementContext {
         origin: Origin::Live,
         profile: spec.profile,
         embedded: spec.sessions.store == SessionStoreKind::Embedded,
@@ -131,17 +131,17 @@ pub(super) fn not_begun(
     spec: &ClusterSpec,
     began: WallTime,
     why: &str,
-) -> super::Finished {
+) -> super::LiveDrillResult {
     let mut report =
         judge_on(scenario, &measured_on(spec, Limits::default()), began, Vec::new(), Audit::clean());
     report.broken.insert(0, format!("broken off: {why}"));
-    report.verdict = Verdict::Aborted;
-    super::Finished { outcome: twinsite_model::DrillOutcome::Aborted, report }
+    report.verdict = DrillVerdict::Aborted;
+    super::LiveDrillResult { outcome: twinsite_model::DrillOutcome::Aborted, report }
 }
 
 /// Returns the report as the cluster stores it: compact JSON within the size limit. To make it fit, lines in
 /// the middle of the timeline are replaced by a note.
-pub fn summary(report: &Report) -> String {
+pub fn summary(report: &DrillReport) -> String {
     let mut report = report.clone();
     let mut left_out = 0_u64;
     loop {
@@ -153,7 +153,7 @@ pub fn summary(report: &Report) -> String {
         let longest =
             report.runs.iter_mut().map(|run| &mut run.timeline).max_by_key(|timeline| timeline.len());
         let Some(timeline) = longest.filter(|timeline| timeline.len() > 2) else {
-            return short_of(report);
+            return shortened_summary(report);
         };
         let middle = timeline.len() / 2;
         let half = (timeline.len() / 4).max(1);
@@ -162,7 +162,7 @@ pub fn summary(report: &Report) -> String {
         let lines = removed.iter().filter(|entry| entry.source != LEFT_OUT).count() as u64;
         // Only the note was left in the middle, so the timeline is not the cause of the size.
         if lines == 0 {
-            return short_of(report);
+            return shortened_summary(report);
         }
         left_out += lines;
         timeline.retain(|entry| entry.source != LEFT_OUT);
@@ -179,7 +179,7 @@ pub fn summary(report: &Report) -> String {
 const LEFT_OUT: &str = "report";
 
 /// Shortens the findings and drops the timeline. Returns an empty string if the report is still too long.
-fn short_of(mut report: Report) -> String {
+fn shortened_summary(mut report: DrillReport) -> String {
     let lines = 8;
     report.broken.truncate(lines);
     report.audit.evidence.truncate(lines);

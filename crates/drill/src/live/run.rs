@@ -1,11 +1,11 @@
 //! One drill on the live cluster: observation, steps, settling, return phase and report.
 
-use super::cluster::{LiveCluster, LiveStatus, Probes, Seen};
+use super::abort_monitor::{Abort, AbortMonitor};
+use super::cluster::{ClientObservations, LiveCluster, LiveStatus, Probes};
 use super::limits::{self, ANSWER_MAX, BEFORE, exceeded, steps_at_most};
-use super::places::Places;
-use super::report::{self, Measured};
-use super::watchman::{Abort, Watchman};
-use crate::engine::{ApiError, Check, Report, WatchItem, verdict};
+use super::report::{self, ReportInput};
+use super::roles::LiveRoles;
+use crate::engine::{Check, ClusterApiError, DrillEvent, DrillReport, verdict};
 use crate::scenario::{Limits, Scenario};
 use crate::time::wall_now;
 use futures_util::future::BoxFuture;
@@ -29,7 +29,7 @@ const TELL_EVERY: Duration = Duration::from_millis(250);
 
 /// The context in which a drill was started.
 #[derive(Debug, Clone)]
-pub struct Mandate {
+pub struct DrillContext {
     /// The drill's ID.
     pub drill: DrillId,
     /// The runner's identity towards the cluster. A pause under this name is the drill's own.
@@ -55,59 +55,59 @@ pub enum Phase {
 
 /// A progress update of a live drill.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
+pub struct LiveDrillProgress {
     /// The current phase.
     pub phase: Phase,
     /// A short description of the current activity.
     pub what: String,
     /// The clients' observations so far.
-    pub seen: Seen,
+    pub seen: ClientObservations,
     /// The reason for the abort, if the drill is being aborted.
     pub aborting: Option<String>,
 }
 
 /// The result of a finished drill.
 #[derive(Debug, Clone)]
-pub struct Finished {
+pub struct LiveDrillResult {
     /// The outcome.
     pub outcome: DrillOutcome,
     /// The measurements.
-    pub report: Report,
+    pub report: DrillReport,
 }
 
 /// Runs an admissible scenario whose guards hold. The return phase always runs. Failures appear in the
 /// report, not as errors.
 pub fn run<'a>(
     scenario: &'a Scenario,
-    mandate: &'a Mandate,
+    drill_context: &'a DrillContext,
     live: &'a dyn LiveCluster,
     probes: &'a dyn Probes,
-    tell: &'a mut (dyn FnMut(Progress) + Send),
-) -> BoxFuture<'a, Finished> {
+    tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
+) -> BoxFuture<'a, LiveDrillResult> {
     Box::pin(async move {
         let began = wall_now();
-        match Run::open(scenario, mandate, live, probes, tell).await {
+        match Run::open(scenario, drill_context, live, probes, tell).await {
             Ok(mut run) => {
                 let aborted = run.perform().await.err();
                 run.finish(aborted, began).await
             }
-            Err(why) => report::not_begun(scenario, &mandate.spec, began, &why),
+            Err(why) => report::not_begun(scenario, &drill_context.spec, began, &why),
         }
     })
 }
 
 pub(super) struct Run<'a> {
     pub(super) scenario: &'a Scenario,
-    mandate: &'a Mandate,
+    drill_context: &'a DrillContext,
     pub(super) live: &'a dyn LiveCluster,
     probes: &'a dyn Probes,
-    tell: &'a mut (dyn FnMut(Progress) + Send),
+    tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
     pub(super) timing: Timing,
     limits: Limits,
-    pub(super) places: Places,
-    pub(super) watchman: Watchman,
-    changes: mpsc::Receiver<WatchItem>,
-    journal: Vec<WatchItem>,
+    pub(super) places: LiveRoles,
+    pub(super) abort_monitor: AbortMonitor,
+    changes: mpsc::Receiver<DrillEvent>,
+    journal: Vec<DrillEvent>,
     before: LiveStatus,
     pub(super) newest: LiveStatus,
     phase: Phase,
@@ -133,27 +133,28 @@ impl<'a> Run<'a> {
     /// Fetches the first cluster status. If that fails, the report holds only the error.
     async fn open(
         scenario: &'a Scenario,
-        mandate: &'a Mandate,
+        drill_context: &'a DrillContext,
         live: &'a dyn LiveCluster,
         probes: &'a dyn Probes,
-        tell: &'a mut (dyn FnMut(Progress) + Send),
+        tell: &'a mut (dyn FnMut(LiveDrillProgress) + Send),
     ) -> Result<Self, String> {
-        let timing = mandate.spec.timing();
+        let timing = drill_context.spec.timing();
         let changes = live.watch().await.map_err(|error| error.to_string())?;
-        let before = live.look().await.map_err(|error| error.to_string())?;
-        let places = Places::new(&mandate.spec, &mandate.ip, &before.cluster)?;
-        let ip = mandate.ip.name.clone();
-        let watchman = Watchman::new(mandate.drill, mandate.me.clone(), ip, &timing, &before);
+        let before = live.live_status().await.map_err(|error| error.to_string())?;
+        let places = LiveRoles::new(&drill_context.spec, &drill_context.ip, &before.cluster)?;
+        let ip = drill_context.ip.name.clone();
+        let abort_monitor =
+            AbortMonitor::new(drill_context.drill, drill_context.me.clone(), ip, &timing, &before);
         let now = Instant::now();
         Ok(Self {
             scenario,
-            mandate,
+            drill_context,
             live,
             probes,
             tell,
             limits: super::admissible::measured(&scenario.limits),
             places,
-            watchman,
+            abort_monitor,
             changes,
             journal: Vec::new(),
             newest: before.clone(),
@@ -186,7 +187,7 @@ impl<'a> Run<'a> {
             self.broken.push(why);
         }
         self.phase = Phase::Settling;
-        self.now("watching it settle");
+        self.set_activity("watching it settle");
         let settle = self.scenario.observe.settle.in_timing(&self.timing);
         if !self.wait(settle, |run| run.answering() && !run.newest.cluster.moving).await? {
             self.broken.push(format!("it did not settle within {settle:?} after the last step"));
@@ -207,12 +208,12 @@ impl<'a> Run<'a> {
     }
 
     /// Runs the return phase and builds the report.
-    async fn finish(mut self, aborted: Option<Abort>, began: WallTime) -> Finished {
+    async fn finish(mut self, aborted: Option<Abort>, began: WallTime) -> LiveDrillResult {
         let after = self.owner();
         let may_move = aborted.as_ref().is_none_or(|abort| abort.may_move);
         if let Some(abort) = &aborted {
             self.aborted = Some(abort.why.clone());
-            self.did(format!("broken off: {}", abort.why));
+            self.record_action(format!("broken off: {}", abort.why));
             self.broken.insert(0, format!("broken off: {}", abort.why));
         }
         self.phase = Phase::WayBack;
@@ -223,10 +224,10 @@ impl<'a> Run<'a> {
             self.broken.push(format!("the way back: {problem}"));
         }
         self.take_changes().ok();
-        let measured = Measured {
+        let measured = ReportInput {
             scenario: self.scenario,
-            spec: &self.mandate.spec,
-            ip: &self.mandate.ip.name,
+            spec: &self.drill_context.spec,
+            ip: &self.drill_context.ip.name,
             limits: self.limits.clone(),
             began,
             fault: self.fault,
@@ -244,28 +245,28 @@ impl<'a> Run<'a> {
             (None, true) => DrillOutcome::Passed,
             (None, false) => DrillOutcome::Failed,
         };
-        Finished { outcome, report }
+        LiveDrillResult { outcome, report }
     }
 
     /// Reports the current activity.
-    pub(super) fn now(&mut self, what: &str) {
+    pub(super) fn set_activity(&mut self, what: &str) {
         what.clone_into(&mut self.what);
         self.told = None;
-        self.tell();
+        self.report_progress();
     }
 
     /// Reports an action and records it for the report.
-    pub(super) fn did(&mut self, what: String) {
-        self.now(&what);
+    pub(super) fn record_action(&mut self, what: String) {
+        self.set_activity(&what);
         self.actions.push((Instant::now(), what));
     }
 
-    fn tell(&mut self) {
+    fn report_progress(&mut self) {
         if self.told.is_some_and(|told| told.elapsed() < TELL_EVERY) {
             return;
         }
         self.told = Some(Instant::now());
-        (self.tell)(Progress {
+        (self.tell)(LiveDrillProgress {
             phase: self.phase,
             what: self.what.clone(),
             seen: self.probes.seen(),
@@ -281,10 +282,10 @@ impl<'a> Run<'a> {
     /// Waits until `holds` is true. Returns false on timeout, and an error if the drill must abort.
     pub(super) async fn wait(
         &mut self,
-        within: Duration,
+        timeout: Duration,
         holds: impl Fn(&Self) -> bool,
     ) -> Result<bool, Abort> {
-        let until = Instant::now() + within;
+        let until = Instant::now() + timeout;
         // Force a new status request, so that the effect of the last action is visible.
         self.looked = None;
         loop {
@@ -302,14 +303,14 @@ impl<'a> Run<'a> {
 
     /// Checks all abort conditions.
     async fn check(&mut self) -> Result<(), Abort> {
-        self.tell();
+        self.report_progress();
         let due = self.looked.is_none_or(|looked| looked.elapsed() >= LOOK_EVERY);
-        let look = if due { Some(look_at(self.live).await) } else { None };
+        let look = if due { Some(fetch_status(self.live).await) } else { None };
         self.take_changes()?;
         let now = Instant::now();
         if let Some(look) = look {
             self.looked = Some(now);
-            self.watchman.look(now, &look)?;
+            self.abort_monitor.on_status(now, &look)?;
             // After a failure the last status is stale, so the next check fetches it again immediately.
             match look {
                 Ok(status) => self.newest = status,
@@ -331,7 +332,7 @@ impl<'a> Run<'a> {
     fn take_changes(&mut self) -> Result<(), Abort> {
         let mut found = Ok(());
         while let Ok(item) = self.changes.try_recv() {
-            let heard = self.watchman.hear(&item);
+            let heard = self.abort_monitor.on_event(&item);
             found = found.and(heard);
             let dull = matches!(item.event, Event::RoomPinned { .. } | Event::RoomsExpired { .. });
             if self.journal.len() < JOURNAL_MAX && !dull {
@@ -342,12 +343,12 @@ impl<'a> Run<'a> {
     }
 
     /// Refreshes the status during the return phase, which cannot be aborted.
-    pub(super) async fn look_on_way_back(&mut self) -> Result<(), String> {
-        self.tell();
+    pub(super) async fn refresh_status(&mut self) -> Result<(), String> {
+        self.report_progress();
         // An event here is either the drill's own or a real one. The cluster's safety rules protect a real
         // move from the drill.
         self.take_changes().ok();
-        self.newest = look_at(self.live).await.map_err(|error| error.to_string())?;
+        self.newest = fetch_status(self.live).await.map_err(|error| error.to_string())?;
         Ok(())
     }
 
@@ -357,7 +358,7 @@ impl<'a> Run<'a> {
     }
 
     /// Returns the node that responded recently, if any.
-    pub(super) fn answered_by(&self) -> Option<twinsite_testbed::measure::Identity> {
+    pub(super) fn answered_by(&self) -> Option<twinsite_testbed::measure::ResponderIdentity> {
         let (at, identity) = self.probes.seen().newest?;
         (at.elapsed() < RECENT).then_some(identity)
     }
@@ -376,7 +377,7 @@ impl<'a> Run<'a> {
     }
 
     pub(super) const fn drill(&self) -> DrillId {
-        self.mandate.drill
+        self.drill_context.drill
     }
 }
 
@@ -388,8 +389,11 @@ fn owner_in_words(status: &LiveStatus) -> Option<String> {
 }
 
 /// Fetches the cluster's status, with a timeout.
-async fn look_at(live: &dyn LiveCluster) -> Result<LiveStatus, ApiError> {
-    let late =
-        || ApiError { message: format!("no answer within {LOOK_MAX:?}"), retryable: true, forbidden: false };
-    timeout(LOOK_MAX, live.look()).await.unwrap_or_else(|_| Err(late()))
+async fn fetch_status(live: &dyn LiveCluster) -> Result<LiveStatus, ClusterApiError> {
+    let late = || ClusterApiError {
+        message: format!("no answer within {LOOK_MAX:?}"),
+        retryable: true,
+        forbidden: false,
+    };
+    timeout(LOOK_MAX, live.live_status()).await.unwrap_or_else(|_| Err(late()))
 }

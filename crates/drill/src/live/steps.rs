@@ -1,10 +1,10 @@
 //! Executes the steps and the return phase of a live drill.
 
+use super::abort_monitor::Abort;
 use super::limits::{ASK_MAX, LEAD_MAX};
 use super::run::Run;
-use super::watchman::Abort;
-use crate::engine::ApiError;
-use crate::scenario::{Action, Condition, NodeTarget, Step, Wait};
+use crate::engine::ClusterApiError;
+use crate::scenario::{Action, Condition, NodeTarget, ScenarioStep, WaitStep};
 use futures_util::future::BoxFuture;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
@@ -16,11 +16,11 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 const BACK_POLL: Duration = Duration::from_millis(50);
 
 /// The result of a step. After an error the drill continues with its return phase.
-type Done = Result<(), String>;
+type StepOutcome = Result<(), String>;
 
 impl Run<'_> {
     /// Executes the steps until one fails.
-    pub(super) async fn perform_steps(&mut self) -> Result<Done, Abort> {
+    pub(super) async fn perform_steps(&mut self) -> Result<StepOutcome, Abort> {
         let scenario = self.scenario;
         for (number, step) in scenario.steps().enumerate() {
             if let Err(why) = self.perform_step(step).await? {
@@ -30,7 +30,7 @@ impl Run<'_> {
         Ok(Ok(()))
     }
 
-    async fn perform_step(&mut self, step: &Step) -> Result<Done, Abort> {
+    async fn perform_step(&mut self, step: &ScenarioStep) -> Result<StepOutcome, Abort> {
         self.pass(step.after.in_timing(&self.timing)).await?;
         let Action::Repeat(repeat) = &step.action else { return self.perform_action(&step.action).await };
         let every = repeat.every.in_timing(&self.timing);
@@ -49,7 +49,7 @@ impl Run<'_> {
         Ok(Ok(()))
     }
 
-    async fn perform_action(&mut self, action: &Action) -> Result<Done, Abort> {
+    async fn perform_action(&mut self, action: &Action) -> Result<StepOutcome, Abort> {
         match action {
             Action::Switchover(destination) => {
                 let Some(site) = self.places.site(&destination.to) else {
@@ -59,16 +59,16 @@ impl Run<'_> {
             }
             Action::Lead(leadership) => self.lead(&leadership.to).await,
             Action::Pause(duration) => {
-                self.did(format!("pause for {duration}"));
+                self.record_action(format!("pause for {duration}"));
                 let live = self.live;
                 // Set this before the call, so that the return phase lifts the pause even if the response is lost.
                 self.paused = true;
-                self.ask(|| live.pause(duration.0)).await
+                self.call_with_retry(|| live.pause(duration.0)).await
             }
             Action::Resume => {
-                self.did("resume".to_owned());
+                self.record_action("resume".to_owned());
                 let live = self.live;
-                let done = self.ask(|| live.resume()).await?;
+                let done = self.call_with_retry(|| live.resume()).await?;
                 self.paused &= done.is_err();
                 Ok(done)
             }
@@ -79,9 +79,9 @@ impl Run<'_> {
     }
 
     /// Requests a plan first, and starts the switchover only if the safety rules allow it.
-    async fn switch(&mut self, site: &SiteName) -> Result<Done, Abort> {
+    async fn switch(&mut self, site: &SiteName) -> Result<StepOutcome, Abort> {
         let live = self.live;
-        self.now(&format!("asking the rules about {site}"));
+        self.set_activity(&format!("asking the rules about {site}"));
         let deadline = Instant::now() + ASK_MAX;
         loop {
             match live.plan(site).await {
@@ -99,27 +99,27 @@ impl Run<'_> {
             }
             self.pass(ASK_AGAIN).await?;
         }
-        self.did(format!("switchover to {site}"));
-        self.watchman.asks_for_move();
-        let done = self.ask(|| live.switchover(site)).await?;
+        self.record_action(format!("switchover to {site}"));
+        self.abort_monitor.asks_for_move();
+        let done = self.call_with_retry(|| live.switchover(site)).await?;
         if done.is_err() {
-            self.watchman.was_refused();
+            self.abort_monitor.was_refused();
         }
         Ok(done)
     }
 
     /// Transfers the leadership to a voter among `to` that is not the leader.
-    async fn lead(&mut self, to: &NodeTarget) -> Result<Done, Abort> {
+    async fn lead(&mut self, to: &NodeTarget) -> Result<StepOutcome, Abort> {
         let owner = self.newest.cluster.owner.as_ref().map(|(owner, _)| owner.clone());
         let leader = self.newest.cluster.leader.clone();
         let voters = self.places.voters(to, owner.as_ref());
         let Some(next) = voters.into_iter().find(|voter| Some(voter) != leader.as_ref()) else {
-            self.did(format!("leadership to {to}: nobody there who does not lead already"));
+            self.record_action(format!("leadership to {to}: nobody there who does not lead already"));
             return Ok(Ok(()));
         };
-        self.did(format!("leadership to {next}"));
+        self.record_action(format!("leadership to {next}"));
         let live = self.live;
-        let done = self.ask(|| live.lead(&next)).await?;
+        let done = self.call_with_retry(|| live.lead(&next)).await?;
         if done.is_err() {
             return Ok(done);
         }
@@ -127,10 +127,10 @@ impl Run<'_> {
         Ok(if leads { Ok(()) } else { Err(format!("{next} does not lead after {LEAD_MAX:?}")) })
     }
 
-    async fn wait_for(&mut self, wait: &Wait) -> Result<Done, Abort> {
+    async fn wait_for(&mut self, wait: &WaitStep) -> Result<StepOutcome, Abort> {
         let within = wait.within.in_timing(&self.timing);
         let until = wait.until;
-        self.now(&format!("until {}", until.as_str()));
+        self.set_activity(&format!("until {}", until.as_str()));
         let so = self.wait(within, |run| run.holds(until)).await?;
         Ok(if so { Ok(()) } else { Err(format!("not so within {within:?}: {}", until.as_str())) })
     }
@@ -173,10 +173,10 @@ impl Run<'_> {
 
     /// Sends a request and retries it while the leader changes, as an operator would. Checks the abort
     /// conditions meanwhile.
-    async fn ask<'b>(
+    async fn call_with_retry<'b>(
         &mut self,
-        ask: impl Fn() -> BoxFuture<'b, Result<(), ApiError>>,
-    ) -> Result<Done, Abort> {
+        ask: impl Fn() -> BoxFuture<'b, Result<(), ClusterApiError>>,
+    ) -> Result<StepOutcome, Abort> {
         let deadline = Instant::now() + ASK_MAX;
         loop {
             match ask().await {
@@ -197,20 +197,20 @@ impl Run<'_> {
         may_move: bool,
         deadline: Instant,
     ) -> Result<(), String> {
-        self.now("the way back");
+        self.set_activity("the way back");
         let mut problem = Ok(());
         if self.paused {
             problem = self.lift_pause(deadline).await;
         }
         if !may_move {
-            self.did("the address stays where it is".to_owned());
+            self.record_action("the address stays where it is".to_owned());
             return problem;
         }
         problem.and(self.return_address(why, deadline).await)
     }
 
     async fn lift_pause(&mut self, deadline: Instant) -> Result<(), String> {
-        self.did("resume".to_owned());
+        self.record_action("resume".to_owned());
         loop {
             match self.live.resume().await {
                 Ok(()) => {
@@ -230,7 +230,7 @@ impl Run<'_> {
         let mut last = String::new();
         let home = self.places.owner_site.clone();
         loop {
-            match self.look_on_way_back().await {
+            match self.refresh_status().await {
                 Err(error) => last = error,
                 // Another drill has started and is now responsible for the address.
                 Ok(()) if self.newest.drill.is_some_and(|drill| drill != self.drill()) => {
@@ -239,10 +239,10 @@ impl Run<'_> {
                 Ok(()) if self.newest.cluster.moving => {
                     if !called_off {
                         called_off = true;
-                        self.did("calling the move off".to_owned());
-                        let off = timeout(ASK_MAX, self.live.call_off(why.unwrap_or_default())).await;
+                        self.record_action("calling the move off".to_owned());
+                        let off = timeout(ASK_MAX, self.live.cancel_move(why.unwrap_or_default())).await;
                         if let Ok(Err(error)) = off {
-                            self.did(format!("it can only go forward: {error}"));
+                            self.record_action(format!("it can only go forward: {error}"));
                         }
                     }
                     "a move is under way".clone_into(&mut last);
@@ -251,8 +251,8 @@ impl Run<'_> {
                 Ok(()) => match self.live.plan(&home).await {
                     Ok(plan) if plan.refusal.is_none() => {
                         asked += 1;
-                        self.did(format!("switchover to {home}"));
-                        self.watchman.asks_for_move();
+                        self.record_action(format!("switchover to {home}"));
+                        self.abort_monitor.asks_for_move();
                         if let Err(error) = self.live.switchover(&home).await {
                             last = error.to_string();
                         }

@@ -1,7 +1,7 @@
 //! The faults of random drills. Each has a step that injects it and steps that repair it.
 
 use fastrand::Rng;
-use twinsite_testbed::layout::{Ground, Layout};
+use twinsite_testbed::layout::{Layout, NetworkMode};
 
 /// A fault domain. At most one fault per domain is active at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,15 +28,15 @@ impl Domain {
 
 /// A fault, as lines of the scenario format.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct DrillFault {
     pub(super) domain: Domain,
     pub(super) breaks: String,
     pub(super) mends: Vec<String>,
 }
 
 /// All faults that can be drawn for a cluster.
-pub(super) struct Menu {
-    faults: Vec<Fault>,
+pub(super) struct FaultCatalog {
+    faults: Vec<DrillFault>,
 }
 
 /// Thaws frozen processes. Dead ones are restarted after every fault anyway. `victims` means all nodes hit so
@@ -49,37 +49,37 @@ const INSTANCES_GO_ON: [&str; 3] = [
 ];
 const HEAL: &str = "do = \"heal-links\"";
 
-impl Menu {
+impl FaultCatalog {
     pub(super) fn new(layout: &Layout, own_redis: bool) -> Self {
-        let mut menu = Self { faults: Vec::new() };
-        menu.add_processes(layout);
-        menu.add_sites();
-        menu.add_links(layout);
-        menu.add_instances(layout);
-        if layout.ground == Ground::Lab {
-            menu.add_hosts(layout);
+        let mut catalog = Self { faults: Vec::new() };
+        catalog.add_processes(layout);
+        catalog.add_sites();
+        catalog.add_links(layout);
+        catalog.add_instances(layout);
+        if layout.ground == NetworkMode::Lab {
+            catalog.add_hosts(layout);
         }
         if own_redis {
-            menu.add_redis();
+            catalog.add_redis();
         }
-        menu
+        catalog
     }
 
     /// Draws a random fault.
-    pub(super) fn draw(&self, rng: &mut Rng) -> Fault {
+    pub(super) fn draw(&self, rng: &mut Rng) -> DrillFault {
         self.faults[rng.usize(..self.faults.len())].clone()
     }
 
     /// Draws a fault that may be active together with `fault`.
-    pub(super) fn draw_beside(&self, fault: &Fault, rng: &mut Rng) -> Option<Fault> {
-        let fits = |other: &&Fault| fault.domain.goes_with(other.domain);
+    pub(super) fn draw_beside(&self, fault: &DrillFault, rng: &mut Rng) -> Option<DrillFault> {
+        let fits = |other: &&DrillFault| fault.domain.goes_with(other.domain);
         let fitting: Vec<_> = self.faults.iter().filter(fits).collect();
         rng.choice(fitting).cloned()
     }
 
     fn add(&mut self, domain: Domain, breaks: String, mends: &[&str]) {
         let mends = mends.iter().map(|mend| (*mend).to_owned()).collect();
-        self.faults.push(Fault { domain, breaks, mends });
+        self.faults.push(DrillFault { domain, breaks, mends });
     }
 
     fn add_processes(&mut self, layout: &Layout) {
@@ -128,7 +128,7 @@ impl Menu {
                 "do.shape = {{ from = \"{from}\", to = \"{to}\", delay = \"3ms\", jitter = \"3ms\" }}"
             );
             self.add(Domain::Cluster, slow, heal);
-            if layout.ground == Ground::Lab {
+            if layout.ground == NetworkMode::Lab {
                 let lossy = format!("do.shape = {{ from = \"{from}\", to = \"{to}\", loss_percent = 10 }}");
                 self.add(Domain::Cluster, lossy, heal);
             }

@@ -11,11 +11,11 @@ mod tests;
 
 use crate::scenario::{Scenario, ScenarioError};
 use fastrand::Rng;
-use faults::{Fault, Menu};
+use faults::{DrillFault, FaultCatalog};
 use std::fmt::Write as _;
 use std::ops::RangeInclusive;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Ground, Layout, Shape, Store};
+use twinsite_testbed::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 
 /// Allowed length of a random drill, in minutes. A longer one would exceed the size limit of a scenario.
 pub const MINUTES: RangeInclusive<u32> = 1..=45;
@@ -30,22 +30,22 @@ const PAIRED_ONE_IN: u32 = 4;
 
 /// Options for a random drill.
 #[derive(Debug, Clone)]
-pub struct Wish {
+pub struct RandomDrillOptions {
     /// The seed of all random choices.
     pub seed: u64,
     /// Approximate length, within [`MINUTES`].
     pub minutes: u32,
     /// The cluster.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// The network mode. A lab allows additional faults.
-    pub ground: Ground,
+    pub ground: NetworkMode,
     /// Whether Redis may be broken.
     pub own_redis: bool,
 }
 
 /// A generated random drill.
 #[derive(Debug, Clone)]
-pub struct Drawn {
+pub struct RandomDrill {
     /// The scenario's text.
     pub text: String,
     /// The parsed scenario.
@@ -55,28 +55,28 @@ pub struct Drawn {
 }
 
 /// Generates a drill. The same options yield the same drill. An error means a bug in this program.
-pub fn scenario(wish: &Wish) -> Result<Drawn, Vec<ScenarioError>> {
-    let mut drawing = Drawing { rng: Rng::with_seed(wish.seed), text: head(wish), faults: 0 };
+pub fn scenario(wish: &RandomDrillOptions) -> Result<RandomDrill, Vec<ScenarioError>> {
+    let mut drawing = ScenarioGenerator { rng: Rng::with_seed(wish.seed), text: head(wish), faults: 0 };
     let minutes = wish.minutes.clamp(*MINUTES.start(), *MINUTES.end());
     // The names of nodes and instances depend only on the shape.
-    let layout = Layout::on(wish.ground, 0, Profile::Lan, &wish.shape, Store::Embedded);
-    let menu = Menu::new(&layout, wish.own_redis);
+    let layout = Layout::on(wish.ground, 0, Profile::Lan, &wish.shape, StoreChoice::Embedded);
+    let catalog = FaultCatalog::new(&layout, wish.own_redis);
     for _ in 0..minutes * 60 / SECONDS_EACH {
-        drawing.episode(&menu);
+        drawing.episode(&catalog);
     }
-    let Drawing { text, faults, .. } = drawing;
+    let ScenarioGenerator { text, faults, .. } = drawing;
     let scenario = Scenario::parse(&format!("random-{}.toml", wish.seed), &text)?;
-    Ok(Drawn { text, scenario, faults })
+    Ok(RandomDrill { text, scenario, faults })
 }
 
 /// Returns the scenario's text without the steps.
-fn head(wish: &Wish) -> String {
-    let Wish { seed, minutes, shape, .. } = wish;
+fn head(wish: &RandomDrillOptions) -> String {
+    let RandomDrillOptions { seed, minutes, shape, .. } = wish;
     let mut guards = String::new();
     if wish.own_redis {
         guards.push_str("store = \"own-redis\"\n");
     }
-    if wish.ground == Ground::Lab {
+    if wish.ground == NetworkMode::Lab {
         guards.push_str("network = \"lab\"\n");
     }
     format!(
@@ -108,18 +108,21 @@ fn head(wish: &Wish) -> String {
     )
 }
 
-struct Drawing {
+struct ScenarioGenerator {
     rng: Rng,
     text: String,
     faults: u32,
 }
 
-impl Drawing {
+impl ScenarioGenerator {
     /// Appends a fault, perhaps a second one, and the repair of both.
-    fn episode(&mut self, menu: &Menu) {
-        let fault = menu.draw(&mut self.rng);
-        let beside =
-            if self.rng.u32(..PAIRED_ONE_IN) == 0 { menu.draw_beside(&fault, &mut self.rng) } else { None };
+    fn episode(&mut self, catalog: &FaultCatalog) {
+        let fault = catalog.draw(&mut self.rng);
+        let beside = if self.rng.u32(..PAIRED_ONE_IN) == 0 {
+            catalog.draw_beside(&fault, &mut self.rng)
+        } else {
+            None
+        };
         let pause = self.rng.u64(PAUSE_MS);
         self.breaks(pause, &fault);
         let mut faults = vec![fault];
@@ -140,7 +143,7 @@ impl Drawing {
         self.step(0, "do.wait = { until = \"participants-back\", within = \"30s\" }");
     }
 
-    fn breaks(&mut self, after_ms: u64, fault: &Fault) {
+    fn breaks(&mut self, after_ms: u64, fault: &DrillFault) {
         self.faults += 1;
         self.step(after_ms, &fault.breaks);
     }

@@ -2,20 +2,26 @@ use super::*;
 use crate::scenario::{Action, Condition, Processes, RedisAction};
 use proptest::prelude::*;
 
-fn wish(seed: u64, minutes: u32) -> Wish {
-    Wish { seed, minutes, shape: Shape::default(), ground: Ground::Loopback, own_redis: true }
+fn options(seed: u64, minutes: u32) -> RandomDrillOptions {
+    RandomDrillOptions {
+        seed,
+        minutes,
+        shape: ClusterShape::default(),
+        ground: NetworkMode::Loopback,
+        own_redis: true,
+    }
 }
 
 /// Number of faults per domain. Steps that repair or wait count as zero.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-struct Broken {
+struct FaultCounts {
     cluster: u32,
     instances: u32,
     store: u32,
 }
 
-fn broken_by(action: &Action) -> Broken {
-    let processes = |processes: &Processes| Broken {
+fn broken_by(action: &Action) -> FaultCounts {
+    let processes = |processes: &Processes| FaultCounts {
         cluster: u32::from(processes.nodes.is_some() || processes.guardians.is_some()),
         instances: u32::from(processes.instances.is_some()),
         store: 0,
@@ -23,7 +29,7 @@ fn broken_by(action: &Action) -> Broken {
     let (cluster, instances, store) = match action {
         Action::Kill(hit) | Action::Freeze(hit) | Action::Stop(hit) => return processes(hit),
         Action::Upstream(upstream) => {
-            (0, u32::from(upstream.answer != twinsite_testbed::meeting::Answers::Well), 0)
+            (0, u32::from(upstream.answer != twinsite_testbed::meeting::ResponseMode::Well), 0)
         }
         Action::Redis(action) => (0, 0, u32::from(breaks_redis(*action))),
         Action::Thaw(_) | Action::Start(_) | Action::HealLinks | Action::Wait(_) => (0, 0, 0),
@@ -36,7 +42,7 @@ fn broken_by(action: &Action) -> Broken {
         | Action::FlushFirewall(_) => (1, 0, 0),
         other => panic!("{other:?} is not drawn"),
     };
-    Broken { cluster, instances, store }
+    FaultCounts { cluster, instances, store }
 }
 
 fn breaks_redis(action: RedisAction) -> bool {
@@ -44,21 +50,21 @@ fn breaks_redis(action: RedisAction) -> bool {
 }
 
 /// Returns the highest number of faults per domain between two healthy states.
-fn worst(scenario: &Scenario) -> Broken {
-    let (mut now, mut worst) = (Broken::default(), Broken::default());
+fn worst(scenario: &Scenario) -> FaultCounts {
+    let (mut now, mut worst) = (FaultCounts::default(), FaultCounts::default());
     for step in scenario.steps() {
         if let Action::Wait(wait) = &step.action
             && wait.until == Condition::Healthy
         {
-            now = Broken::default();
+            now = FaultCounts::default();
         }
         let broken = broken_by(&step.action);
-        now = Broken {
+        now = FaultCounts {
             cluster: now.cluster + broken.cluster,
             instances: now.instances + broken.instances,
             store: now.store + broken.store,
         };
-        worst = Broken {
+        worst = FaultCounts {
             cluster: worst.cluster.max(now.cluster),
             instances: worst.instances.max(now.instances),
             store: worst.store.max(now.store),
@@ -72,7 +78,7 @@ proptest! {
 
     /// Any options yield a runnable scenario that never has two active faults in one domain.
     #[test]
-    fn every_drawn_drill_is_a_scenario_within_what_is_promised(
+    fn every_random_drill_is_valid_and_within_the_guarantees(
         seed in any::<u64>(),
         minutes in 0..70_u32,
         nodes_per_site in 1..=3_u8,
@@ -80,12 +86,12 @@ proptest! {
         lab in any::<bool>(),
         own_redis in any::<bool>(),
     ) {
-        let shape = Shape { nodes_per_site, instances_per_site, ..Shape::default() };
-        let ground = if lab { Ground::Lab } else { Ground::Loopback };
-        let wish = Wish { seed, minutes, shape, ground, own_redis };
+        let shape = ClusterShape { nodes_per_site, instances_per_site, ..ClusterShape::default() };
+        let ground = if lab { NetworkMode::Lab } else { NetworkMode::Loopback };
+        let wish = RandomDrillOptions { seed, minutes, shape, ground, own_redis };
         let drawn = scenario(&wish);
         let drawn = drawn.map_err(|errors| TestCaseError::fail(format!("{errors:?}")))?;
-        let store = if own_redis { Store::OwnRedis } else { Store::Embedded };
+        let store = if own_redis { StoreChoice::OwnRedis } else { StoreChoice::Embedded };
         prop_assert!(crate::engine::suits(&drawn.scenario, ground, &store).is_ok());
         prop_assert!(drawn.text.len() as u64 <= crate::scenario::FILE_BYTES_MAX);
         prop_assert_eq!(drawn.scenario.topology.shape(), wish.shape.clone());
@@ -98,17 +104,17 @@ proptest! {
 
 #[test]
 fn another_seed_draws_another_drill() {
-    let text = |seed| scenario(&wish(seed, 1)).unwrap().text;
+    let text = |seed| scenario(&options(seed, 1)).unwrap().text;
     let steps = |text: String| text.split_once("[[step]]").map(|(_, steps)| steps.to_owned());
     assert_ne!(steps(text(1)), steps(text(2)));
 }
 
 #[test]
 fn half_an_hour_has_two_hundred_faults_of_every_kind() {
-    let drawn = scenario(&Wish { ground: Ground::Lab, ..wish(7, 30) }).unwrap();
+    let drawn = scenario(&RandomDrillOptions { ground: NetworkMode::Lab, ..options(7, 30) }).unwrap();
     assert!(drawn.faults >= 200, "{}", drawn.faults);
     let all = drawn.scenario.steps().map(|step| broken_by(&step.action));
-    let total = all.fold(0, |total, broken| total + u32::from(broken != Broken::default()));
+    let total = all.fold(0, |total, broken| total + u32::from(broken != FaultCounts::default()));
     assert_eq!(total, drawn.faults);
     for kind in [
         "do.kill = { nodes",

@@ -4,7 +4,7 @@ use super::Scenario;
 
 /// A built-in scenario.
 #[derive(Debug, Clone, Copy)]
-pub struct Builtin {
+pub struct BuiltinScenario {
     /// The scenario's name.
     pub name: &'static str,
     /// The text of the scenario's file.
@@ -13,7 +13,7 @@ pub struct Builtin {
 
 macro_rules! exercises {
     ($($name:literal),* $(,)?) => {
-        const BUILTINS: &[Builtin] = &[$(Builtin {
+        const BUILTINS: &[BuiltinScenario] = &[$(BuiltinScenario {
             name: $name,
             text: include_str!(concat!("../../../../scenarios/", $name, ".toml")),
         }),*];
@@ -106,17 +106,17 @@ exercises![
 ];
 
 /// Returns all built-in scenarios, in the suggested reading order.
-pub fn builtins() -> &'static [Builtin] {
+pub fn builtins() -> &'static [BuiltinScenario] {
     BUILTINS
 }
 
 /// Returns the built-in scenario with this name. The error lists all names.
-pub fn builtin(name: &str) -> Result<&'static Builtin, Vec<&'static str>> {
+pub fn builtin(name: &str) -> Result<&'static BuiltinScenario, Vec<&'static str>> {
     let found = BUILTINS.iter().find(|builtin| builtin.name == name);
     found.ok_or_else(|| BUILTINS.iter().map(|builtin| builtin.name).collect())
 }
 
-impl Builtin {
+impl BuiltinScenario {
     /// Parses the scenario.
     pub fn scenario(&self) -> Result<Scenario, Vec<super::ScenarioError>> {
         Scenario::parse(&format!("scenarios/{}.toml", self.name), self.text)

@@ -1,15 +1,15 @@
 //! Parses and validates a scenario. Errors give the file, line, key and remedy.
 
 use super::limit::Limit;
-use super::steps::{Action, Hosts, Processes, Repeat, SpecChange, Step};
+use super::steps::{Action, Hosts, Processes, RepeatStep, ScenarioStep, SpecChange};
 use super::target::{InstanceTarget, NodeTarget};
-use super::{FORMAT_VERSION, NetworkNeeded, Scenario, StoreNeeded};
+use super::{FORMAT_VERSION, NetworkRequirement, Scenario, StoreRequirement};
 use std::fmt;
 use std::ops::Range;
 use std::time::Duration;
 use twinsite_model::{Profile, Timing};
 use twinsite_testbed::layout::Family;
-use twinsite_testbed::wan::Percent;
+use twinsite_testbed::wan::LossPercent;
 
 /// The longest single pause or observation in a scenario.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -61,7 +61,7 @@ pub(super) fn parse(file: &str, text: &str) -> Result<Scenario, Vec<ScenarioErro
         }]
     })?;
     let mut findings = Findings { file, text, errors: Vec::new() };
-    findings.look_at(&scenario);
+    findings.check_scenario(&scenario);
     if findings.errors.is_empty() { Ok(scenario) } else { Err(findings.errors) }
 }
 
@@ -91,7 +91,7 @@ fn key(text: &str, at: usize) -> Option<String> {
 
 /// The kinds of target that earlier steps have hit.
 #[derive(Default)]
-struct Hit {
+struct VictimKinds {
     nodes: bool,
     instances: bool,
 }
@@ -125,7 +125,7 @@ impl Findings<'_> {
         at.into_iter().find(|(_, line)| is_key(line)).map(|(start, line)| start..start + line.len())
     }
 
-    fn look_at(&mut self, scenario: &Scenario) {
+    fn check_scenario(&mut self, scenario: &Scenario) {
         let version = *scenario.version.get_ref();
         if version != FORMAT_VERSION {
             let problem = format!(
@@ -140,11 +140,11 @@ impl Findings<'_> {
         if !well_formed {
             self.add(Some(scenario.name.span()), "name", "use 1 to 64 of a-z, 0-9 and `-`");
         }
-        self.look_at_numbers(scenario);
-        self.look_at_steps(scenario);
+        self.check_numbers(scenario);
+        self.check_steps(scenario);
     }
 
-    fn look_at_numbers(&mut self, scenario: &Scenario) {
+    fn check_numbers(&mut self, scenario: &Scenario) {
         for (key, value) in [
             ("nodes_per_site", scenario.topology.nodes_per_site),
             ("instances_per_site", scenario.topology.instances_per_site),
@@ -190,13 +190,13 @@ impl Findings<'_> {
                 self.add(self.find(key), key, format!("use {min}ms to 1h"));
             }
         }
-        if scenario.topology.family == Family::Ipv6 && scenario.guards.network != NetworkNeeded::Lab {
+        if scenario.topology.family == Family::Ipv6 && scenario.guards.network != NetworkRequirement::Lab {
             let problem = "loopback addresses are of IPv4; set guards.network = \"lab\"";
             self.add(self.find("family"), "family", problem);
         }
         if scenario.topology.provider.is_some() {
             let problem = match (scenario.guards.network, scenario.topology.family) {
-                (NetworkNeeded::Any, _) => {
+                (NetworkRequirement::Any, _) => {
                     Some("packets are routed in a lab only; set guards.network = \"lab\"")
                 }
                 (_, Family::Ipv6) => Some("it routes an address of IPv4; leave out topology.family"),
@@ -211,7 +211,7 @@ impl Findings<'_> {
             }
         }
         if let Some(mib) = scenario.topology.disk_mib {
-            let problem = if scenario.guards.network != NetworkNeeded::Lab {
+            let problem = if scenario.guards.network != NetworkRequirement::Lab {
                 Some(
                     "nodes have file systems of their own in a lab only; set guards.network = \"lab\""
                         .to_owned(),
@@ -237,26 +237,26 @@ impl Findings<'_> {
         }
     }
 
-    fn look_at_steps(&mut self, scenario: &Scenario) {
+    fn check_steps(&mut self, scenario: &Scenario) {
         if scenario.steps.is_empty() {
             self.add(None, "step", "there is none; write at least one [[step]]");
         }
-        let mut hit = Hit::default();
+        let mut hit = VictimKinds::default();
         for (number, step) in scenario.steps.iter().enumerate() {
             let key = format!("step {}", number + 1);
-            self.look_at_step(scenario, &step.span(), &key, step.get_ref(), &mut hit);
+            self.check_step(scenario, &step.span(), &key, step.get_ref(), &mut hit);
         }
     }
 
-    fn look_at_step(
+    fn check_step(
         &mut self,
         scenario: &Scenario,
         span: &Range<usize>,
         key: &str,
-        step: &Step,
-        hit: &mut Hit,
+        step: &ScenarioStep,
+        hit: &mut VictimKinds,
     ) {
-        let needs_lab = scenario.guards.network != NetworkNeeded::Lab;
+        let needs_lab = scenario.guards.network != NetworkRequirement::Lab;
         let mut problem = |part: &str, problem: &str| {
             self.add(Some(span.clone()), &format!("{key}{part}"), problem);
         };
@@ -264,7 +264,7 @@ impl Findings<'_> {
             problem(".after", "use at most 1h");
         }
         match &step.action {
-            Action::Redis(_) if scenario.guards.store != StoreNeeded::OwnRedis => {
+            Action::Redis(_) if scenario.guards.store != StoreRequirement::OwnRedis => {
                 problem(
                     ".do.redis",
                     "this needs a Redis of the drill's own; set guards.store = \"own-redis\"",
@@ -276,7 +276,7 @@ impl Findings<'_> {
             Action::Shape(shaping) if shaping.from == shaping.to => {
                 problem(".do.shape", "from and to are the same site");
             }
-            Action::Shape(shaping) if shaping.loss_percent != Percent::ZERO && needs_lab => {
+            Action::Shape(shaping) if shaping.loss_percent != LossPercent::ZERO && needs_lab => {
                 let lossy = "packets are lost only in a lab; set guards.network = \"lab\"";
                 problem(".do.shape.loss_percent", lossy);
             }
@@ -322,19 +322,19 @@ impl Findings<'_> {
             Action::Apply(change) if *change == SpecChange::default() => {
                 problem(".do.apply", "changes nothing; write as in { policy = { failovers_max = 1 } }");
             }
-            Action::Repeat(repeat) => self.look_at_repeat(scenario, span, key, repeat, hit),
+            Action::Repeat(repeat) => self.check_repeat(scenario, span, key, repeat, hit),
             _ => {}
         }
-        self.look_at_targets(span, key, &step.action, hit);
+        self.check_targets(span, key, &step.action, hit);
     }
 
-    fn look_at_repeat(
+    fn check_repeat(
         &mut self,
         scenario: &Scenario,
         span: &Range<usize>,
         key: &str,
-        repeat: &Repeat,
-        hit: &mut Hit,
+        repeat: &RepeatStep,
+        hit: &mut VictimKinds,
     ) {
         let key = format!("{key}.do.repeat");
         if !(1..=TIMES_MAX).contains(&repeat.times) {
@@ -352,13 +352,13 @@ impl Findings<'_> {
             if let Action::Repeat(_) = step.action {
                 self.add(Some(span.clone()), &key, "repeats within itself; write the steps out");
             } else {
-                self.look_at_step(scenario, span, &key, step, hit);
+                self.check_step(scenario, span, &key, step, hit);
             }
         }
     }
 
     /// Checks that a step names a target, and that `victims` is not empty.
-    fn look_at_targets(&mut self, span: &Range<usize>, key: &str, action: &Action, hit: &mut Hit) {
+    fn check_targets(&mut self, span: &Range<usize>, key: &str, action: &Action, hit: &mut VictimKinds) {
         let (nodes, instances) = targets(action);
         let key = format!("{key}.do");
         if let Action::Kill(processes)

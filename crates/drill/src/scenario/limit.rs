@@ -15,11 +15,11 @@ pub struct Limit {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Term {
     times: u32,
-    what: What,
+    what: Operand,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum Operand {
     Fixed(Duration),
     Named(Name),
 }
@@ -59,7 +59,7 @@ pub struct LimitError(String);
 impl Limit {
     /// Returns a limit that does not depend on the timings.
     pub fn fixed(duration: Duration) -> Self {
-        Self { terms: vec![Term { times: 1, what: What::Fixed(duration) }] }
+        Self { terms: vec![Term { times: 1, what: Operand::Fixed(duration) }] }
     }
 
     /// The duration in a cluster with these timings.
@@ -68,7 +68,7 @@ impl Limit {
     }
 }
 
-impl What {
+impl Operand {
     fn in_timing(self, timing: &Timing) -> Duration {
         match self {
             Self::Fixed(duration) => duration,
@@ -99,8 +99,8 @@ fn parse_term(text: &str) -> Option<Term> {
         Some((times, what)) => (times.trim().parse().ok()?, what.trim()),
         None => (1, text),
     };
-    let named = NAMES.iter().find(|(name, _)| *name == what).map(|(_, name)| What::Named(*name));
-    let what = named.or_else(|| humantime::parse_duration(what).ok().map(What::Fixed))?;
+    let named = NAMES.iter().find(|(name, _)| *name == what).map(|(_, name)| Operand::Named(*name));
+    let what = named.or_else(|| humantime::parse_duration(what).ok().map(Operand::Fixed))?;
     Some(Term { times, what })
 }
 
@@ -114,8 +114,8 @@ impl fmt::Display for Limit {
                 write!(f, "{}*", term.times)?;
             }
             match term.what {
-                What::Fixed(duration) => humantime::format_duration(duration).fmt(f)?,
-                What::Named(name) => {
+                Operand::Fixed(duration) => humantime::format_duration(duration).fmt(f)?,
+                Operand::Named(name) => {
                     let named = NAMES.iter().find(|(_, known)| *known == name);
                     f.write_str(named.map_or("", |(word, _)| word))?;
                 }
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused_with_a_remedy() {
+    fn invalid_limits_are_rejected_with_a_remedy() {
         for bad in ["", "lease +", "x", "1", "lease - 1ms", "-1*lease", &"1ms+".repeat(9)] {
             let error = bad.parse::<Limit>().unwrap_err().to_string();
             assert!(error.contains("lease + 200ms"), "{error}");

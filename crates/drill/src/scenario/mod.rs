@@ -11,14 +11,14 @@ mod schema;
 mod steps;
 mod target;
 
-pub use builtin::{Builtin, builtin, builtins};
+pub use builtin::{BuiltinScenario, builtin, builtins};
 pub use check::ScenarioError;
 pub(crate) use check::place;
 pub use limit::{Limit, LimitError};
 pub use schema::json_schema;
 pub use steps::{
-    Action, Condition, Cut, Destination, Hosts, Leadership, PolicyChange, Processes, Recover, RedisAction,
-    Repeat, Shaping, SpecChange, Step, Upstream, Wait,
+    Action, Condition, Cut, Hosts, Leadership, MoveDestination, PolicyChange, Processes, RecoveryStep,
+    RedisAction, RepeatStep, ScenarioStep, ShapingStep, SpecChange, Upstream, WaitStep,
 };
 pub use target::{InstanceTarget, NodeTarget, SiteTarget};
 
@@ -28,9 +28,9 @@ use std::time::Duration;
 use toml::Spanned;
 use twinsite_model::spec::{AnnounceMode, HumanDuration, ProbeKind};
 use twinsite_model::{Profile, Timing};
-use twinsite_testbed::layout::{self, Ground};
-use twinsite_testbed::load::{Entry, LoadPlan};
-use twinsite_testbed::meeting::Answers;
+use twinsite_testbed::layout::{self, NetworkMode};
+use twinsite_testbed::load::{LoadPlan, ParticipantEntry};
+use twinsite_testbed::meeting::ResponseMode;
 use twinsite_testbed::provider_plan::ProviderPlan;
 
 /// The version of the format that this program reads.
@@ -53,19 +53,19 @@ pub struct Scenario {
     pub topology: Topology,
     /// The clients.
     #[serde(default)]
-    pub load: Load,
+    pub load: LoadSettings,
     /// Preconditions for the first step.
     #[serde(default)]
     pub guards: Guards,
     /// The steps, in order.
     #[serde(rename = "step", default)]
-    pub steps: Vec<Spanned<Step>>,
+    pub steps: Vec<Spanned<ScenarioStep>>,
     /// The observation after the last step.
     #[serde(default)]
-    pub observe: Observe,
+    pub observe: ObservationSettings,
     /// The expected outcome.
     #[serde(default)]
-    pub expect: Expect,
+    pub expect: ScenarioExpectations,
     /// Numbers that must not be exceeded.
     #[serde(default)]
     pub limits: Limits,
@@ -74,7 +74,7 @@ pub struct Scenario {
     pub limits_in_lab: Limits,
     /// The return phase, which restores the cluster.
     #[serde(default, rename = "return")]
-    pub way_back: WayBack,
+    pub way_back: ReturnSettings,
 }
 
 /// The cluster that a drill needs.
@@ -114,7 +114,7 @@ pub enum TopologyKind {
 
 impl Default for Topology {
     fn default() -> Self {
-        let shape = layout::Shape::default();
+        let shape = layout::ClusterShape::default();
         Self {
             kind: TopologyKind::Paired,
             profile: None,
@@ -132,8 +132,8 @@ impl Default for Topology {
 
 impl Topology {
     /// The shape of the cluster.
-    pub fn shape(&self) -> layout::Shape {
-        layout::Shape {
+    pub fn shape(&self) -> layout::ClusterShape {
+        layout::ClusterShape {
             nodes_per_site: self.nodes_per_site,
             instances_per_site: self.instances_per_site,
             announce: self.announce,
@@ -142,7 +142,7 @@ impl Topology {
             https: self.https,
             provider: self.provider.clone(),
             managed_redis: self.managed_redis,
-            ..layout::Shape::default()
+            ..layout::ClusterShape::default()
         }
     }
 }
@@ -150,7 +150,7 @@ impl Topology {
 /// The clients of a drill.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Load {
+pub struct LoadSettings {
     /// Keep-alive clients.
     pub http_clients: usize,
     /// Each keep-alive client's pause between requests.
@@ -172,14 +172,14 @@ pub struct Load {
     /// The longest pause before a reconnection.
     pub reconnect_max: HumanDuration,
     /// The addresses through which participants connect.
-    pub entry: Entry,
+    pub entry: ParticipantEntry,
     /// Participants log in first and are expected to stay logged in. Needs `topology.managed_redis`.
     pub logins: bool,
     /// How long the load runs before the first step.
     pub warm_up: HumanDuration,
 }
 
-impl Default for Load {
+impl Default for LoadSettings {
     fn default() -> Self {
         let ms = |ms| HumanDuration(Duration::from_millis(ms));
         Self {
@@ -193,14 +193,14 @@ impl Default for Load {
             silence_max: ms(2_000),
             reconnect: ms(50),
             reconnect_max: ms(500),
-            entry: Entry::Floating,
+            entry: ParticipantEntry::Floating,
             logins: false,
             warm_up: ms(1_000),
         }
     }
 }
 
-impl Load {
+impl LoadSettings {
     /// Returns the settings for the load generator.
     pub fn plan(&self) -> LoadPlan {
         LoadPlan {
@@ -225,17 +225,17 @@ impl Load {
 #[serde(deny_unknown_fields, default)]
 pub struct Guards {
     /// Where the leader is.
-    pub leader: LeaderPlace,
+    pub leader: LeaderRequirement,
     /// Which store the cluster must have.
-    pub store: StoreNeeded,
+    pub store: StoreRequirement,
     /// Which network the cluster must run on.
-    pub network: NetworkNeeded,
+    pub network: NetworkRequirement,
 }
 
 /// The required location of the leader. The engine transfers the leadership there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum LeaderPlace {
+pub enum LeaderRequirement {
     /// Anywhere.
     #[default]
     Any,
@@ -252,7 +252,7 @@ pub enum LeaderPlace {
 /// The store that a drill needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum StoreNeeded {
+pub enum StoreRequirement {
     /// Any.
     #[default]
     Any,
@@ -263,7 +263,7 @@ pub enum StoreNeeded {
 /// The network that a drill needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum NetworkNeeded {
+pub enum NetworkRequirement {
     /// Any.
     #[default]
     Any,
@@ -274,14 +274,14 @@ pub enum NetworkNeeded {
 /// The observation after the last step.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Observe {
+pub struct ObservationSettings {
     /// Time after the last step within which all moves must end and all participants must reconnect.
     pub settle: Limit,
     /// How long the observation continues after that.
     pub hold: HumanDuration,
 }
 
-impl Default for Observe {
+impl Default for ObservationSettings {
     fn default() -> Self {
         Self { settle: Limit::fixed(Duration::from_secs(15)), hold: HumanDuration(Duration::from_secs(1)) }
     }
@@ -290,9 +290,9 @@ impl Default for Observe {
 /// The expected outcome. It is checked after the cluster has settled and before the return phase.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct Expect {
+pub struct ScenarioExpectations {
     /// The owner of the floating address, compared with the owner before.
-    pub owner: OwnerExpected,
+    pub owner: OwnerExpectation,
     /// Maximum number of owner changes.
     pub moves_max: Option<u32>,
     /// The exact increase of the generation.
@@ -302,7 +302,7 @@ pub struct Expect {
 /// The expected final owner of the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum OwnerExpected {
+pub enum OwnerExpectation {
     /// Any node, but the address must have an owner.
     #[default]
     Any,
@@ -351,9 +351,9 @@ pub struct Limits {
 /// The return phase, which restores the cluster after a run.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub struct WayBack {
+pub struct ReturnSettings {
     /// How the cluster is restored.
-    pub by: WayBackKind,
+    pub by: ReturnMethod,
     /// Time within which the cluster must be healthy again.
     pub within: Limit,
 }
@@ -361,7 +361,7 @@ pub struct WayBack {
 /// How the cluster is restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum WayBackKind {
+pub enum ReturnMethod {
     /// Restore all links, thaw frozen processes and start missing ones. The cluster must then heal automatically.
     #[default]
     Repair,
@@ -369,9 +369,9 @@ pub enum WayBackKind {
     Rebuild,
 }
 
-impl Default for WayBack {
+impl Default for ReturnSettings {
     fn default() -> Self {
-        Self { by: WayBackKind::Repair, within: Limit::fixed(Duration::from_secs(30)) }
+        Self { by: ReturnMethod::Repair, within: Limit::fixed(Duration::from_secs(30)) }
     }
 }
 
@@ -382,12 +382,12 @@ impl Scenario {
     }
 
     /// Returns the shape of the scenario's cluster. Only a probe that reads the body notices wrong and truncated responses.
-    pub fn shape(&self) -> layout::Shape {
+    pub fn shape(&self) -> layout::ClusterShape {
         let breaks_bodies = self.steps.iter().any(|step| {
-            matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, Answers::Wrong | Answers::Truncated))
+            matches!(&step.get_ref().action, Action::Upstream(upstream) if matches!(upstream.answer, ResponseMode::Wrong | ResponseMode::Truncated))
         });
         let probe = if breaks_bodies { ProbeKind::Http } else { ProbeKind::SocketIo };
-        layout::Shape { probe, ..self.topology.shape() }
+        layout::ClusterShape { probe, ..self.topology.shape() }
     }
 
     /// Reads and checks a scenario file.
@@ -414,15 +414,15 @@ impl Scenario {
     }
 
     /// The steps.
-    pub fn steps(&self) -> impl Iterator<Item = &Step> {
+    pub fn steps(&self) -> impl Iterator<Item = &ScenarioStep> {
         self.steps.iter().map(Spanned::get_ref)
     }
 
     /// Returns the limits for this network mode.
-    pub fn limits_on(&self, ground: Ground) -> Limits {
+    pub fn limits_on(&self, ground: NetworkMode) -> Limits {
         match ground {
-            Ground::Loopback => self.limits.clone(),
-            Ground::Lab => self.limits_in_lab.clone().or(&self.limits),
+            NetworkMode::Loopback => self.limits.clone(),
+            NetworkMode::Lab => self.limits_in_lab.clone().or(&self.limits),
         }
     }
 }

@@ -5,14 +5,14 @@ use super::target::{InstanceTarget, NodeTarget, SiteTarget};
 use serde::Deserialize;
 use twinsite_model::InterfaceName;
 use twinsite_model::spec::{AnnounceMode, ClusterSpec, HumanDuration, PolicySpec};
-use twinsite_testbed::meeting::Answers;
-use twinsite_testbed::provider_plan::Trouble;
-use twinsite_testbed::wan::Percent;
+use twinsite_testbed::meeting::ResponseMode;
+use twinsite_testbed::provider_plan::ProviderFaultSpec;
+use twinsite_testbed::wan::LossPercent;
 
 /// One step of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Step {
+pub struct ScenarioStep {
     /// The pause before the step.
     #[serde(default = "at_once")]
     pub after: Limit,
@@ -49,7 +49,7 @@ pub enum Action {
     Upstream(Upstream),
     /// Inject a fault at the provider of the floating address, in the syntax of `twinsite simulate-provider
     /// trouble`. Needs `topology.provider`.
-    Provider(Trouble),
+    Provider(ProviderFaultSpec),
     /// Clear the provider faults that the drill has injected.
     HealProvider,
     /// Silently drop all traffic to and from these nodes' hosts. No link goes down. Lab only.
@@ -74,13 +74,13 @@ pub enum Action {
     /// Drop all traffic between this site and all others.
     Isolate(SiteTarget),
     /// Add delay, a rate limit or packet loss to one direction.
-    Shape(Shaping),
+    Shape(ShapingStep),
     /// Restore all links, including those of hosts.
     HealLinks,
     /// Request a planned move.
-    Switchover(Destination),
+    Switchover(MoveDestination),
     /// Request a move even if the owner is unhealthy.
-    Failover(Destination),
+    Failover(MoveDestination),
     /// Stop automatic moves.
     Pause(HumanDuration),
     /// Allow automatic moves.
@@ -94,13 +94,13 @@ pub enum Action {
     /// Apply the specification that was in force before the last `apply`, as `twinsite spec rollback` does.
     Rollback,
     /// The offline recovery on one survivor, after everything else was stopped.
-    Recover(Recover),
+    Recover(RecoveryStep),
     /// Restart the nodes one by one, the owner last. Waits for a healthy cluster after each.
     RestartRolling,
     /// Wait for a condition. The step fails on timeout.
-    Wait(Wait),
+    Wait(WaitStep),
     /// Repeat some steps.
-    Repeat(Repeat),
+    Repeat(RepeatStep),
 }
 
 /// Processes of a cluster. Guardians come first, then nodes, then instances.
@@ -144,7 +144,7 @@ pub struct Upstream {
     /// The affected instances.
     pub instances: InstanceTarget,
     /// The new response mode.
-    pub answer: Answers,
+    pub answer: ResponseMode,
 }
 
 /// The hosts of nodes.
@@ -168,7 +168,7 @@ pub struct Cut {
 /// Traffic shaping for one direction between two sites.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Shaping {
+pub struct ShapingStep {
     /// The site that sends.
     pub from: SiteTarget,
     /// The site that receives.
@@ -184,13 +184,13 @@ pub struct Shaping {
     pub rate: Option<u64>,
     /// Packet loss in percent. Lab only.
     #[serde(default)]
-    pub loss_percent: Percent,
+    pub loss_percent: LossPercent,
 }
 
 /// The destination of a move.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Destination {
+pub struct MoveDestination {
     /// The site; the best node there is chosen.
     pub to: SiteTarget,
     /// Expect the cluster to refuse the move because of a safety rule.
@@ -220,7 +220,7 @@ pub struct SpecChange {
 
 impl SpecChange {
     /// Whether no node can serve the floating IP after the change, because it is removed or no host has its interface.
-    pub fn leaves_nobody(&self) -> bool {
+    pub fn leaves_no_candidate(&self) -> bool {
         self.withdraw || self.interface.is_some()
     }
 
@@ -272,19 +272,19 @@ impl PolicyChange {
 /// A repetition of steps.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Repeat {
+pub struct RepeatStep {
     /// Number of iterations, 1 to 1,000.
     pub times: u32,
     /// Interval between the starts of iterations. If the steps take longer, the next iteration starts immediately.
     pub every: Limit,
     /// The steps of each iteration.
-    pub steps: Vec<Step>,
+    pub steps: Vec<ScenarioStep>,
 }
 
 /// The offline recovery.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Recover {
+pub struct RecoveryStep {
     /// The candidates. The first one that may own the floating address is stopped, recovered and started.
     pub on: NodeTarget,
     /// Whether the operator attests that the lost nodes are powered off, which skips the wait.
@@ -295,7 +295,7 @@ pub struct Recover {
 /// A wait for a condition.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Wait {
+pub struct WaitStep {
     /// The condition.
     pub until: Condition,
     /// The timeout.

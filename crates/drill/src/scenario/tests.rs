@@ -19,9 +19,9 @@ fn with(line: &str) -> String {
 }
 
 #[test]
-fn the_least_scenario_has_the_standard_cluster_and_load() {
+fn a_minimal_scenario_has_the_standard_cluster_and_load() {
     let scenario = Scenario::parse("x.toml", MINIMAL).unwrap();
-    assert_eq!(scenario.topology.shape(), layout::Shape::default());
+    assert_eq!(scenario.topology.shape(), layout::ClusterShape::default());
     assert_eq!(scenario.load.plan().connect_every, Duration::from_millis(2));
     let step = scenario.steps().next().unwrap();
     let processes = Processes { nodes: Some(NodeTarget::Owner), ..Processes::default() };
@@ -29,7 +29,7 @@ fn the_least_scenario_has_the_standard_cluster_and_load() {
 }
 
 #[test]
-fn leadership_goes_to_somebody_in_particular() {
+fn a_leadership_transfer_needs_a_specific_target() {
     for target in ["owner", "owner-site", "other-site", "witness", "gra-1"] {
         let text = with(&format!("[[step]]\ndo.lead = {{ to = \"{target}\" }}"));
         assert!(Scenario::parse("x.toml", &text).is_ok(), "{target}");
@@ -41,7 +41,7 @@ fn leadership_goes_to_somebody_in_particular() {
 }
 
 #[test]
-fn every_exercise_of_the_program_is_right_and_has_its_files_name() {
+fn every_builtin_scenario_is_valid_and_matches_its_file_name() {
     for builtin in builtins() {
         let scenario = builtin.scenario().unwrap_or_else(|errors| panic!("{errors:?}"));
         assert_eq!(scenario.name(), builtin.name);
@@ -51,7 +51,7 @@ fn every_exercise_of_the_program_is_right_and_has_its_files_name() {
 }
 
 #[test]
-fn no_exercise_file_is_left_out_of_the_program() {
+fn every_scenario_file_is_built_in() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
     let mut files: Vec<_> = std::fs::read_dir(folder)
         .unwrap()
@@ -81,7 +81,7 @@ fn stated_limits_of_the_exercises() {
 }
 
 #[test]
-fn errors_name_file_line_and_key_and_say_what_to_do() {
+fn errors_name_file_line_key_and_remedy() {
     let unknown = errors(&with("[load]\nparticipant = 3"));
     assert!(
         unknown[0].starts_with("x.toml:10:1: load.participant: unknown field `participant`"),
@@ -139,7 +139,7 @@ fn contradictions_between_steps_are_found() {
 }
 
 #[test]
-fn what_is_repeated_is_checked_like_any_step() {
+fn repeated_steps_are_checked_like_any_step() {
     let repeat = |what: &str| {
         with(&format!("[[step]]\ndo.repeat = {{ times = 3, every = \"lease\", steps = [{what}] }}"))
     };
@@ -168,7 +168,7 @@ fn what_is_repeated_is_checked_like_any_step() {
 }
 
 #[test]
-fn a_lab_has_its_own_limits_where_it_says_so() {
+fn lab_limits_override_the_general_ones() {
     let text =
         with("[limits]\nhttp_gap = \"1s\"\nfailed_requests = 0\n[limits_in_lab]\nhttp_gap = \"2*lease\"");
     let scenario = Scenario::parse("x.toml", &text).unwrap();
@@ -176,8 +176,8 @@ fn a_lab_has_its_own_limits_where_it_says_so() {
         let limits = scenario.limits_on(ground);
         (limits.durations(Profile::Lan), limits.failed_requests)
     };
-    assert_eq!(limits(Ground::Loopback), (vec![("http_gap", Duration::from_secs(1))], Some(0)));
-    assert_eq!(limits(Ground::Lab), (vec![("http_gap", Duration::from_millis(600))], Some(0)));
+    assert_eq!(limits(NetworkMode::Loopback), (vec![("http_gap", Duration::from_secs(1))], Some(0)));
+    assert_eq!(limits(NetworkMode::Lab), (vec![("http_gap", Duration::from_millis(600))], Some(0)));
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The node's side of the guardian protocol: reports held addresses and sends heartbeats.
 
 use super::protocol::{Frame, WATCHED, encode};
-use super::{GuardianError, Holding, socket_path};
+use super::{GuardianError, HeldAddress, socket_path};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
@@ -22,24 +22,27 @@ const BEAT_MIN: Duration = Duration::from_millis(2);
 const BEATS_IN_SLACK: u32 = 5;
 
 /// A held address, its lease deadline, and the lease's slack.
-pub type Held = (Holding, BootTime, Duration);
+pub type LeasedAddress = (HeldAddress, BootTime, Duration);
 
 /// The connection to the guardian. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct GuardianClient {
-    line: Arc<Said>,
+    line: Arc<ClientState>,
     _task: DropGuard,
 }
 
 /// A connection to a guardian that watches this process but has not yet received its held addresses.
 #[derive(Debug)]
-pub struct Line(UnixStream);
+pub struct GuardianConnection(UnixStream);
 
-impl Line {
+impl GuardianConnection {
     /// Sends the addresses that this process already holds. The guardian may know them, or may have been restarted.
-    pub fn begin(self, holds: impl IntoIterator<Item = Held>) -> Result<GuardianClient, GuardianError> {
+    pub fn begin(
+        self,
+        holds: impl IntoIterator<Item = LeasedAddress>,
+    ) -> Result<GuardianClient, GuardianError> {
         let lost = CancellationToken::new();
-        let line = Arc::new(Said { stream: self.0, held: Mutex::default(), lost });
+        let line = Arc::new(ClientState { stream: self.0, held: Mutex::default(), lost });
         {
             let mut held = line.held();
             for (holding, until, slack) in holds {
@@ -49,13 +52,13 @@ impl Line {
             line.send(&held, &Frame::Complete)?;
         }
         let stop = CancellationToken::new();
-        tokio::spawn(beat(Arc::clone(&line), stop.clone()));
+        tokio::spawn(send_heartbeats(Arc::clone(&line), stop.clone()));
         Ok(GuardianClient { line, _task: stop.drop_guard() })
     }
 }
 
 #[derive(Debug)]
-struct Said {
+struct ClientState {
     stream: UnixStream,
     /// The token and slack of each held address. Locked while a frame is written, so that frames never interleave.
     held: Mutex<BTreeMap<FloatingIpName, (Token, Duration)>>,
@@ -69,7 +72,7 @@ impl GuardianClient {
     }
 
     /// Connects to the guardian of this data directory, sends the incarnation, and waits for the acknowledgement.
-    pub async fn dial(data: &Path, incarnation: Incarnation) -> Result<Line, GuardianError> {
+    pub async fn dial(data: &Path, incarnation: Incarnation) -> Result<GuardianConnection, GuardianError> {
         let path = socket_path(data);
         let stream = UnixStream::connect(&path).await;
         let mut stream = stream.map_err(|source| GuardianError::Absent { path, source })?;
@@ -78,14 +81,19 @@ impl GuardianClient {
             stream.read_u8().await
         };
         match tokio::time::timeout(WATCHED_WITHIN, introduced).await {
-            Ok(Ok(WATCHED)) => Ok(Line(stream)),
+            Ok(Ok(WATCHED)) => Ok(GuardianConnection(stream)),
             _ => Err(GuardianError::Lost),
         }
     }
 
     /// Reports that an address is held until `until`. Call this before listening on the address, so that the
     /// guardian knows of every holder that could hang.
-    pub fn holding(&self, holding: Holding, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+    pub fn holding(
+        &self,
+        holding: HeldAddress,
+        until: BootTime,
+        slack: Duration,
+    ) -> Result<(), GuardianError> {
         let mut held = self.line.held();
         held.insert(holding.ip.clone(), (holding.token, slack));
         self.line.send(&held, &Frame::Holding { holding, until, slack })
@@ -104,7 +112,7 @@ impl GuardianClient {
     }
 }
 
-impl Said {
+impl ClientState {
     fn held(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, (Token, Duration)>> {
         self.held.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -123,7 +131,7 @@ impl Said {
 }
 
 /// Sends heartbeats, and detects the loss of the guardian.
-async fn beat(line: Arc<Said>, stop: CancellationToken) {
+async fn send_heartbeats(line: Arc<ClientState>, stop: CancellationToken) {
     loop {
         let slack = line.held().values().map(|(_, slack)| *slack).min();
         let every = slack.map_or(IDLE_BEAT, |slack| (slack / BEATS_IN_SLACK).max(BEAT_MIN).min(IDLE_BEAT));

@@ -23,12 +23,12 @@ pub(super) struct Process {
 
 impl Process {
     /// Returns the peer process of a Unix socket.
-    pub(super) fn behind(stream: &UnixStream) -> io::Result<Self> {
+    pub(super) fn peer_of(stream: &UnixStream) -> io::Result<Self> {
         let pid = stream.peer_cred()?.pid().and_then(Pid::from_raw).ok_or(io::ErrorKind::NotFound)?;
         let process = Self::open(pid)?;
         // The PID may have been reused before the pidfd was opened. If the connection is still open, the peer
         // is alive and its PID was not reused.
-        if is(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
+        if poll_now(stream, PollFlags::RDHUP | PollFlags::HUP | PollFlags::ERR)? {
             return Err(io::Error::new(io::ErrorKind::NotFound, "it ended at once"));
         }
         Ok(process)
@@ -48,7 +48,7 @@ impl Process {
     fn open(pid: Pid) -> io::Result<Self> {
         let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
         let started = start_time(pid)?;
-        if is(&pidfd, PollFlags::IN)? {
+        if poll_now(&pidfd, PollFlags::IN)? {
             // The process has exited, so the start time may belong to another one.
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -69,7 +69,7 @@ impl Process {
     }
 
     /// Kills the process, retrying as needed. Completes when it has exited.
-    pub(super) async fn end(&self) {
+    pub(super) async fn kill(&self) {
         let mut failed = false;
         loop {
             match pidfd_send_signal(&self.pidfd, Signal::KILL) {
@@ -89,7 +89,7 @@ impl Process {
 }
 
 /// Polls without blocking, and returns whether any of the flags is set.
-fn is(what: &impl AsFd, flags: PollFlags) -> io::Result<bool> {
+fn poll_now(what: &impl AsFd, flags: PollFlags) -> io::Result<bool> {
     let mut polled = [PollFd::new(what, flags)];
     poll(&mut polled, Some(&Timespec { tv_sec: 0, tv_nsec: 0 }))?;
     Ok(polled[0].revents().intersects(flags))
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_number_alone_names_no_process() {
+    async fn a_reused_pid_is_not_the_recorded_process() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_child(&child);
         let started = start_time(pid).unwrap();
@@ -120,16 +120,16 @@ mod tests {
         assert!(Process::recorded(number, started + 1).unwrap().is_none(), "a later process of that number");
         let process = Process::recorded(number, started).unwrap().unwrap();
         assert_eq!((process.pid, process.started), (number, started));
-        process.end().await;
+        process.kill().await;
         child.wait().unwrap();
         assert!(Process::recorded(number, started).unwrap().is_none());
     }
 
     #[tokio::test]
-    async fn a_line_that_was_closed_proves_nothing() {
+    async fn a_closed_connection_identifies_no_process() {
         let (ours, theirs) = UnixStream::pair().unwrap();
-        assert_eq!(Process::behind(&ours).unwrap().pid, std::process::id());
+        assert_eq!(Process::peer_of(&ours).unwrap().pid, std::process::id());
         drop(theirs);
-        assert!(Process::behind(&ours).is_err());
+        assert!(Process::peer_of(&ours).is_err());
     }
 }

@@ -15,11 +15,11 @@ mod protocol;
 mod record;
 #[cfg(test)]
 mod tests;
-mod watched;
+mod watched_process;
 
-pub use client::{GuardianClient, Held, Line};
+pub use client::{GuardianClient, GuardianConnection, LeasedAddress};
 pub use error::GuardianError;
-pub use process::{GuardianConfig, Releases, run};
+pub use process::{GuardianConfig, ReleaseObserver, run};
 pub use protocol::BadFrame;
 
 use std::net::SocketAddr;
@@ -33,7 +33,7 @@ pub fn socket_path(data: &Path) -> PathBuf {
 
 /// A floating IP that a node holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Holding {
+pub struct HeldAddress {
     /// The address's name.
     pub ip: FloatingIpName,
     /// The socket addresses that must be free after a release.
@@ -46,7 +46,7 @@ pub struct Holding {
 
 /// A token that ended because its holder's process exited.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ended {
+pub struct EndedToken {
     /// The address's name.
     pub ip: FloatingIpName,
     /// The token.

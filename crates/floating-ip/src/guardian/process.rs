@@ -2,9 +2,9 @@
 
 use super::exit::Process;
 use super::protocol::{FRAME_BYTES_MAX, Frame, WATCHED, decode};
-use super::record::{Life, Record};
-use super::watched::Watched;
-use super::{Ended, GuardianError, Holding, socket_path};
+use super::record::{ProcessRecord, Record};
+use super::watched_process::WatchedProcess;
+use super::{EndedToken, GuardianError, HeldAddress, socket_path};
 use crate::clock::boot_now;
 use crate::loopback::address_is_free;
 use crate::netlink;
@@ -48,9 +48,9 @@ pub struct GuardianConfig {
 }
 
 /// Receives the guardian's events.
-pub trait Releases: Send + Sync + 'static {
+pub trait ReleaseObserver: Send + Sync + 'static {
     /// Called once per token, after its holder has exited and the address was verified free.
-    fn ended(&self, ended: Ended);
+    fn ended(&self, ended: EndedToken);
 
     /// Called when the guardian starts to accept connections.
     fn guarding(&self) {}
@@ -59,7 +59,7 @@ pub trait Releases: Send + Sync + 'static {
 /// Runs the guardian until `stop` is cancelled.
 pub async fn run(
     config: &GuardianConfig,
-    releases: Arc<dyn Releases>,
+    releases: Arc<dyn ReleaseObserver>,
     stop: CancellationToken,
 ) -> Result<(), GuardianError> {
     protect_this_process();
@@ -69,12 +69,12 @@ pub async fn run(
         path: config.data.clone(),
         source,
     })?;
-    let keeper = Keeper { releases, lives: Lives::default(), record };
+    let keeper = GuardianContext { releases, lives: IncarnationRegistry::default(), record };
     let mut watching: JoinSet<()> = JoinSet::new();
     for life in before {
         // Register before the process can connect.
-        let speaker = keeper.lives.enter(life.incarnation);
-        watching.spawn(said(resume(life, speaker, keeper.clone())));
+        let speaker = keeper.lives.register(life.incarnation);
+        watching.spawn(log_failure(resume(life, speaker, keeper.clone())));
     }
     let listener = listen(&config.data)?;
     keeper.releases.guarding();
@@ -90,7 +90,7 @@ pub async fn run(
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => drop(watching.spawn(said(guard(stream, keeper.clone())))),
+            Ok((stream, _)) => drop(watching.spawn(log_failure(guard(stream, keeper.clone())))),
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a node");
                 sleep(Duration::from_millis(20)).await; // most likely out of descriptors
@@ -100,7 +100,7 @@ pub async fn run(
 }
 
 /// Runs a watch and logs its error.
-async fn said(watch: impl Future<Output = io::Result<()>>) {
+async fn log_failure(watch: impl Future<Output = io::Result<()>>) {
     if let Err(error) = watch.await {
         tracing::warn!(%error, "process cannot be guarded");
     }
@@ -147,29 +147,29 @@ fn listen(data: &Path) -> Result<UnixListener, GuardianError> {
 
 /// State shared by all connections of a guardian.
 #[derive(Clone)]
-struct Keeper {
-    releases: Arc<dyn Releases>,
-    lives: Lives,
+struct GuardianContext {
+    releases: Arc<dyn ReleaseObserver>,
+    lives: IncarnationRegistry,
     record: Record,
 }
 
 /// Channel that requests the watch state from an incarnation's current connection.
-type Successor = oneshot::Sender<oneshot::Sender<Watched>>;
+type TakeoverSender = oneshot::Sender<oneshot::Sender<WatchedProcess>>;
 
 /// Registration of a connection as the current one of its incarnation.
-struct Speaker {
+struct Registration {
     /// Sequence number of this connection within its incarnation.
     number: u64,
     /// Receives the takeover request of the next connection.
-    successor: oneshot::Receiver<oneshot::Sender<Watched>>,
+    successor: oneshot::Receiver<oneshot::Sender<WatchedProcess>>,
     /// Channel to the previous connection, if any.
-    earlier: Option<Successor>,
+    earlier: Option<TakeoverSender>,
 }
 
-impl Speaker {
+impl Registration {
     /// Takes over the watch state of the previous connection.
-    async fn inherit(&mut self) -> Watched {
-        let Some(earlier) = self.earlier.take() else { return Watched::default() };
+    async fn inherit(&mut self) -> WatchedProcess {
+        let Some(earlier) = self.earlier.take() else { return WatchedProcess::default() };
         let (give, given) = oneshot::channel();
         drop(earlier.send(give)); // a finished watch holds no address
         given.await.unwrap_or_default()
@@ -178,19 +178,19 @@ impl Speaker {
 
 /// The current connection of each incarnation. A later connection takes over from an earlier one.
 #[derive(Clone, Default)]
-struct Lives(Arc<Mutex<BTreeMap<Incarnation, (u64, Successor)>>>);
+struct IncarnationRegistry(Arc<Mutex<BTreeMap<Incarnation, (u64, TakeoverSender)>>>);
 
-impl Lives {
+impl IncarnationRegistry {
     /// Registers a connection as the current one of an incarnation.
-    fn enter(&self, incarnation: Incarnation) -> Speaker {
+    fn register(&self, incarnation: Incarnation) -> Registration {
         let (successor, told) = oneshot::channel();
         let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let number = lives.get(&incarnation).map_or(0, |(number, _)| number + 1);
         let earlier = lives.insert(incarnation, (number, successor)).map(|(_, earlier)| earlier);
-        Speaker { number, successor: told, earlier }
+        Registration { number, successor: told, earlier }
     }
 
-    fn over(&self, incarnation: Incarnation, number: u64) {
+    fn unregister(&self, incarnation: Incarnation, number: u64) {
         let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if lives.get(&incarnation).is_some_and(|(newest, _)| *newest == number) {
             lives.remove(&incarnation);
@@ -199,19 +199,19 @@ impl Lives {
 }
 
 /// Guards the peer process of a connection.
-async fn guard(stream: UnixStream, keeper: Keeper) -> io::Result<()> {
-    let process = Process::behind(&stream)?;
+async fn guard(stream: UnixStream, keeper: GuardianContext) -> io::Result<()> {
+    let process = Process::peer_of(&stream)?;
     let mut line = FrameReader { stream, buffer: Vec::new() };
     let hello =
         tokio::time::timeout(HELLO_WITHIN, line.next()).await.map_err(|_| io::ErrorKind::TimedOut)??;
     let Some(Frame::Hello { incarnation }) = hello else { return Err(io::ErrorKind::InvalidData.into()) };
-    let mut speaker = keeper.lives.enter(incarnation);
+    let mut speaker = keeper.lives.register(incarnation);
     let mut watched = speaker.inherit().await;
     watched.alive(boot_now());
-    watched.speaks_anew();
+    watched.reconnected();
     // Once recorded, the process is known to any later guardian and may acquire addresses.
     let (pid, started) = (process.pid, process.started);
-    keeper.record.put(Life { incarnation, pid, started, held: watched.held() });
+    keeper.record.put(ProcessRecord { incarnation, pid, started, held: watched.held() });
     line.acknowledge()?;
     tracing::info!(%incarnation, "a node is guarded");
     Watch { incarnation, speaker, process, line: Some(line), watched, keeper }.run().await;
@@ -219,16 +219,16 @@ async fn guard(stream: UnixStream, keeper: Keeper) -> io::Result<()> {
 }
 
 /// Resumes a watch that an earlier guardian recorded. A live process is expected to reconnect.
-async fn resume(life: Life, speaker: Speaker, keeper: Keeper) -> io::Result<()> {
-    let Life { incarnation, pid, started, held } = life;
+async fn resume(life: ProcessRecord, speaker: Registration, keeper: GuardianContext) -> io::Result<()> {
+    let ProcessRecord { incarnation, pid, started, held } = life;
     let Some(process) = Process::recorded(pid, started)? else {
         tracing::info!(%incarnation, held = held.len(), "node process exited while no guardian was running");
-        keeper.lives.over(incarnation, speaker.number);
+        keeper.lives.unregister(incarnation, speaker.number);
         release(held.into_iter().map(|(holding, _, _)| holding).collect(), incarnation, &keeper).await;
         return Ok(());
     };
     tracing::info!(%incarnation, held = held.len(), "a node is guarded again");
-    let watched = Watched::recorded(held, boot_now(), FOUND_AGAIN_WITHIN, HEARD_WITHIN);
+    let watched = WatchedProcess::recorded(held, boot_now(), FOUND_AGAIN_WITHIN, HEARD_WITHIN);
     Watch { incarnation, speaker, process, line: None, watched, keeper }.run().await;
     Ok(())
 }
@@ -236,19 +236,19 @@ async fn resume(life: Life, speaker: Speaker, keeper: Keeper) -> io::Result<()> 
 /// The watch over one process.
 struct Watch {
     incarnation: Incarnation,
-    speaker: Speaker,
+    speaker: Registration,
     process: Process,
     /// `None` once the connection is closed.
     line: Option<FrameReader>,
-    watched: Watched,
-    keeper: Keeper,
+    watched: WatchedProcess,
+    keeper: GuardianContext,
 }
 
 impl Watch {
     async fn run(mut self) {
         let incarnation = self.incarnation;
         loop {
-            let quiet = self.watched.quiet_for(boot_now());
+            let quiet = self.watched.next_check_in(boot_now());
             tokio::select! {
                 biased;
                 Ok(successor) = &mut self.speaker.successor => {
@@ -266,14 +266,14 @@ impl Watch {
             }
             // Read pending frames before deciding, because the guardian itself may have been slow.
             self.read_all();
-            if self.watched.must_end(boot_now()) {
+            if self.watched.must_kill(boot_now()) {
                 tracing::error!(%incarnation, "node did not release an expiring lease; killing it");
-                self.process.end().await;
+                self.process.kill().await;
                 break;
             }
         }
         self.read_all();
-        self.keeper.lives.over(incarnation, self.speaker.number);
+        self.keeper.lives.unregister(incarnation, self.speaker.number);
         let held = self.watched.into_held();
         tracing::info!(%incarnation, held = held.len(), "the node's process has ended");
         release(held, incarnation, &self.keeper).await;
@@ -294,7 +294,7 @@ impl Watch {
             Frame::Alive | Frame::Hello { .. } => return,
         }
         let (incarnation, pid, started) = (self.incarnation, self.process.pid, self.process.started);
-        self.keeper.record.put(Life { incarnation, pid, started, held: self.watched.held() });
+        self.keeper.record.put(ProcessRecord { incarnation, pid, started, held: self.watched.held() });
     }
 }
 
@@ -307,16 +307,16 @@ async fn next(line: &mut Option<FrameReader>) -> io::Result<Option<Frame>> {
 }
 
 /// Reports each address of an exited process as soon as it is free. The addresses are checked concurrently.
-async fn release(held: Vec<Holding>, incarnation: Incarnation, keeper: &Keeper) {
+async fn release(held: Vec<HeldAddress>, incarnation: Incarnation, keeper: &GuardianContext) {
     let mut freed = JoinSet::new();
-    for Holding { ip, addresses, interface, token } in held {
+    for HeldAddress { ip, addresses, interface, token } in held {
         let releases = Arc::clone(&keeper.releases);
         freed.spawn(async move {
             match interface {
                 None => all_free(&addresses).await,
                 Some(interface) => cleared(&ip, &addresses, &interface).await,
             }
-            releases.ended(Ended { ip, token, incarnation });
+            releases.ended(EndedToken { ip, token, incarnation });
         });
     }
     freed.join_all().await;

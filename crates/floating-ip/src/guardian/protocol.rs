@@ -1,6 +1,6 @@
 //! The protocol between node and guardian: length-prefixed protobuf messages.
 
-use super::Holding;
+use super::HeldAddress;
 use std::net::SocketAddr;
 use std::time::Duration;
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, InterfaceName, Token};
@@ -17,7 +17,7 @@ pub(super) enum Frame {
     /// Identifies the process. The first frame on every connection.
     Hello { incarnation: Incarnation },
     /// The node holds an address until the given time.
-    Holding { holding: Holding, until: BootTime, slack: Duration },
+    Holding { holding: HeldAddress, until: BootTime, slack: Duration },
     /// The node has released an address.
     Released { ip: FloatingIpName, token: Token },
     /// Heartbeat.
@@ -123,7 +123,7 @@ fn frame(body: &[u8]) -> Result<Frame, BadFrame> {
             let interface = Some(wire.interface).filter(|interface| !interface.is_empty());
             let interface = interface.map(InterfaceName::new).transpose().map_err(|_| BadFrame)?;
             Frame::Holding {
-                holding: Holding { ip, addresses, interface, token },
+                holding: HeldAddress { ip, addresses, interface, token },
                 until: BootTime(Duration::from_nanos(wire.until_nanos)),
                 slack: Duration::from_nanos(wire.slack_nanos),
             }
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn frames_round_trip_in_pieces() {
-        let holding = Holding {
+        let holding = HeldAddress {
             ip: FloatingIpName::new("public").unwrap(),
             addresses: vec!["127.0.0.10:8080".parse().unwrap(), "[::1]:80".parse().unwrap()],
             interface: None,
@@ -176,7 +176,7 @@ mod tests {
         let addresses = vec!["127.0.0.10:80".parse().unwrap(), "[::1]:443".parse().unwrap()];
         let token = Token::new(3, 7);
         let interface = Some(InterfaceName::new("eth0").unwrap());
-        let holding = Holding { ip: ip.clone(), addresses, interface, token };
+        let holding = HeldAddress { ip: ip.clone(), addresses, interface, token };
         let (until, slack) = (BootTime(Duration::from_secs(1_000)), Duration::from_millis(20));
         let frames = [
             Frame::Hello { incarnation: Incarnation(9) },

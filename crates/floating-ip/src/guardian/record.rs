@@ -4,7 +4,7 @@
 //! guardian needs the record. The file is not synced, because it only has to outlive the guardian. After a
 //! reboot (a new boot ID) no process is left to watch.
 
-use super::Held;
+use super::LeasedAddress;
 use super::protocol::{Frame, decode, encode};
 use prost::Message;
 use std::collections::BTreeMap;
@@ -23,12 +23,12 @@ const HEAD: usize = 8;
 
 /// The guardian's record of one incarnation of a node.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Life {
+pub(super) struct ProcessRecord {
     pub(super) incarnation: Incarnation,
     pub(super) pid: u32,
     /// Start time in kernel ticks. Together with the PID it identifies a process uniquely.
     pub(super) started: u64,
-    pub(super) held: Vec<Held>,
+    pub(super) held: Vec<LeasedAddress>,
 }
 
 /// The record file. Clones share it.
@@ -38,7 +38,7 @@ pub(super) struct Record(Arc<Mutex<Inner>>);
 struct Inner {
     file: File,
     boot: String,
-    lives: BTreeMap<Incarnation, Life>,
+    lives: BTreeMap<Incarnation, ProcessRecord>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -46,11 +46,11 @@ struct Wire {
     #[prost(string, tag = "1")]
     boot: String,
     #[prost(message, repeated, tag = "2")]
-    lives: Vec<LifeWire>,
+    lives: Vec<ProcessRecordWire>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
-struct LifeWire {
+struct ProcessRecordWire {
     #[prost(fixed64, tag = "1")]
     incarnation: u64,
     #[prost(uint32, tag = "2")]
@@ -64,7 +64,7 @@ struct LifeWire {
 
 impl Record {
     /// Opens the file, and returns the processes that the previous guardian watched.
-    pub(super) fn open(data: &Path) -> io::Result<(Self, Vec<Life>)> {
+    pub(super) fn open(data: &Path) -> io::Result<(Self, Vec<ProcessRecord>)> {
         let path = data.join(FILE);
         let file = File::options().create(true).truncate(false).read(true).write(true).open(path)?;
         let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
@@ -84,7 +84,7 @@ impl Record {
     }
 
     /// Records an incarnation and its current addresses.
-    pub(super) fn put(&self, life: Life) {
+    pub(super) fn put(&self, life: ProcessRecord) {
         self.change(|lives| drop(lives.insert(life.incarnation, life)));
     }
 
@@ -93,7 +93,7 @@ impl Record {
         self.change(|lives| drop(lives.remove(&incarnation)));
     }
 
-    fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, Life>)) {
+    fn change(&self, change: impl FnOnce(&mut BTreeMap<Incarnation, ProcessRecord>)) {
         let mut inner = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut inner.lives);
         // A single write, so that a kill cannot leave a partial record.
@@ -103,8 +103,8 @@ impl Record {
     }
 }
 
-fn bytes<'l>(boot: &str, lives: impl Iterator<Item = &'l Life>) -> Vec<u8> {
-    let lives = lives.map(|life| LifeWire {
+fn bytes<'l>(boot: &str, lives: impl Iterator<Item = &'l ProcessRecord>) -> Vec<u8> {
+    let lives = lives.map(|life| ProcessRecordWire {
         incarnation: life.incarnation.0,
         pid: life.pid,
         started: life.started,
@@ -116,17 +116,17 @@ fn bytes<'l>(boot: &str, lives: impl Iterator<Item = &'l Life>) -> Vec<u8> {
             })
             .collect(),
     });
-    sealed(&Wire { boot: boot.to_owned(), lives: lives.collect() }.encode_to_vec())
+    with_header(&Wire { boot: boot.to_owned(), lives: lives.collect() }.encode_to_vec())
 }
 
-fn sealed(body: &[u8]) -> Vec<u8> {
+fn with_header(body: &[u8]) -> Vec<u8> {
     let mut bytes = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
     bytes.extend_from_slice(&crc32c::crc32c(body).to_le_bytes());
     bytes.extend_from_slice(body);
     bytes
 }
 
-fn read(bytes: &[u8]) -> Option<(String, Vec<Life>)> {
+fn read(bytes: &[u8]) -> Option<(String, Vec<ProcessRecord>)> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (sum, rest) = rest.split_first_chunk::<{ HEAD - 4 }>()?;
     let body = rest.get(..u32::from_le_bytes(*length) as usize)?;
@@ -140,20 +140,25 @@ fn read(bytes: &[u8]) -> Option<(String, Vec<Life>)> {
             let Frame::Holding { holding, until, slack } = frame else { return None };
             held.push((holding, until, slack));
         }
-        Some(Life { incarnation: Incarnation(life.incarnation), pid: life.pid, started: life.started, held })
+        Some(ProcessRecord {
+            incarnation: Incarnation(life.incarnation),
+            pid: life.pid,
+            started: life.started,
+            held,
+        })
     });
     Some((wire.boot, lives.collect::<Option<_>>()?))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Holding;
+    use super::super::HeldAddress;
     use super::*;
     use std::time::Duration;
     use twinsite_model::{BootTime, FloatingIpName, Token};
 
-    fn life(incarnation: u64) -> Life {
-        let holding = |epoch| Holding {
+    fn life(incarnation: u64) -> ProcessRecord {
+        let holding = |epoch| HeldAddress {
             ip: FloatingIpName::new("public").unwrap(),
             addresses: vec!["127.0.0.10:80".parse().unwrap()],
             interface: Some(twinsite_model::InterfaceName::new("eth0").unwrap()),
@@ -161,11 +166,11 @@ mod tests {
         };
         let until = BootTime(Duration::from_millis(1_234));
         let held = vec![(holding(1), until, Duration::from_millis(20)); 2];
-        Life { incarnation: Incarnation(incarnation), pid: 77, started: 99, held }
+        ProcessRecord { incarnation: Incarnation(incarnation), pid: 77, started: 99, held }
     }
 
     #[test]
-    fn the_next_guardian_reads_what_the_last_one_noted() {
+    fn the_next_guardian_reads_the_record() {
         let data = tempfile::tempdir().unwrap();
         let (record, before) = Record::open(data.path()).unwrap();
         assert_eq!(before, []);
@@ -177,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_of_another_boot_and_no_flipped_byte_is_believed() {
+    fn a_corrupt_record_or_one_from_another_boot_is_ignored() {
         let noted = bytes("this boot", [life(3)].iter());
         assert_eq!(read(&noted), Some(("this boot".to_owned(), vec![life(3)])));
         for at in 0..noted.len() {
@@ -198,7 +203,7 @@ mod tests {
         fn fuzz_guardian_record(body in twinsite_fuzz::mutated(vec![
             bytes("boot", [life(1), life(2)].iter())[HEAD..].to_vec()
         ])) {
-            if let Some((boot, lives)) = read(&sealed(&body)) {
+            if let Some((boot, lives)) = read(&with_header(&body)) {
                 proptest::prop_assert_eq!(read(&bytes(&boot, lives.iter())), Some((boot, lives)));
             }
         }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::clock::boot_now;
 use crate::loopback::{Loopback, address_is_free};
-use crate::provider::{Accepted, Provider};
+use crate::provider::{AddressProvider, ConnectionAcceptor};
 use std::io::{BufRead, BufReader};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
@@ -15,16 +15,16 @@ const CHILD: &str = "TWINSITE_TEST_HOLDER";
 const SLACK: Duration = Duration::from_millis(100);
 
 #[derive(Default)]
-struct Heard(Mutex<Vec<(Ended, Instant)>>);
+struct ReleaseRecorder(Mutex<Vec<(EndedToken, Instant)>>);
 
-impl Releases for Heard {
-    fn ended(&self, ended: Ended) {
+impl ReleaseObserver for ReleaseRecorder {
+    fn ended(&self, ended: EndedToken) {
         self.0.lock().unwrap().push((ended, Instant::now()));
     }
 }
 
-struct Ignore;
-impl Accepted for Ignore {
+struct NullAcceptor;
+impl ConnectionAcceptor for NullAcceptor {
     fn accept(&self, _: TcpStream) {}
 }
 
@@ -42,9 +42,9 @@ fn child_that_holds() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let client = GuardianClient::connect(Path::new(data), Incarnation(7)).await.unwrap();
-        let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(Ignore));
+        let provider = Loopback::new(address.ip(), &[address.port()], |_| Arc::new(NullAcceptor));
         let token = Token::new(1, 5);
-        let holding = || Holding { ip: ip(), addresses: vec![address], interface: None, token };
+        let holding = || HeldAddress { ip: ip(), addresses: vec![address], interface: None, token };
         let lease = Duration::from_millis(600);
         client.holding(holding(), boot_now() + lease, SLACK).unwrap();
         provider.hold(token, boot_now() + lease).await.unwrap();
@@ -75,12 +75,12 @@ fn child_that_holds() {
     });
 }
 
-struct Holder {
+struct HolderProcess {
     child: Child,
     lines: std::io::Lines<BufReader<std::process::ChildStdout>>,
 }
 
-impl Holder {
+impl HolderProcess {
     fn start(data: &Path, address: SocketAddr, mode: &str) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "guardian::tests::child_that_holds", "--nocapture"])
@@ -89,11 +89,11 @@ impl Holder {
             .spawn()
             .unwrap();
         let mut holder = Self { lines: BufReader::new(child.stdout.take().unwrap()).lines(), child };
-        holder.says("holding");
+        holder.expect_line("holding");
         holder
     }
 
-    fn says(&mut self, wanted: &str) {
+    fn expect_line(&mut self, wanted: &str) {
         assert!(self.lines.by_ref().any(|line| line.unwrap().contains(wanted)), "the child ended early");
     }
 
@@ -103,24 +103,24 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for HolderProcess {
     fn drop(&mut self) {
         drop(self.child.kill());
         drop(self.child.wait());
     }
 }
 
-struct Guarded {
+struct GuardianFixture {
     data: tempfile::TempDir,
-    heard: Arc<Heard>,
+    heard: Arc<ReleaseRecorder>,
     stop: CancellationToken,
     guardian: tokio::task::JoinHandle<()>,
 }
 
-impl Guarded {
+impl GuardianFixture {
     async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
-        let (heard, stop) = (Arc::new(Heard::default()), CancellationToken::new());
+        let (heard, stop) = (Arc::new(ReleaseRecorder::default()), CancellationToken::new());
         let guardian = begin(data.path(), &heard, &stop);
         until(Duration::from_secs(5), || socket_path(data.path()).exists()).await;
         Self { data, heard, stop, guardian }
@@ -137,13 +137,13 @@ impl Guarded {
         self.guardian = begin(self.data.path(), &self.heard, &self.stop);
     }
 
-    async fn ended(&self, within: Duration) -> (Ended, Instant) {
-        until(within, || !self.heard.0.lock().unwrap().is_empty()).await;
+    async fn ended(&self, timeout: Duration) -> (EndedToken, Instant) {
+        until(timeout, || !self.heard.0.lock().unwrap().is_empty()).await;
         self.heard.0.lock().unwrap()[0].clone()
     }
 }
 
-fn begin(data: &Path, heard: &Arc<Heard>, stop: &CancellationToken) -> tokio::task::JoinHandle<()> {
+fn begin(data: &Path, heard: &Arc<ReleaseRecorder>, stop: &CancellationToken) -> tokio::task::JoinHandle<()> {
     let config = GuardianConfig { data: data.to_owned() };
     let (releases, stopped) = (Arc::clone(heard), stop.clone());
     tokio::spawn(async move { run(&config, releases, stopped).await.unwrap() })
@@ -159,23 +159,23 @@ async fn until(within: Duration, condition: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_crash_is_released_once_and_only_when_the_address_is_free() {
-    let guarded = Guarded::start().await;
+    let guarded = GuardianFixture::start().await;
     let address = "127.44.7.1:8180".parse().unwrap();
-    let holder = Holder::start(guarded.data.path(), address, "renewed");
+    let holder = HolderProcess::start(guarded.data.path(), address, "renewed");
     assert!(!address_is_free(address).unwrap());
     holder.signal(rustix::process::Signal::KILL);
     let (ended, _) = guarded.ended(Duration::from_secs(5)).await;
-    assert_eq!(ended, Ended { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
+    assert_eq!(ended, EndedToken { ip: ip(), token: Token::new(1, 5), incarnation: Incarnation(7) });
     assert!(address_is_free(address).unwrap());
     guarded.stop.cancel();
     assert_eq!(guarded.heard.0.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_holder_is_ended_before_its_lease_ends() {
-    let guarded = Guarded::start().await;
+async fn a_frozen_holder_is_killed_before_its_lease_expires() {
+    let guarded = GuardianFixture::start().await;
     let address = "127.44.7.2:8180".parse().unwrap();
-    let mut holder = Holder::start(guarded.data.path(), address, "renewed");
+    let mut holder = HolderProcess::start(guarded.data.path(), address, "renewed");
     let frozen = Instant::now();
     holder.signal(rustix::process::Signal::STOP);
     let (_, at) = guarded.ended(Duration::from_secs(5)).await;
@@ -187,17 +187,18 @@ async fn a_frozen_holder_is_ended_before_its_lease_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_living_holder_whose_lease_has_ended_is_ended_too() {
-    let guarded = Guarded::start().await;
-    let mut holder = Holder::start(guarded.data.path(), "127.44.7.3:8180".parse().unwrap(), "not-renewed");
+async fn a_live_holder_with_an_expired_lease_is_killed() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder =
+        HolderProcess::start(guarded.data.path(), "127.44.7.3:8180".parse().unwrap(), "not-renewed");
     guarded.ended(Duration::from_secs(5)).await;
     assert!(!holder.child.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_holder_that_hangs_is_ended_by_the_next_guardian_too() {
-    let mut guarded = Guarded::start().await;
-    let mut holder = Holder::start(guarded.data.path(), "127.44.7.5:8180".parse().unwrap(), "renewed");
+async fn a_restarted_guardian_kills_a_hung_holder() {
+    let mut guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.5:8180".parse().unwrap(), "renewed");
     holder.signal(rustix::process::Signal::STOP);
     guarded.end().await;
     guarded.begin_again();
@@ -213,9 +214,9 @@ async fn a_holder_that_hangs_is_ended_by_the_next_guardian_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_end_that_nobody_saw_is_told_by_the_next_guardian() {
-    let mut guarded = Guarded::start().await;
-    let mut holder = Holder::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "renewed");
+async fn a_restarted_guardian_reports_a_missed_exit() {
+    let mut guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.6:8180".parse().unwrap(), "renewed");
     // The record contains the name of the address in clear text.
     let record = guarded.data.path().join("guardian.record");
     let noted = || std::fs::read(&record).unwrap().windows(6).any(|bytes| bytes == b"public");
@@ -236,10 +237,10 @@ async fn an_end_that_nobody_saw_is_told_by_the_next_guardian() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_line_of_the_same_life_is_held_to_what_the_old_one_said() {
-    let guarded = Guarded::start().await;
-    let mut holder = Holder::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
-    holder.says("hangs");
+async fn a_new_connection_inherits_the_held_addresses() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.7:8180".parse().unwrap(), "again");
+    holder.expect_line("hangs");
     let hung = Instant::now();
     let (ended, at) = guarded.ended(Duration::from_secs(5)).await;
     assert_eq!(ended.token, Token::new(1, 5));
@@ -248,10 +249,10 @@ async fn a_new_line_of_the_same_life_is_held_to_what_the_old_one_said() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_let_go_is_left_alone() {
-    let guarded = Guarded::start().await;
-    let mut holder = Holder::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
-    holder.says("let go");
+async fn a_node_that_released_is_not_killed() {
+    let guarded = GuardianFixture::start().await;
+    let mut holder = HolderProcess::start(guarded.data.path(), "127.44.7.4:8180".parse().unwrap(), "let-go");
+    holder.expect_line("let go");
     tokio::time::sleep(Duration::from_millis(900)).await;
     assert!(holder.child.try_wait().unwrap().is_none(), "it was ended though it holds nothing");
     holder.signal(rustix::process::Signal::KILL);
@@ -262,14 +263,14 @@ async fn a_node_that_let_go_is_left_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
-    let guarded = Guarded::start().await;
+    let guarded = GuardianFixture::start().await;
     let config = GuardianConfig { data: guarded.data.path().to_owned() };
-    let second = run(&config, Arc::new(Heard::default()), CancellationToken::new()).await;
+    let second = run(&config, Arc::new(ReleaseRecorder::default()), CancellationToken::new()).await;
     assert!(matches!(second, Err(GuardianError::AlreadyGuarded { .. })), "{second:?}");
     let client = GuardianClient::connect(guarded.data.path(), Incarnation(1)).await.unwrap();
     client
         .holding(
-            Holding { ip: ip(), addresses: Vec::new(), interface: None, token: Token::new(1, 1) },
+            HeldAddress { ip: ip(), addresses: Vec::new(), interface: None, token: Token::new(1, 1) },
             boot_now(),
             SLACK * 600,
         )
@@ -281,7 +282,8 @@ async fn a_second_guardian_is_refused_and_a_stale_socket_replaced() {
     drop(std::os::unix::net::UnixListener::bind(socket_path(empty.path())).unwrap()); // a stale socket
     let stop = CancellationToken::new();
     let (config, stopped) = (GuardianConfig { data: empty.path().to_owned() }, stop.clone());
-    let guardian = tokio::spawn(async move { run(&config, Arc::new(Heard::default()), stopped).await });
+    let guardian =
+        tokio::spawn(async move { run(&config, Arc::new(ReleaseRecorder::default()), stopped).await });
     let deadline = Instant::now() + Duration::from_secs(5);
     let client = loop {
         match GuardianClient::connect(empty.path(), Incarnation(1)).await {

@@ -4,18 +4,20 @@
 //! abstract Unix socket named after the address before it listens. The kernel grants that name to one
 //! process, and frees it when the process exits.
 
-mod exclusion;
+mod address_lock;
 mod kernel;
 #[cfg(test)]
 mod tests;
 
-pub use exclusion::address_is_free;
+pub use address_lock::address_is_free;
 
 use crate::clock::Lease;
-use crate::listen::Listening;
+use crate::listen::ActiveListener;
 use crate::ports::{self, PortListeners};
-use crate::provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};
-use exclusion::Exclusion;
+use crate::provider::{
+    AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
+};
+use address_lock::AddressLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -29,7 +31,7 @@ const GONE_WITHIN: Duration = Duration::from_millis(200);
 /// One floating IP on loopback, with its ports.
 pub struct Loopback {
     ip: IpAddr,
-    accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
+    accepted: Arc<dyn Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync>,
     /// The runtime that accepts connections.
     runtime: Handle,
     state: Mutex<State>,
@@ -41,7 +43,7 @@ struct State {
     addresses: Vec<SocketAddr>,
     lease: Option<Lease>,
     /// Locks, held while any connection may still respond, even on a port closed since. Released last.
-    exclusions: BTreeMap<SocketAddr, Exclusion>,
+    exclusions: BTreeMap<SocketAddr, AddressLock>,
     listening: PortListeners,
     /// Socket addresses that had a listener and are not yet confirmed as closed.
     opened: BTreeSet<SocketAddr>,
@@ -50,10 +52,10 @@ struct State {
 
 impl State {
     /// Acquires the missing locks. After an error, the locks acquired earlier are still held.
-    fn exclude_others(&mut self) -> Result<(), ProviderError> {
+    fn acquire_locks(&mut self) -> Result<(), AddressProviderError> {
         for address in &self.addresses {
             if !self.exclusions.contains_key(address) {
-                self.exclusions.insert(*address, Exclusion::take(*address)?);
+                self.exclusions.insert(*address, AddressLock::take(*address)?);
             }
         }
         Ok(())
@@ -66,7 +68,7 @@ impl Loopback {
     pub fn new(
         ip: IpAddr,
         ports: &[u16],
-        accepted: impl Fn(Lease) -> Arc<dyn Accepted> + Send + Sync + 'static,
+        accepted: impl Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync + 'static,
     ) -> Self {
         let state = State { addresses: ports::at(ip, ports), ..State::default() };
         Self { ip, accepted: Arc::new(accepted), runtime: Handle::current(), state: Mutex::new(state) }
@@ -77,7 +79,7 @@ impl Loopback {
     }
 
     /// Returns the listeners to stop, because their ports are no longer wanted.
-    fn attach(&self, token: Token, until: BootTime) -> Result<Vec<Listening>, ProviderError> {
+    fn attach(&self, token: Token, until: BootTime) -> Result<Vec<ActiveListener>, AddressProviderError> {
         let mut state = self.state();
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.extend(until);
@@ -91,12 +93,12 @@ impl Loopback {
     }
 
     /// Opens missing ports while the others keep serving. Returns the listeners that are no longer wanted.
-    fn follow_ports(&self, state: &mut State) -> Result<Vec<Listening>, ProviderError> {
+    fn follow_ports(&self, state: &mut State) -> Result<Vec<ActiveListener>, AddressProviderError> {
         if state.listening.are_at(&state.addresses) {
             state.listening.note(None);
             return Ok(Vec::new());
         }
-        let excluded = state.exclude_others();
+        let excluded = state.acquire_locks();
         let State { addresses, lease: Some(lease), exclusions, listening, opened, .. } = state else {
             return Ok(Vec::new());
         };
@@ -110,12 +112,12 @@ impl Loopback {
         Ok(listening.take_others(addresses))
     }
 
-    fn listen(&self, state: &mut State, token: Token, until: BootTime) -> Result<(), ProviderError> {
+    fn listen(&self, state: &mut State, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
         let lease = Lease::new(token, until);
-        let taker = (self.accepted)(lease.clone());
+        let acceptor = (self.accepted)(lease.clone());
         let mut listening = PortListeners::default();
         let opened =
-            state.exclude_others().and_then(|()| listening.open(&state.addresses, &taker, &self.runtime));
+            state.acquire_locks().and_then(|()| listening.open(&state.addresses, &acceptor, &self.runtime));
         if opened.is_ok() {
             state.opened.extend(listening.addresses());
             state.listening = listening;
@@ -127,15 +129,16 @@ impl Loopback {
     }
 
     /// Waits until the kernel shows none of the dropped listeners.
-    async fn gone(&self) -> Result<(), ProviderError> {
+    async fn wait_until_closed(&self) -> Result<(), AddressProviderError> {
         let deadline = tokio::time::Instant::now() + GONE_WITHIN;
         let opened = self.state().opened.clone();
         loop {
             let mut left = None;
             for address in &opened {
                 // A failed check does not prove that the listener is gone.
-                let listens = kernel::any_listener(*address)
-                    .map_err(|error| ProviderError::Refused { address: *address, why: error.to_string() })?;
+                let listens = kernel::any_listener(*address).map_err(|error| {
+                    AddressProviderError::Refused { address: *address, why: error.to_string() }
+                })?;
                 if listens {
                     left = Some(address);
                     break;
@@ -147,7 +150,7 @@ impl Loopback {
                     return Ok(());
                 }
                 Some(address) if tokio::time::Instant::now() >= deadline => {
-                    return Err(ProviderError::StillThere(*address));
+                    return Err(AddressProviderError::StillThere(*address));
                 }
                 Some(_) => tokio::time::sleep(Duration::from_millis(2)).await,
             }
@@ -155,12 +158,12 @@ impl Loopback {
     }
 }
 
-impl Provider for Loopback {
+impl AddressProvider for Loopback {
     fn fencing(&self) -> Fencing {
         Fencing::ExclusiveByGuardian
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>> {
+    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
             for unwanted in self.attach(token, until)? {
                 let address = unwanted.address();
@@ -187,7 +190,7 @@ impl Provider for Loopback {
         lease.map(Lease::until)
     }
 
-    fn close(&self) -> Work<'_, ()> {
+    fn close(&self) -> ProviderFuture<'_, ()> {
         Box::pin(async move {
             let listening = self.state().listening.take_all();
             for listening in listening {
@@ -196,7 +199,7 @@ impl Provider for Loopback {
         })
     }
 
-    fn release(&self) -> Work<'_, Result<(), ProviderError>> {
+    fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
             self.close().await;
             if let Some(lease) = self.state().lease.take() {
@@ -204,7 +207,7 @@ impl Provider for Loopback {
             }
             // Without the locks this node held no port, and any listener belongs to another process.
             if !self.state().exclusions.is_empty() {
-                self.gone().await?;
+                self.wait_until_closed().await?;
                 self.state().exclusions.clear();
             }
             Ok(())
@@ -213,7 +216,8 @@ impl Provider for Loopback {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let listens = state.listening.are_listening() && state.listening.addresses().all(exclusion::is_taken);
+        let listens =
+            state.listening.are_listening() && state.listening.addresses().all(address_lock::is_taken);
         let attached = state.lease.as_ref().filter(|lease| listens && lease.holds()).map(Lease::token);
         let error = state.error.clone().or_else(|| state.listening.error());
         Observation { attached, error, stranger: None }

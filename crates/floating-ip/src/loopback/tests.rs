@@ -4,9 +4,9 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 
 /// Responds with one byte, the token's epoch, while the lease is valid.
-struct Answering(Lease);
+struct EpochResponder(Lease);
 
-impl Accepted for Answering {
+impl ConnectionAcceptor for EpochResponder {
     fn accept(&self, mut stream: TcpStream) {
         stream.set_nonblocking(false).unwrap();
         if self.0.holds() {
@@ -16,7 +16,7 @@ impl Accepted for Answering {
 }
 
 fn holder(address: SocketAddr) -> Loopback {
-    Loopback::new(address.ip(), &[address.port()], |lease| Arc::new(Answering(lease)))
+    Loopback::new(address.ip(), &[address.port()], |lease| Arc::new(EpochResponder(lease)))
 }
 
 async fn answer(address: SocketAddr) -> Option<u8> {
@@ -35,14 +35,14 @@ fn soon() -> BootTime {
 
 /// Results of a client that opens new connections continuously.
 #[derive(Debug, Default)]
-struct Crowd {
+struct ClientStats {
     answered: u64,
     refused: u64,
     broken: u64,
 }
 
-fn crowd(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> Crowd {
-    let mut seen = Crowd::default();
+fn run_client(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> ClientStats {
+    let mut seen = ClientStats::default();
     while !stop.load(std::sync::atomic::Ordering::Relaxed) {
         let Ok(mut stream) = TcpStream::connect(address) else {
             seen.refused += 1;
@@ -60,14 +60,14 @@ fn crowd(address: SocketAddr, stop: &std::sync::atomic::AtomicBool) -> Crowd {
 /// A connection could complete between the last `accept` and the close, which would reset it. New ones must
 /// be refused first.
 #[tokio::test]
-async fn who_connects_while_it_closes_is_served_or_refused() {
+async fn a_client_during_close_is_served_or_refused() {
     let address: SocketAddr = "127.44.8.10:8080".parse().unwrap();
     let holder = holder(address);
     let stop = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let crowds: Vec<_> = (0..3)
         .map(|_| {
             let stop = Arc::clone(&stop);
-            std::thread::spawn(move || crowd(address, &stop))
+            std::thread::spawn(move || run_client(address, &stop))
         })
         .collect();
     for round in 1..=200 {
@@ -85,7 +85,7 @@ async fn who_connects_while_it_closes_is_served_or_refused() {
 
 /// The test blocks the runtime's only thread, so the runtime cannot know of the queued connections.
 #[tokio::test]
-async fn who_connected_before_the_closing_is_served() {
+async fn a_client_queued_before_close_is_served() {
     let address: SocketAddr = "127.44.8.9:8080".parse().unwrap();
     let holder = holder(address);
     holder.hold(Token::new(1, 7), soon()).await.unwrap();
@@ -100,13 +100,13 @@ async fn who_connected_before_the_closing_is_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_second_node_cannot_listen_until_the_first_has_let_go() {
+async fn a_second_node_cannot_listen_until_the_first_releases() {
     let address: SocketAddr = "127.44.8.1:8080".parse().unwrap();
     let (first, second) = (holder(address), holder(address));
     first.hold(Token::new(1, 1), soon()).await.unwrap();
     assert_eq!(answer(address).await, Some(1));
     let refused = second.hold(Token::new(1, 2), soon()).await;
-    assert_eq!(refused, Err(ProviderError::Held(address)));
+    assert_eq!(refused, Err(AddressProviderError::Held(address)));
     assert_eq!(second.observe().attached, None);
     assert!(second.observe().error.is_some_and(|error| error.contains("held by another process")));
     assert_eq!(first.observe(), Observation { attached: Some(Token::new(1, 1)), ..Observation::default() });
@@ -114,7 +114,7 @@ async fn a_second_node_cannot_listen_until_the_first_has_let_go() {
     first.close().await;
     assert_eq!(answer(address).await, None, "closed: nothing new is accepted");
     let still = second.hold(Token::new(1, 2), soon()).await;
-    assert_eq!(still, Err(ProviderError::Held(address)), "what was accepted may still be answered");
+    assert_eq!(still, Err(AddressProviderError::Held(address)), "what was accepted may still be answered");
 
     first.release().await.unwrap();
     assert!(address_is_free(address).unwrap());
@@ -144,10 +144,10 @@ async fn holding_again_extends_the_lease_and_repairs_the_listener() {
 }
 
 #[tokio::test]
-async fn an_address_that_the_kernel_refuses_is_an_error_with_its_name() {
+async fn a_bind_error_names_the_address() {
     let address: SocketAddr = "192.0.2.1:8080".parse().unwrap();
     let holder = holder(address);
     let refused = holder.hold(Token::new(1, 1), soon()).await.unwrap_err();
     assert!(refused.to_string().starts_with("192.0.2.1:8080: "), "{refused}");
-    assert!(!exclusion::is_taken(address), "the name is given back");
+    assert!(!address_lock::is_taken(address), "the name is given back");
 }

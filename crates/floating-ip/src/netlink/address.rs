@@ -1,6 +1,6 @@
 //! Adds and removes an address on an interface.
 
-use super::socket::{Line, is};
+use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
 use netlink_packet_route::address::{
     AddressAttribute, AddressFlags, AddressHeader, AddressMessage, AddressScope, CacheInfo,
@@ -37,15 +37,15 @@ struct Assignment {
 }
 
 /// One address on one interface.
-pub(super) struct Address {
-    line: Line,
+pub(super) struct AddressHandle {
+    line: NetlinkSocket,
     ip: IpAddr,
     interface: String,
 }
 
-impl Address {
+impl AddressHandle {
     pub(super) fn open(ip: IpAddr, interface: &str) -> io::Result<Self> {
-        Ok(Self { line: Line::open(NETLINK_ROUTE)?, ip, interface: interface.to_owned() })
+        Ok(Self { line: NetlinkSocket::open(NETLINK_ROUTE)?, ip, interface: interface.to_owned() })
     }
 
     /// Reads the current state of the interface, which may have been recreated.
@@ -89,11 +89,11 @@ impl Address {
     pub(super) fn remove(&mut self) -> io::Result<()> {
         let message = match self.message() {
             // The address vanished with its interface.
-            Err(error) if is(&error, Errno::NODEV) => return Ok(()),
+            Err(error) if is_errno(&error, Errno::NODEV) => return Ok(()),
             message => message?,
         };
         match self.line.change(RouteNetlinkMessage::DelAddress(message), 0) {
-            Err(error) if is(&error, Errno::ADDRNOTAVAIL) => Ok(()),
+            Err(error) if is_errno(&error, Errno::ADDRNOTAVAIL) => Ok(()),
             removed => removed,
         }
     }
@@ -112,7 +112,7 @@ impl Address {
     /// This program assigns it only with a host prefix. Any other assignment is foreign, and remains after
     /// this program removes its own.
     pub(super) fn foreign(&mut self) -> io::Result<Option<String>> {
-        let (whole, own) = (self.whole(), self.interface.clone());
+        let (whole, own) = (self.host_prefix(), self.interface.clone());
         let foreign = |assigned: &Assignment| assigned.prefix != whole || assigned.interface != own;
         Ok(self
             .assignments()?
@@ -140,7 +140,7 @@ impl Address {
     }
 
     /// Whether any interface of this host has the address.
-    pub(super) fn is_there(&mut self) -> io::Result<bool> {
+    pub(super) fn is_assigned(&mut self) -> io::Result<bool> {
         Ok(!self.found()?.is_empty())
     }
 
@@ -191,10 +191,10 @@ impl Address {
     pub(super) fn is_delivered_here(&mut self) -> io::Result<bool> {
         let mut question = RouteMessage::default();
         question.header.address_family = self.family();
-        question.header.destination_prefix_length = self.whole();
+        question.header.destination_prefix_length = self.host_prefix();
         question.attributes.push(RouteAttribute::Destination(RouteAddress::from(self.ip)));
         let answers = match self.line.get(RouteNetlinkMessage::GetRoute(question)) {
-            Err(error) if is(&error, Errno::NETUNREACH) || is(&error, Errno::HOSTUNREACH) => {
+            Err(error) if is_errno(&error, Errno::NETUNREACH) || is_errno(&error, Errno::HOSTUNREACH) => {
                 return Ok(false);
             }
             answers => answers?,
@@ -210,7 +210,7 @@ impl Address {
         let mut message = AddressMessage::default();
         message.header = AddressHeader {
             family: self.family(),
-            prefix_len: self.whole(),
+            prefix_len: self.host_prefix(),
             index: self.interface()?.index,
             ..AddressHeader::default()
         };
@@ -219,7 +219,7 @@ impl Address {
     }
 
     /// Prefix length of a single host.
-    const fn whole(&self) -> u8 {
+    const fn host_prefix(&self) -> u8 {
         if self.ip.is_ipv4() { 32 } else { 128 }
     }
 

@@ -6,8 +6,8 @@
 //! blocked. For IPv4 that happens at the interface, since Linux 5.16; IPv6 frames pass through the kernel.
 
 use super::address::Interface;
-use super::conflict::Listening;
-use super::tickle::{Orphans, Tickling};
+use super::conflict::ConflictDetector;
+use super::tickle::{StaleConnections, TickleSender};
 use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
@@ -40,7 +40,7 @@ const TARGET_LINK_LAYER_ADDRESS: u8 = 2;
 const HOPS: u32 = 255;
 
 /// Checks in advance that this process may open the socket for announcements.
-pub(super) fn may_tell(address: IpAddr) -> io::Result<()> {
+pub(super) fn check_permission(address: IpAddr) -> io::Result<()> {
     let socket = match address {
         // Without a protocol the socket receives no packets.
         IpAddr::V4(_) => Socket::new(Domain::PACKET, Type::RAW, None),
@@ -50,7 +50,7 @@ pub(super) fn may_tell(address: IpAddr) -> io::Result<()> {
 }
 
 /// Announces one address on one interface.
-pub(super) struct Announcing {
+pub(super) struct AddressAnnouncer {
     address: IpAddr,
     interface: String,
     index: u32,
@@ -58,51 +58,51 @@ pub(super) struct Announcing {
     hardware: Option<[u8; 6]>,
 }
 
-impl Announcing {
+impl AddressAnnouncer {
     pub(super) fn new(address: IpAddr, name: &str, interface: &Interface) -> Self {
         let Interface { index, hardware, .. } = *interface;
         Self { address, interface: name.to_owned(), index, hardware }
     }
 
-    /// Announces the address, often at first and then periodically. Pauses while `is_lit` returns
-    /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `stranger`
+    /// Announces the address, often at first and then periodically. Pauses while `is_unblocked` returns
+    /// `Some(false)`, and stops at `None`. `orphans` lists the connections of earlier owners. `conflicting_host`
     /// receives the conflicting host, or `None` if there is none.
     pub(super) fn run(
         self,
         is_lit: impl Fn() -> Option<bool>,
-        orphans: Orphans,
+        orphans: StaleConnections,
         stranger: impl Fn(Option<HardwareAddress>),
     ) {
         let began = Instant::now();
         let may = || is_lit() == Some(true);
-        let mut tickling = Tickling::new(self.address, orphans);
+        let mut tickling = TickleSender::new(self.address, orphans);
         let mut listening = self.hardware.and_then(|hardware| self.listen(hardware));
         let mut due =
             BURST.into_iter().chain((1..).map(|times| BURST[BURST.len() - 1] + AGAIN * times)).peekable();
         while let Some(lit) = is_lit() {
             let is_due = lit && due.next_if(|due| began.elapsed() >= *due).is_some();
             if let Some(hardware) = self.hardware.filter(|_| is_due)
-                && let Err(error) = self.tell(hardware, &may)
+                && let Err(error) = self.announce(hardware, &may)
             {
                 tracing::warn!(ip = %self.address, %error, "floating IP announcement failed");
             }
             // After the announcement, so that the clients' responses reach this host.
-            if lit && let Err(error) = tickling.turn(began.elapsed(), &may) {
+            if lit && let Err(error) = tickling.send_due(began.elapsed(), &may) {
                 tracing::warn!(ip = %self.address, %error, "sending tickle ACKs failed");
             }
             if let Some(listening) = listening.as_mut().filter(|_| lit)
-                && let Err(error) = look_for_strangers(listening, is_due)
+                && let Err(error) = check_for_conflicts(listening, is_due)
             {
                 tracing::debug!(ip = %self.address, %error, "conflict probe for a floating IP failed");
             }
-            stranger(listening.as_ref().and_then(Listening::stranger));
+            stranger(listening.as_ref().and_then(ConflictDetector::conflicting_host));
             thread::sleep(LOOK_EVERY);
         }
         stranger(None); // the next holder probes again
     }
 
-    fn listen(&self, hardware: [u8; 6]) -> Option<Listening> {
-        let listening = Listening::open(self.address, &self.interface, self.index, hardware);
+    fn listen(&self, hardware: [u8; 6]) -> Option<ConflictDetector> {
+        let listening = ConflictDetector::open(self.address, &self.interface, self.index, hardware);
         let failed = |error: &io::Error| {
             tracing::warn!(ip = %self.address, %error, "conflict detection is not available for a floating IP");
         };
@@ -110,7 +110,7 @@ impl Announcing {
     }
 
     /// Sends one announcement. Preparation may be slow, so `may` is checked immediately before each frame.
-    fn tell(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
+    fn announce(&self, hardware: [u8; 6], may: &dyn Fn() -> bool) -> io::Result<()> {
         match self.address {
             IpAddr::V4(address) => gratuitous_arp(address, &self.interface, hardware, may),
             IpAddr::V6(address) => advertise(address, self.index, hardware, may),
@@ -118,9 +118,9 @@ impl Announcing {
     }
 }
 
-fn look_for_strangers(listening: &mut Listening, is_due: bool) -> io::Result<()> {
-    listening.hear()?;
-    if is_due || listening.wants_to_ask() { listening.ask() } else { Ok(()) }
+fn check_for_conflicts(listening: &mut ConflictDetector, is_due: bool) -> io::Result<()> {
+    listening.receive()?;
+    if is_due || listening.is_probe_due() { listening.send_probe() } else { Ok(()) }
 }
 
 fn gratuitous_arp(

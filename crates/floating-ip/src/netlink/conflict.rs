@@ -41,16 +41,16 @@ const ANSWERS_WITHIN: Duration = Duration::from_millis(150);
 const QUESTIONS_TO_FORGET: u32 = 2;
 
 /// Probes one address on one interface, and receives the replies.
-pub(super) struct Listening {
+pub(super) struct ConflictDetector {
     address: IpAddr,
     interface: String,
     index: u32,
     hardware: HardwareAddress,
     line: Socket,
-    suspicion: Suspicion,
+    conflict_candidate: ConflictCandidate,
 }
 
-impl Listening {
+impl ConflictDetector {
     /// Opens the socket and starts to receive.
     pub(super) fn open(address: IpAddr, interface: &str, index: u32, hardware: [u8; 6]) -> io::Result<Self> {
         let line = match address {
@@ -70,12 +70,19 @@ impl Listening {
         line.set_nonblocking(true)?;
         let hardware = HardwareAddress(hardware);
         let interface = interface.to_owned();
-        Ok(Self { address, interface, index, hardware, line, suspicion: Suspicion::default() })
+        Ok(Self {
+            address,
+            interface,
+            index,
+            hardware,
+            line,
+            conflict_candidate: ConflictCandidate::default(),
+        })
     }
 
     /// Sends a probe for the address.
-    pub(super) fn ask(&mut self) -> io::Result<()> {
-        self.suspicion.asked(Instant::now());
+    pub(super) fn send_probe(&mut self) -> io::Result<()> {
+        self.conflict_candidate.probe_sent(Instant::now());
         match self.address {
             IpAddr::V4(address) => {
                 let known = pnet_datalink::interfaces();
@@ -91,7 +98,7 @@ impl Listening {
                 out.send_to(&frame, None).unwrap_or(Err(io::ErrorKind::WriteZero.into()))
             }
             IpAddr::V6(address) => {
-                let to = SocketAddrV6::new(all_with(address), 0, 0, self.index);
+                let to = SocketAddrV6::new(solicited_node_address(address), 0, 0, self.index);
                 let question = solicitation(address, self.hardware);
                 self.line.send_to(&question, &SockAddr::from(to)).map(drop)
             }
@@ -99,12 +106,12 @@ impl Listening {
     }
 
     /// Whether a probe is due to confirm a suspected conflict.
-    pub(super) fn wants_to_ask(&self) -> bool {
-        self.suspicion.wants_to_ask(Instant::now())
+    pub(super) fn is_probe_due(&self) -> bool {
+        self.conflict_candidate.is_probe_due(Instant::now())
     }
 
     /// Processes the received messages.
-    pub(super) fn hear(&mut self) -> io::Result<()> {
+    pub(super) fn receive(&mut self) -> io::Result<()> {
         let mut message = [0; MESSAGE_BYTES];
         for _ in 0..READ_MAX {
             let length = match (&self.line).read(&mut message) {
@@ -125,37 +132,37 @@ impl Listening {
                         .any(|ours| ours.mac.is_some_and(|mac| mac.octets() == said_by.0))
             };
             if let Some(said_by) = said_by.filter(|said_by| !is_ours(*said_by)) {
-                self.suspicion.heard(said_by);
+                self.conflict_candidate.reply_received(said_by);
             }
         }
         Ok(())
     }
 
     /// The other host that answers for the address, if confirmed.
-    pub(super) fn stranger(&self) -> Option<HardwareAddress> {
-        self.suspicion.stranger()
+    pub(super) fn conflicting_host(&self) -> Option<HardwareAddress> {
+        self.conflict_candidate.conflicting_host()
     }
 }
 
 /// Returns the host, node or not, that answers for an address not held here. Blocks while it waits for replies.
-pub(super) fn who_has(
+pub(super) fn find_responder(
     address: IpAddr,
     interface: &str,
     index: u32,
     hardware: [u8; 6],
 ) -> io::Result<Option<HardwareAddress>> {
-    let mut listening = Listening::open(address, interface, index, hardware)?;
+    let mut listening = ConflictDetector::open(address, interface, index, hardware)?;
     for _ in 0..QUESTIONS_TO_BELIEVE {
-        listening.ask()?;
+        listening.send_probe()?;
         thread::sleep(ANSWERS_WITHIN);
-        listening.hear()?;
+        listening.receive()?;
     }
-    Ok(listening.stranger())
+    Ok(listening.conflicting_host())
 }
 
 /// Evidence of a possible conflict.
 #[derive(Debug, Default)]
-struct Suspicion {
+struct ConflictCandidate {
     asked_at: Option<Instant>,
     suspect: Option<HardwareAddress>,
     /// Number of probes that the suspect has answered.
@@ -166,8 +173,8 @@ struct Suspicion {
     has_spoken: bool,
 }
 
-impl Suspicion {
-    fn asked(&mut self, now: Instant) {
+impl ConflictCandidate {
+    fn probe_sent(&mut self, now: Instant) {
         self.asked_at = Some(now);
         self.has_spoken = false;
         if self.suspect.is_some() {
@@ -178,8 +185,8 @@ impl Suspicion {
         }
     }
 
-    fn heard(&mut self, from: HardwareAddress) {
-        if self.suspect != Some(from) && self.stranger().is_none() {
+    fn reply_received(&mut self, from: HardwareAddress) {
+        if self.suspect != Some(from) && self.conflicting_host().is_none() {
             (self.suspect, self.answered, self.has_spoken) = (Some(from), 0, false);
         }
         if self.suspect == Some(from) {
@@ -188,13 +195,13 @@ impl Suspicion {
         }
     }
 
-    fn wants_to_ask(&self, now: Instant) -> bool {
+    fn is_probe_due(&self, now: Instant) -> bool {
         self.suspect.is_some()
-            && self.stranger().is_none()
+            && self.conflicting_host().is_none()
             && self.asked_at.is_none_or(|at| now.saturating_duration_since(at) >= AGAIN)
     }
 
-    fn stranger(&self) -> Option<HardwareAddress> {
+    fn conflicting_host(&self) -> Option<HardwareAddress> {
         self.suspect.filter(|_| self.answered >= QUESTIONS_TO_BELIEVE)
     }
 }
@@ -222,7 +229,7 @@ fn arp_sender(address: Ipv4Addr, message: &[u8]) -> Option<HardwareAddress> {
 }
 
 /// Returns the solicited-node multicast address (RFC 4291, section 2.7.1).
-fn all_with(address: Ipv6Addr) -> Ipv6Addr {
+fn solicited_node_address(address: Ipv6Addr) -> Ipv6Addr {
     let [.., high, low] = address.segments();
     Ipv6Addr::new(0xff02, 0, 0, 0, 0, 1, 0xff00 | high & 0xff, low)
 }
@@ -255,7 +262,7 @@ mod tests {
 
     /// Byte for byte as in RFC 826 and RFC 5227.
     #[test]
-    fn a_probe_claims_nothing() {
+    fn a_probe_does_not_claim_the_address() {
         let address = Ipv4Addr::new(192, 0, 2, 7);
         let frame = probe(address, OURS);
         let head: [&[u8]; 3] = [&[0xff; 6], &OURS.0, &[8, 6, 0, 1, 8, 0, 6, 4, 0, 1]];
@@ -265,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn who_speaks_in_its_name_is_known() {
+    fn identifies_the_host_that_claims_the_address() {
         let address = Ipv4Addr::new(192, 0, 2, 7);
         let answer = [&[0, 1, 8, 0, 6, 4, 0, 2][..], &OTHER.0, &address.octets(), &OURS.0, &[0; 4]].concat();
         assert_eq!(arp_sender(address, &answer), Some(OTHER));
@@ -273,7 +280,7 @@ mod tests {
         assert_eq!(arp_sender(address, &answer[..17]), None, "cut short");
 
         let address: Ipv6Addr = "2001:db8::a7:1234".parse().unwrap();
-        assert_eq!(all_with(address), "ff02::1:ffa7:1234".parse::<Ipv6Addr>().unwrap());
+        assert_eq!(solicited_node_address(address), "ff02::1:ffa7:1234".parse::<Ipv6Addr>().unwrap());
         let advertised = [&[136, 0, 0, 0, 0x60, 0, 0, 0][..], &address.octets(), &[2, 1], &OTHER.0].concat();
         assert_eq!(advertiser(address, &advertised), Some(OTHER));
         assert_eq!(advertiser("2001:db8::8".parse().unwrap(), &advertised), None);
@@ -282,27 +289,27 @@ mod tests {
     }
 
     #[test]
-    fn a_stranger_is_believed_when_it_goes_on_and_forgotten_when_it_is_silent() {
+    fn repeated_replies_confirm_a_conflict_and_silence_clears_it() {
         let begin = Instant::now();
         let at = |millis| begin + Duration::from_millis(millis);
-        let mut suspicion = Suspicion::default();
-        suspicion.asked(at(0));
-        suspicion.heard(OTHER);
-        suspicion.heard(OTHER);
-        assert_eq!(suspicion.stranger(), None, "an earlier holder's last words");
-        assert!(!suspicion.wants_to_ask(at(100)) && suspicion.wants_to_ask(at(600)));
-        suspicion.asked(at(600));
-        suspicion.heard(OTHER);
-        assert_eq!(suspicion.stranger(), Some(OTHER));
-        assert!(!suspicion.wants_to_ask(at(5_000)), "known");
-        suspicion.heard(OURS);
-        assert_eq!(suspicion.stranger(), Some(OTHER), "one after the other");
+        let mut conflict_candidate = ConflictCandidate::default();
+        conflict_candidate.probe_sent(at(0));
+        conflict_candidate.reply_received(OTHER);
+        conflict_candidate.reply_received(OTHER);
+        assert_eq!(conflict_candidate.conflicting_host(), None, "an earlier holder's last words");
+        assert!(!conflict_candidate.is_probe_due(at(100)) && conflict_candidate.is_probe_due(at(600)));
+        conflict_candidate.probe_sent(at(600));
+        conflict_candidate.reply_received(OTHER);
+        assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER));
+        assert!(!conflict_candidate.is_probe_due(at(5_000)), "known");
+        conflict_candidate.reply_received(OURS);
+        assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER), "one after the other");
 
         for millis in [30_000, 60_000] {
-            suspicion.asked(at(millis));
-            assert_eq!(suspicion.stranger(), Some(OTHER), "one answer may be lost");
+            conflict_candidate.probe_sent(at(millis));
+            assert_eq!(conflict_candidate.conflicting_host(), Some(OTHER), "one answer may be lost");
         }
-        suspicion.asked(at(90_000));
-        assert_eq!(suspicion.stranger(), None);
+        conflict_candidate.probe_sent(at(90_000));
+        assert_eq!(conflict_candidate.conflicting_host(), None);
     }
 }

@@ -5,8 +5,8 @@
 //! The rules are then verified, and the address is unblocked only if they are complete.
 
 use super::nftables::{self, Change, message};
-use super::rules::{Chain, DEADLINE, LIT, Rule, Seen, Table, before, tables};
-use super::socket::{Line, is};
+use super::rules::{Chain, DEADLINE, HookPoint, LIT, Rule, Table, before, tables};
+use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::nftables::{
     ChainAttribute, ChainMessage, DataAttribute, DevHookNumber, GenAttribute, GenMessage, Hook, HookNumber,
@@ -32,7 +32,7 @@ const TRIES: usize = 5;
 
 /// Why an address could not be unblocked.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum NotLit {
+pub(super) enum UnblockError {
     /// The blocking rules are incomplete, so the address must not be on the interface.
     #[error("the firewall rules that block the address are incomplete")]
     Unprotected,
@@ -43,7 +43,7 @@ pub(super) enum NotLit {
 
 /// The window for which an address is unblocked.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Moment {
+pub(super) struct UnblockWindow {
     /// Timeout on the kernel's monotonic clock, counted from the write; `None` for no timeout.
     pub(super) timeout: Option<Duration>,
     /// Deadline on the wall clock, in nanoseconds since 1970.
@@ -52,7 +52,7 @@ pub(super) struct Moment {
 
 /// The tables of one address.
 pub(super) struct Firewall {
-    line: Line,
+    line: NetlinkSocket,
     name: String,
     address: IpAddr,
     interface: String,
@@ -64,15 +64,15 @@ pub(super) struct Firewall {
 impl Firewall {
     /// Creates the tables in the blocked state, replacing those of an earlier incarnation.
     pub(super) fn establish(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
-        let mut firewall = Self::over(name, address, interface)?;
+        let mut firewall = Self::open(name, address, interface)?;
         firewall.rebuild()?;
         Ok(firewall)
     }
 
     /// Opens a handle to any existing tables without changing them.
-    pub(super) fn over(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
+    pub(super) fn open(name: &str, address: IpAddr, interface: &str) -> io::Result<Self> {
         Ok(Self {
-            line: Line::open(NETLINK_NETFILTER)?,
+            line: NetlinkSocket::open(NETLINK_NETFILTER)?,
             name: format!("twinsite-{name}"),
             address,
             interface: interface.to_owned(),
@@ -86,7 +86,7 @@ impl Firewall {
         self.tables = tables(self.address, &self.interface, true);
         match self.make() {
             // The kernel is older than Linux 5.16, or built without the egress hook.
-            Err(error) if is(&error, Errno::OPNOTSUPP) || is(&error, Errno::AFNOSUPPORT) => {
+            Err(error) if is_errno(&error, Errno::OPNOTSUPP) || is_errno(&error, Errno::AFNOSUPPORT) => {
                 self.tables = tables(self.address, &self.interface, false);
                 self.make()?;
             }
@@ -130,10 +130,13 @@ impl Firewall {
 
     /// Unblocks the address for the window that `moment` returns immediately before the write. Returns false
     /// if that is `None`.
-    pub(super) fn lighten(&mut self, moment: impl Fn() -> Option<Moment>) -> Result<bool, NotLit> {
+    pub(super) fn unblock(
+        &mut self,
+        moment: impl Fn() -> Option<UnblockWindow>,
+    ) -> Result<bool, UnblockError> {
         for _ in 0..TRIES {
-            let mut batch = self.darkness();
-            let Some(Moment { timeout, deadline }) = moment() else { return Ok(false) };
+            let mut batch = self.block_changes();
+            let Some(UnblockWindow { timeout, deadline }) = moment() else { return Ok(false) };
             for table in &self.tables {
                 batch.push((table.family, self.element(table, timeout), NLM_F_CREATE));
                 batch.push((table.family, self.rule(&before(deadline)), NLM_F_CREATE | NLM_F_APPEND));
@@ -143,23 +146,23 @@ impl Firewall {
                     self.generation = next_generation(self.generation);
                     return Ok(true);
                 }
-                Err(error) if is(&error, Errno::RESTART) => {}
+                Err(error) if is_errno(&error, Errno::RESTART) => {}
                 // A table, set or chain is missing.
-                Err(error) if is(&error, Errno::NOENT) => return Err(NotLit::Unprotected),
+                Err(error) if is_errno(&error, Errno::NOENT) => return Err(UnblockError::Unprotected),
                 Err(error) => return Err(error.into()),
             }
             // Read the generation before the rules, so that any later change causes another rejection.
             self.generation = self.read_generation()?;
             if !self.is_complete()? {
-                return Err(NotLit::Unprotected);
+                return Err(UnblockError::Unprotected);
             }
         }
         Err(io::Error::from(Errno::RESTART).into())
     }
 
     /// Blocks all traffic of the address. If the tables are missing, only removing the address blocks it.
-    pub(super) fn darken(&mut self) -> io::Result<()> {
-        let batch = self.darkness();
+    pub(super) fn block(&mut self) -> io::Result<()> {
+        let batch = self.block_changes();
         match self.commit(None, batch) {
             Ok(()) => {
                 // The next unblock detects changes by other programs.
@@ -167,10 +170,10 @@ impl Firewall {
                 Ok(())
             }
             // One table is missing; the others must still be blocked.
-            Err(error) if is(&error, Errno::NOENT) => {
-                for message in self.darkness() {
+            Err(error) if is_errno(&error, Errno::NOENT) => {
+                for message in self.block_changes() {
                     match self.commit(None, vec![message]) {
-                        Err(error) if !is(&error, Errno::NOENT) => return Err(error),
+                        Err(error) if !is_errno(&error, Errno::NOENT) => return Err(error),
                         _ => {}
                     }
                 }
@@ -180,7 +183,7 @@ impl Firewall {
         }
     }
 
-    fn darkness(&self) -> Vec<Change> {
+    fn block_changes(&self) -> Vec<Change> {
         let darkness = self.tables.iter().flat_map(|table| {
             let all = SetElementMessage { attributes: self.set_named() };
             let rules =
@@ -195,14 +198,14 @@ impl Firewall {
     }
 
     /// Whether the rules also drop raw frames sent by programs.
-    pub(super) fn holds_frames_back(&self) -> bool {
+    pub(super) fn blocks_raw_frames(&self) -> bool {
         self.address.is_ipv6() || self.tables.iter().any(|table| table.family == NetfilterProtoFamily::NetDev)
     }
 
     fn remove_table(&mut self, family: NetfilterProtoFamily) -> io::Result<()> {
         let delete = NfTablesMessage::DeleteTable(self.named());
         match self.commit(None, vec![(family, delete, 0)]) {
-            Err(error) if !is(&error, Errno::NOENT) => Err(error),
+            Err(error) if !is_errno(&error, Errno::NOENT) => Err(error),
             _ => Ok(()),
         }
     }
@@ -216,7 +219,7 @@ impl Firewall {
                 table.rules.iter().map(|rule| (rule.chain.to_owned(), self.comment(rule))).collect();
             wanted.sort_by(|one, other| one.0.cmp(&other.0)); // stable sort: keeps the order within a chain
             let mut found = match nftables::rules(&mut self.line, family, &self.name) {
-                Err(error) if is(&error, Errno::NOENT) => return Ok(false),
+                Err(error) if is_errno(&error, Errno::NOENT) => return Ok(false),
                 found => found?,
             };
             found.retain(|(chain, _)| chain != DEADLINE);
@@ -292,10 +295,10 @@ impl Firewall {
             vec![ChainAttribute::Table(self.name.clone()), ChainAttribute::Name(chain.name.to_owned())];
         if let Some(seen) = &chain.seen {
             let mut hook = match seen {
-                Seen::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
-                Seen::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
-                Seen::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],
-                Seen::Egress(interface) => {
+                HookPoint::Input => vec![Hook::Number(InetHookNumber::LocalIn.into())],
+                HookPoint::Output => vec![Hook::Number(InetHookNumber::LocalOut.into())],
+                HookPoint::ArpOutput => vec![Hook::Number(HookNumber::Other(NF_ARP_OUT))],
+                HookPoint::Egress(interface) => {
                     vec![Hook::Number(DevHookNumber::Egress.into()), Hook::NetDeviceName(interface.clone())]
                 }
             };

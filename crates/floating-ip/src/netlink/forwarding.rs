@@ -1,8 +1,8 @@
 //! Forwards media from a floating IP to the instance that owns the port, in a separate nftables table.
 
-use super::forwarding_rules::{Base, CHAINS, Chain, Rule, of_address, to_instance};
+use super::forwarding_rules::{CHAINS, Chain, ChainHook, Rule, of_address, to_instance};
 use super::nftables::{self, Change, comment, commit, is_dormant};
-use super::socket::{Line, is};
+use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::nftables::{
@@ -21,7 +21,7 @@ const FAMILY: NetfilterProtoFamily = NetfilterProtoFamily::Inet;
 
 /// A floating IP and its media routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Forwarded {
+pub struct ForwardedAddress {
     /// The address.
     pub address: IpAddr,
     /// The routes to the instances.
@@ -50,30 +50,30 @@ impl ForwardingError {
 
 /// Reconciles this host's forwarding rules, and removes them if there are no routes. The rules are read each
 /// time, so that outside changes are repaired. Returns whether any change was needed.
-pub fn forward_media(wanted: &[Forwarded]) -> Result<bool, ForwardingError> {
+pub fn forward_media(wanted: &[ForwardedAddress]) -> Result<bool, ForwardingError> {
     match reconcile(wanted) {
-        Err(error) if is(&error, Errno::PERM) || is(&error, Errno::ACCESS) => {
+        Err(error) if is_errno(&error, Errno::PERM) || is_errno(&error, Errno::ACCESS) => {
             Err(ForwardingError::NotAllowed)
         }
         done => Ok(done?),
     }
 }
 
-fn reconcile(wanted: &[Forwarded]) -> io::Result<bool> {
+fn reconcile(wanted: &[ForwardedAddress]) -> io::Result<bool> {
     let wanted = rules(wanted);
-    let mut line = Line::open(NETLINK_NETFILTER)?;
+    let mut line = NetlinkSocket::open(NETLINK_NETFILTER)?;
     let found = match nftables::rules(&mut line, FAMILY, TABLE) {
-        Err(error) if is(&error, Errno::NOENT) => None,
+        Err(error) if is_errno(&error, Errno::NOENT) => None,
         found => Some(found?),
     };
     // An empty table does not appear in a list of rules.
-    let is_there = |line: &mut Line| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
+    let is_there = |line: &mut NetlinkSocket| is_dormant(line, FAMILY, TABLE).map(|dormant| !dormant);
     if wanted.is_empty() {
         if found.is_none_or(|found| found.is_empty()) && !is_there(&mut line)? {
             return Ok(false);
         }
         return match commit(&mut line, None, vec![(FAMILY, delete(), 0)]) {
-            Err(error) if is(&error, Errno::NOENT) => Ok(false),
+            Err(error) if is_errno(&error, Errno::NOENT) => Ok(false),
             removed => removed.map(|()| true),
         };
     }
@@ -84,7 +84,7 @@ fn reconcile(wanted: &[Forwarded]) -> io::Result<bool> {
     Ok(true)
 }
 
-fn rules(wanted: &[Forwarded]) -> Vec<Rule> {
+fn rules(wanted: &[ForwardedAddress]) -> Vec<Rule> {
     let wanted: Vec<_> = wanted.iter().filter(|forwarded| !forwarded.routes.is_empty()).collect();
     let routes: BTreeSet<_> = wanted.iter().flat_map(|forwarded| &forwarded.routes).copied().collect();
     let of_addresses = wanted.iter().flat_map(|forwarded| of_address(forwarded.address));
@@ -116,7 +116,7 @@ fn delete() -> NfTablesMessage {
 fn new_chain(chain: &Chain) -> NfTablesMessage {
     let mut attributes =
         vec![ChainAttribute::Table(TABLE.to_owned()), ChainAttribute::Name(chain.name.to_owned())];
-    if let Some(Base { kind, hook, priority }) = chain.base {
+    if let Some(ChainHook { kind, hook, priority }) = chain.base {
         let hook = vec![Hook::Number(hook.into()), Hook::Priority(priority.cast_unsigned())];
         attributes.extend([ChainAttribute::Hook(hook), ChainAttribute::Type(kind.to_owned())]);
     }

@@ -6,7 +6,7 @@
 
 use super::rules::{
     DESTINATION_PORT, IPV4_DESTINATION, IPV4_SOURCE, IPV6_DESTINATION, IPV6_SOURCE, NF_DROP, NFPROTO_IPV4,
-    NFPROTO_IPV6, Place, REGISTER, compare, equals, jump, load, meta, verdict,
+    NFPROTO_IPV6, PacketField, REGISTER, compare, equals, jump, load, meta, verdict,
 };
 use netlink_packet_core::DefaultNla;
 use netlink_packet_netfilter::nftables::{
@@ -44,7 +44,7 @@ const IPS_DST_NAT: u32 = 1 << 5;
 
 /// The hook of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Base {
+pub(super) struct ChainHook {
     pub(super) kind: &'static str,
     pub(super) hook: InetHookNumber,
     pub(super) priority: i32,
@@ -54,7 +54,7 @@ pub(super) struct Base {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Chain {
     pub(super) name: &'static str,
-    pub(super) base: Option<Base>,
+    pub(super) base: Option<ChainHook>,
 }
 
 /// One rule. Its name describes it completely, so that rules can be compared by name.
@@ -66,7 +66,7 @@ pub(super) struct Rule {
 }
 
 const fn base(name: &'static str, kind: &'static str, hook: InetHookNumber, priority: i32) -> Chain {
-    Chain { name, base: Some(Base { kind, hook, priority }) }
+    Chain { name, base: Some(ChainHook { kind, hook, priority }) }
 }
 
 /// The chains, each after its jump targets. The priorities are `nft`'s `raw`, `dstnat` and `srcnat`; `leave`
@@ -83,8 +83,8 @@ pub(super) const CHAINS: [Chain; 6] = [
 /// Parameters that differ between address families.
 struct Family {
     version: u8,
-    source: Place,
-    destination: Place,
+    source: PacketField,
+    destination: PacketField,
     original_destination: u32,
     instances: &'static str,
 }
@@ -118,8 +118,9 @@ fn bytes(address: IpAddr) -> Vec<u8> {
 /// The rules of one floating IP.
 pub(super) fn of_address(address: IpAddr) -> Vec<Rule> {
     let Family { version, source, destination, original_destination, instances } = family(address);
-    let is =
-        |place: Place| [meta(MetaKey::Nfproto), equals(&[version]), load(place), equals(&bytes(address))];
+    let is = |place: PacketField| {
+        [meta(MetaKey::Nfproto), equals(&[version]), load(place), equals(&bytes(address))]
+    };
     let elsewhere = |flag: u32| {
         [lookup(flag), compare(Operator::NotEqual, RTN_LOCAL.to_ne_bytes().to_vec()), drop_packet()]
     };

@@ -1,8 +1,8 @@
 //! The layers of the dead-man switch, which block an address when its holder fails to.
 
 use super::LIT_AT_MOST;
-use super::firewall::Moment;
-use super::presence::rest;
+use super::firewall::UnblockWindow;
+use super::interface_address::remaining;
 use crate::clock::Lease;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -39,12 +39,12 @@ impl Layers {
     }
 
     /// Returns the window for which the address may be unblocked now; `None` if the lease has expired or is about to.
-    pub(super) fn moment(self, lease: &Lease) -> Option<Moment> {
+    pub(super) fn window(self, lease: &Lease) -> Option<UnblockWindow> {
         // Read the wall clock first, so that a stall between the two reads makes the deadline earlier.
         let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let rest = rest(lease);
+        let rest = remaining(lease);
         let deadline = || u64::try_from((wall + rest).as_nanos()).unwrap_or(NEVER);
-        (rest >= LAST).then(|| Moment {
+        (rest >= LAST).then(|| UnblockWindow {
             timeout: self.element.then_some(rest.min(LIT_AT_MOST)),
             deadline: if self.deadline { deadline() } else { NEVER },
         })
@@ -66,18 +66,18 @@ mod tests {
     fn each_layer_ends_with_the_lease_and_the_element_sooner() {
         let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_secs(2));
         let now = u64::try_from(SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos()).unwrap();
-        let moment = Layers::ALL.moment(&lease).unwrap();
+        let moment = Layers::ALL.window(&lease).unwrap();
         assert_eq!(moment.timeout, Some(LIT_AT_MOST));
         assert!((now..=now + 2_100_000_000).contains(&moment.deadline), "{}", moment.deadline - now);
         assert_eq!(Layers::ALL.lifetime(LAST), Some(LAST));
 
-        let one = |layer| Layers::only(&[layer]).moment(&lease).unwrap();
+        let one = |layer| Layers::only(&[layer]).window(&lease).unwrap();
         assert_eq!((one(Layer::Element).timeout, one(Layer::Element).deadline), (Some(LIT_AT_MOST), NEVER));
         assert!(one(Layer::Deadline).deadline < NEVER && one(Layer::Deadline).timeout.is_none());
         assert_eq!((one(Layer::Lifetime).timeout, one(Layer::Lifetime).deadline), (None, NEVER));
         assert_eq!(Layers::only(&[Layer::Element, Layer::Deadline]).lifetime(LAST), None);
 
         lease.end();
-        assert!(Layers::ALL.moment(&lease).is_none());
+        assert!(Layers::ALL.window(&lease).is_none());
     }
 }

@@ -1,6 +1,6 @@
 //! Programs that listen on this host, as the kernel knows them. The lookup binds no port.
 
-use super::socket::Line;
+use super::socket::NetlinkSocket;
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, AF_INET6, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::nlas::Nla;
@@ -13,11 +13,11 @@ use std::path::Path;
 
 /// All TCP listeners in the network namespace of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Listeners(Vec<Listener>);
+pub struct HostListeners(Vec<HostListener>);
 
 /// One TCP listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Listener {
+pub struct HostListener {
     /// Its address; an unspecified one stands for every address of the host.
     pub address: SocketAddr,
     /// Whether an unspecified IPv6 address excludes IPv4.
@@ -34,10 +34,10 @@ pub struct Program {
     pub name: String,
 }
 
-impl Listeners {
+impl HostListeners {
     /// Reads the listeners. The cost is independent of the number of connections.
     pub fn read() -> io::Result<Self> {
-        let mut line = Line::open(NETLINK_SOCK_DIAG)?;
+        let mut line = NetlinkSocket::open(NETLINK_SOCK_DIAG)?;
         let mut found = Vec::new();
         for (family, socket_id) in [(AF_INET, SocketId::new_v4()), (AF_INET6, SocketId::new_v6())] {
             let question = InetRequest {
@@ -57,21 +57,21 @@ impl Listeners {
     }
 
     /// Returns the listeners that prevent binding this address.
-    pub fn in_the_way(&self, address: SocketAddr) -> impl Iterator<Item = &Listener> {
+    pub fn in_the_way(&self, address: SocketAddr) -> impl Iterator<Item = &HostListener> {
         self.0.iter().filter(move |listener| listener.takes(address))
     }
 }
 
-fn listener(found: &InetResponse) -> Listener {
+fn listener(found: &InetResponse) -> HostListener {
     let socket = &found.header.socket_id;
-    Listener {
+    HostListener {
         address: SocketAddr::new(socket.source_address.to_canonical(), socket.source_port),
         only_v6: found.nlas.iter().any(|attribute| matches!(attribute, Nla::SkV6Only(true))),
         inode: found.header.inode,
     }
 }
 
-impl Listener {
+impl HostListener {
     fn takes(&self, address: SocketAddr) -> bool {
         let covers = match self.address.ip() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED) => address.is_ipv4(),
@@ -112,15 +112,15 @@ mod tests {
     use std::net::TcpListener;
 
     fn in_the_way(address: &str) -> Vec<SocketAddr> {
-        let listeners = Listeners::read().unwrap();
+        let listeners = HostListeners::read().unwrap();
         listeners.in_the_way(address.parse().unwrap()).map(|listener| listener.address).collect()
     }
 
     #[test]
-    fn a_listener_is_found_with_its_program_and_gone_when_it_is_closed() {
+    fn finds_a_listener_and_its_program_until_closed() {
         let listener = TcpListener::bind("127.44.7.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let found = Listeners::read().unwrap();
+        let found = HostListeners::read().unwrap();
         let one = found.in_the_way(address).next().unwrap();
         assert_eq!(one.address, address);
         assert_eq!(one.program().map(|program| program.id), Some(std::process::id()));
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_for_every_address_takes_each_that_the_kernel_would_refuse() {
+    fn wildcard_listeners_conflict_as_in_the_kernel() {
         let v4 = TcpListener::bind("0.0.0.0:0").unwrap();
         let port = v4.local_addr().unwrap().port();
         assert_eq!(in_the_way(&format!("127.44.7.3:{port}")).len(), 1);

@@ -19,33 +19,35 @@
 mod address;
 mod announce;
 mod conflict;
-mod examine;
 mod firewall;
+mod firewall_refresher;
 mod forwarding;
 mod forwarding_rules;
-mod keeper;
+mod interface_address;
 mod layers;
 mod listeners;
 mod nftables;
-mod orphans;
-mod presence;
+mod preflight;
 mod rules;
 mod socket;
+mod stale_sockets;
 mod tickle;
 
-pub use examine::{HostFinding, examine, obstacle};
-pub use forwarding::{Forwarded, ForwardingError, forward_media, packets_are_not_forwarded};
-pub use keeper::LIT_AT_MOST;
+pub use firewall_refresher::LIT_AT_MOST;
+pub use forwarding::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 pub use layers::Layer;
-pub use listeners::{Listener, Listeners, Program};
+pub use listeners::{HostListener, HostListeners, Program};
+pub use preflight::{HostFinding, obstacle, preflight_check};
 
 use crate::clock::Lease;
-use crate::connection::Connection;
-use crate::listen::Deaf;
+use crate::connection::ConnectionTuple;
+use crate::listen::InactiveListener;
 use crate::ports::{self, PortListeners};
-use crate::provider::{Accepted, Fencing, Observation, Provider, ProviderError, Work};
-use address::Address;
-use keeper::{Earlier, Keeper, Place};
+use crate::provider::{
+    AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
+};
+use address::AddressHandle;
+use firewall_refresher::{EarlierConnections, FirewallRefresher, InterfaceBinding};
 use layers::Layers;
 use rustix::io::Errno;
 use std::io;
@@ -56,12 +58,12 @@ use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
 
 /// One floating IP on an interface, with its ports.
 pub struct Netlink {
-    place: Place,
+    place: InterfaceBinding,
     layers: Layers,
-    accepted: Arc<dyn Fn(Lease) -> Arc<dyn Accepted> + Send + Sync>,
+    accepted: Arc<dyn Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync>,
     /// The runtime that accepts connections.
     runtime: Handle,
-    earlier: Earlier,
+    earlier: EarlierConnections,
     state: Mutex<State>,
 }
 
@@ -70,13 +72,13 @@ struct State {
     /// Socket addresses to serve.
     addresses: Vec<SocketAddr>,
     /// `None` until the takeover succeeds. Every grant retries it.
-    keeper: Option<Arc<Keeper>>,
+    keeper: Option<Arc<FirewallRefresher>>,
     /// Why the takeover failed.
     not_taken: Option<String>,
     lease: Option<Lease>,
     listening: PortListeners,
     /// Former listeners, kept until the address is blocked or held again.
-    deaf: Vec<Deaf>,
+    deaf: Vec<InactiveListener>,
 }
 
 impl Netlink {
@@ -95,11 +97,11 @@ impl Netlink {
         ip: IpAddr,
         interface: &InterfaceName,
         ports: &[u16],
-        accepted: impl Fn(Lease) -> Arc<dyn Accepted> + Send + Sync + 'static,
-        earlier: impl Fn(Token) -> Vec<Connection> + Send + Sync + 'static,
+        accepted: impl Fn(Lease) -> Arc<dyn ConnectionAcceptor> + Send + Sync + 'static,
+        earlier: impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + 'static,
     ) -> Self {
         Self {
-            place: place(name, ip, interface),
+            place: binding(name, ip, interface),
             layers: Layers::ALL,
             accepted: Arc::new(accepted),
             runtime: Handle::current(),
@@ -122,12 +124,12 @@ impl Netlink {
     }
 
     /// Returns the firewall refresher, and starts it if needed.
-    fn keeper(&self) -> Result<Arc<Keeper>, ProviderError> {
+    fn refresher(&self) -> Result<Arc<FirewallRefresher>, AddressProviderError> {
         let mut state = self.state();
         if let Some(keeper) = state.keeper.as_ref().filter(|keeper| !keeper.has_ended()) {
             return Ok(Arc::clone(keeper));
         }
-        let started = Keeper::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
+        let started = FirewallRefresher::start(self.place.clone(), self.layers, Arc::clone(&self.earlier))
             .map_err(|error| self.refused(&error));
         state.not_taken = started.as_ref().err().map(ToString::to_string);
         let keeper = Arc::new(started?);
@@ -135,11 +137,11 @@ impl Netlink {
         Ok(keeper)
     }
 
-    fn started(&self) -> Option<Arc<Keeper>> {
+    fn started(&self) -> Option<Arc<FirewallRefresher>> {
         self.state().keeper.clone()
     }
 
-    fn refused(&self, error: &io::Error) -> ProviderError {
+    fn refused(&self, error: &io::Error) -> AddressProviderError {
         refused(&self.place, error)
     }
 
@@ -153,8 +155,8 @@ impl Netlink {
         !state.listening.is_empty()
     }
 
-    async fn attach(&self, token: Token, until: BootTime) -> Result<(), ProviderError> {
-        let keeper = self.keeper()?;
+    async fn attach(&self, token: Token, until: BootTime) -> Result<(), AddressProviderError> {
+        let keeper = self.refresher()?;
         if self.extend(token, until) {
             self.follow_ports().await?;
             return keeper.error().map_or(Ok(()), |why| Err(self.refused(&io::Error::other(why))));
@@ -165,10 +167,10 @@ impl Netlink {
         let lease = Lease::new(token, until);
         // Store the lease first, so that `end` can end it during the setup.
         self.state().lease = Some(lease.clone());
-        let lit = self.light(&keeper, lease).await;
+        let lit = self.activate(&keeper, lease).await;
         if lit.is_err() {
             // The next grant starts over.
-            keeper.begin_to_darken();
+            keeper.block_in_background();
             self.stop_listening().await;
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
@@ -178,7 +180,7 @@ impl Netlink {
     }
 
     /// Opens missing ports and closes unwanted ones, while the others keep serving.
-    async fn follow_ports(&self) -> Result<(), ProviderError> {
+    async fn follow_ports(&self) -> Result<(), AddressProviderError> {
         let unwanted = {
             let mut state = self.state();
             if state.listening.are_at(&state.addresses) {
@@ -195,22 +197,22 @@ impl Netlink {
         Ok(())
     }
 
-    async fn light(&self, keeper: &Keeper, lease: Lease) -> Result<(), ProviderError> {
+    async fn activate(&self, keeper: &FirewallRefresher, lease: Lease) -> Result<(), AddressProviderError> {
         keeper.prepare(lease.clone()).await.map_err(|error| self.refused(&error))?;
         // Listen before unblocking, so that the first client is not refused.
-        let taker = (self.accepted)(lease.clone());
+        let acceptor = (self.accepted)(lease.clone());
         {
             let mut state = self.state();
             let State { addresses, listening, .. } = &mut *state;
-            listening.open(addresses, &taker, &self.runtime)?;
+            listening.open(addresses, &acceptor, &self.runtime)?;
         }
-        keeper.light(lease).await.map_err(|error| self.refused(&error))
+        keeper.unblock(lease).await.map_err(|error| self.refused(&error))
     }
 
     async fn stop_listening(&self) {
         let listening = self.state().listening.take_all();
         for listening in listening {
-            let deaf = listening.fall_silent().await;
+            let deaf = listening.deactivate().await;
             self.state().deaf.push(deaf);
         }
     }
@@ -220,12 +222,12 @@ impl Netlink {
     }
 }
 
-impl Provider for Netlink {
+impl AddressProvider for Netlink {
     fn fencing(&self) -> Fencing {
         Fencing::KernelDeadline
     }
 
-    fn hold(&self, token: Token, until: BootTime) -> Work<'_, Result<(), ProviderError>> {
+    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(self.attach(token, until))
     }
 
@@ -238,7 +240,7 @@ impl Provider for Netlink {
         if let Some(lease) = state.lease.as_ref().filter(|lease| lease.token() == token) {
             lease.end();
             if let Some(keeper) = &state.keeper {
-                keeper.begin_to_darken();
+                keeper.block_in_background();
             }
         }
     }
@@ -249,11 +251,11 @@ impl Provider for Netlink {
         lease.map(Lease::until)
     }
 
-    fn close(&self) -> Work<'_, ()> {
+    fn close(&self) -> ProviderFuture<'_, ()> {
         Box::pin(async move {
             if let Some(keeper) = self.started().filter(|_| self.is_over()) {
                 // Connections that close now must not send packets, because another host may already answer.
-                if let Err(error) = keeper.darken().await {
+                if let Err(error) = keeper.block().await {
                     tracing::error!(ip = %self.place.address, %error, "blocking a floating IP failed; waiting for its window to expire");
                     tokio::time::sleep(LIT_AT_MOST).await; // the kernel blocks the address after this time
                 }
@@ -262,14 +264,14 @@ impl Provider for Netlink {
         })
     }
 
-    fn release(&self) -> Work<'_, Result<(), ProviderError>> {
+    fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
         Box::pin(async move {
             self.close().await;
             if let Some(lease) = self.state().lease.take() {
                 lease.end();
             }
             let removed = match self.started() {
-                Some(keeper) if keeper.has_ended() => keeper::clear(&self.place),
+                Some(keeper) if keeper.has_ended() => firewall_refresher::clear(&self.place),
                 Some(keeper) => keeper.remove().await,
                 None => Ok(()), // the address was never held
             };
@@ -281,13 +283,13 @@ impl Provider for Netlink {
 
     fn observe(&self) -> Observation {
         let state = self.state();
-        let is_lit = state.keeper.as_ref().is_some_and(|keeper| keeper.is_lit());
+        let is_lit = state.keeper.as_ref().is_some_and(|keeper| keeper.is_unblocked());
         let answers = state.listening.are_listening() && is_lit;
         let error =
             state.keeper.as_ref().and_then(|keeper| keeper.error()).or_else(|| state.not_taken.clone());
         let is_held = |lease: &&Lease| answers && error.is_none() && lease.holds();
         let attached = state.lease.as_ref().filter(is_held).map(Lease::token);
-        let stranger = state.keeper.as_ref().and_then(|keeper| keeper.stranger());
+        let stranger = state.keeper.as_ref().and_then(|keeper| keeper.conflicting_host());
         let error = error.or_else(|| state.listening.error());
         Observation { attached, error, stranger }
     }
@@ -304,37 +306,45 @@ impl Drop for Netlink {
 
 /// Prepares this host to hold the address: installs the blocking rules and removes leftovers of an earlier
 /// incarnation. The error names the missing interface, capability or nftables support.
-pub fn take_over(name: &FloatingIpName, ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
-    let place = place(name, ip, interface);
+pub fn take_over(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
     // Check this first, because without announcements clients would stay with the earlier owner.
-    let ready = announce::may_tell(ip).and_then(|()| keeper::take_over(&place).map(drop));
+    let ready = announce::check_permission(ip).and_then(|()| firewall_refresher::take_over(&place).map(drop));
     ready.map_err(|error| refused(&place, &error))
 }
 
 /// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
-pub fn clear(name: &FloatingIpName, ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
-    let place = place(name, ip, interface);
-    keeper::clear(&place).map_err(|error| refused(&place, &error))
+pub fn clear(
+    name: &FloatingIpName,
+    ip: IpAddr,
+    interface: &InterfaceName,
+) -> Result<(), AddressProviderError> {
+    let place = binding(name, ip, interface);
+    firewall_refresher::clear(&place).map_err(|error| refused(&place, &error))
 }
 
 /// Adds an address to an interface permanently, unless this host already has it.
-pub(crate) fn keep_there(ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
+pub(crate) fn ensure_assigned(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
     if_missing(ip, interface, |address| address.put(None))
 }
 
 /// Checks that this host has the address, or that the interface for it exists. Read-only.
-pub(crate) fn could_keep_there(ip: IpAddr, interface: &InterfaceName) -> Result<(), ProviderError> {
+pub(crate) fn check_assignable(ip: IpAddr, interface: &InterfaceName) -> Result<(), AddressProviderError> {
     if_missing(ip, interface, |address| address.interface().map(drop))
 }
 
 fn if_missing(
     ip: IpAddr,
     interface: &InterfaceName,
-    then: impl FnOnce(&mut Address) -> io::Result<()>,
-) -> Result<(), ProviderError> {
+    then: impl FnOnce(&mut AddressHandle) -> io::Result<()>,
+) -> Result<(), AddressProviderError> {
     let look = || {
-        let mut address = Address::open(ip, interface.as_str())?;
-        if address.is_there()? { Ok(()) } else { then(&mut address) }
+        let mut address = AddressHandle::open(ip, interface.as_str())?;
+        if address.is_assigned()? { Ok(()) } else { then(&mut address) }
     };
     look().map_err(|error: io::Error| {
         let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
@@ -347,30 +357,32 @@ fn if_missing(
             }
             _ => error.to_string(),
         };
-        ProviderError::Interface { ip, interface: interface.to_string(), why }
+        AddressProviderError::Interface { ip, interface: interface.to_string(), why }
     })
 }
 
 /// Checks that an interface of this host has the address. The error gives the remedy.
-pub(crate) fn is_there(ip: IpAddr) -> Result<(), ProviderError> {
-    match Address::open(ip, "lo").and_then(|mut address| address.is_there()) {
+pub(crate) fn check_assigned(ip: IpAddr) -> Result<(), AddressProviderError> {
+    match AddressHandle::open(ip, "lo").and_then(|mut address| address.is_assigned()) {
         Ok(true) => Ok(()),
-        Ok(false) => Err(ProviderError::Absent(ip)),
-        Err(error) => Err(ProviderError::Refused { address: SocketAddr::new(ip, 0), why: error.to_string() }),
+        Ok(false) => Err(AddressProviderError::Absent(ip)),
+        Err(error) => {
+            Err(AddressProviderError::Refused { address: SocketAddr::new(ip, 0), why: error.to_string() })
+        }
     }
 }
 
 /// Whether the address is local to this host, so that a program can listen on it.
 pub fn is_local(ip: IpAddr) -> io::Result<bool> {
-    Address::open(ip, "lo")?.is_delivered_here()
+    AddressHandle::open(ip, "lo")?.is_delivered_here()
 }
 
-fn place(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> Place {
-    Place { name: name.to_string(), address, interface: interface.to_string() }
+fn binding(name: &FloatingIpName, address: IpAddr, interface: &InterfaceName) -> InterfaceBinding {
+    InterfaceBinding { name: name.to_string(), address, interface: interface.to_string() }
 }
 
-fn refused(place: &Place, error: &io::Error) -> ProviderError {
-    let Place { address, interface, .. } = place;
+fn refused(place: &InterfaceBinding, error: &io::Error) -> AddressProviderError {
+    let InterfaceBinding { address, interface, .. } = place;
     let why = match error.raw_os_error().map(Errno::from_raw_os_error) {
         Some(Errno::PERM | Errno::ACCESS) => {
             "not allowed: give this program CAP_NET_ADMIN and CAP_NET_RAW".to_owned()
@@ -386,7 +398,7 @@ fn refused(place: &Place, error: &io::Error) -> ProviderError {
         }
         _ => error.to_string(),
     };
-    ProviderError::Interface { ip: *address, interface: interface.clone(), why }
+    AddressProviderError::Interface { ip: *address, interface: interface.clone(), why }
 }
 
 #[cfg(test)]
@@ -394,8 +406,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_refuses_is_said_with_what_to_do() {
-        let place = Place {
+    fn kernel_errors_include_a_remedy() {
+        let place = InterfaceBinding {
             name: "public".to_owned(),
             address: "192.0.2.7".parse().unwrap(),
             interface: "eth0".to_owned(),

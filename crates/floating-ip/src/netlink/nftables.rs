@@ -1,6 +1,6 @@
 //! nftables requests shared by the firewall and media forwarding.
 
-use super::socket::{Line, is};
+use super::socket::{NetlinkSocket, is_errno};
 use netlink_packet_core::{DefaultNla, NLM_F_ACK, NLM_F_REQUEST};
 use netlink_packet_netfilter::nftables::{
     NfTablesMessage, RuleAttribute, RuleMessage, TableAttribute, TableFlags, TableMessage,
@@ -24,7 +24,11 @@ const COMMENT: u8 = 0;
 pub(super) type Change = (NetfilterProtoFamily, NfTablesMessage, u16);
 
 /// Applies the changes atomically. Fails if `generation` is given and differs from the rule set's.
-pub(super) fn commit(line: &mut Line, generation: Option<u32>, changes: Vec<Change>) -> io::Result<()> {
+pub(super) fn commit(
+    line: &mut NetlinkSocket,
+    generation: Option<u32>,
+    changes: Vec<Change>,
+) -> io::Result<()> {
     let generation =
         generation.map(|generation| DefaultNla::new(NFNL_BATCH_GENID, generation.to_be_bytes().to_vec()));
     let begin =
@@ -45,7 +49,7 @@ pub(super) fn commit(line: &mut Line, generation: Option<u32>, changes: Vec<Chan
 
 /// Every rule of a table: its chain, and its name as [`comment`] wrote it. Fails with `ENOENT` without the table.
 pub(super) fn rules(
-    line: &mut Line,
+    line: &mut NetlinkSocket,
     family: NetfilterProtoFamily,
     table: &str,
 ) -> io::Result<Vec<(String, Vec<u8>)>> {
@@ -71,9 +75,13 @@ pub(super) fn rules(
 }
 
 /// Whether a table is missing or dormant.
-pub(super) fn is_dormant(line: &mut Line, family: NetfilterProtoFamily, table: &str) -> io::Result<bool> {
+pub(super) fn is_dormant(
+    line: &mut NetlinkSocket,
+    family: NetfilterProtoFamily,
+    table: &str,
+) -> io::Result<bool> {
     let answers = match line.get(message(family, NfTablesMessage::GetTable(named(table)))) {
-        Err(error) if is(&error, Errno::NOENT) => return Ok(true),
+        Err(error) if is_errno(&error, Errno::NOENT) => return Ok(true),
         answers => answers?,
     };
     let mut attributes = answers.into_iter().flat_map(|answer| match answer.inner {

@@ -47,27 +47,27 @@ pub(super) const REGISTER: Register = Register::Reg1;
 
 /// Position of a field in a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct PacketField {
     base: u32,
     offset: u32,
     length: u32,
 }
 
-pub(super) const IPV4_SOURCE: Place = Place { base: NETWORK_HEADER, offset: 12, length: 4 };
-pub(super) const IPV4_DESTINATION: Place = Place { base: NETWORK_HEADER, offset: 16, length: 4 };
-pub(super) const IPV6_SOURCE: Place = Place { base: NETWORK_HEADER, offset: 8, length: 16 };
-pub(super) const IPV6_DESTINATION: Place = Place { base: NETWORK_HEADER, offset: 24, length: 16 };
+pub(super) const IPV4_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 12, length: 4 };
+pub(super) const IPV4_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 16, length: 4 };
+pub(super) const IPV6_SOURCE: PacketField = PacketField { base: NETWORK_HEADER, offset: 8, length: 16 };
+pub(super) const IPV6_DESTINATION: PacketField = PacketField { base: NETWORK_HEADER, offset: 24, length: 16 };
 /// The same for UDP and TCP.
-pub(super) const DESTINATION_PORT: Place = Place { base: TRANSPORT_HEADER, offset: 2, length: 2 };
+pub(super) const DESTINATION_PORT: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 2, length: 2 };
 /// RFC 826 over Ethernet: after the four numbers of the header and the sender's hardware address.
-const ARP_SENDER: Place = Place { base: NETWORK_HEADER, offset: 14, length: 4 };
+const ARP_SENDER: PacketField = PacketField { base: NETWORK_HEADER, offset: 14, length: 4 };
 /// RFC 4861, sections 4.3 and 4.4.
-const ND_TARGET: Place = Place { base: TRANSPORT_HEADER, offset: 8, length: 16 };
-const ICMPV6_TYPE: Place = Place { base: TRANSPORT_HEADER, offset: 0, length: 1 };
+const ND_TARGET: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 8, length: 16 };
+const ICMPV6_TYPE: PacketField = PacketField { base: TRANSPORT_HEADER, offset: 0, length: 1 };
 
 /// The hook at which a chain sees packets.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum HookPoint {
     /// Packets to this host.
     Input,
     /// Packets from this host.
@@ -83,7 +83,7 @@ pub(super) enum Seen {
 pub(super) struct Chain {
     pub(super) name: &'static str,
     /// `None` for a chain that only receives packets from other chains.
-    pub(super) seen: Option<Seen>,
+    pub(super) seen: Option<HookPoint>,
 }
 
 /// One rule. Its name is stored in the kernel, so that a missing rule can be detected.
@@ -110,8 +110,8 @@ pub(super) fn tables(address: IpAddr, interface: &str, egress: bool) -> Vec<Tabl
     match address {
         IpAddr::V4(address) => {
             let key = address.octets().to_vec();
-            let egress = egress.then(|| Seen::Egress(interface.to_owned()));
-            let arp_seen = [Some(Seen::ArpOutput), egress].into_iter().flatten();
+            let egress = egress.then(|| HookPoint::Egress(interface.to_owned()));
+            let arp_seen = [Some(HookPoint::ArpOutput), egress].into_iter().flatten();
             let arp = arp_seen.map(|seen| arp(key.clone(), seen)).collect::<Vec<_>>();
             std::iter::once(ipv4(key)).chain(arp).collect()
         }
@@ -137,8 +137,8 @@ fn ipv4(key: Vec<u8>) -> Table {
             Chain { name: DEADLINE, seen: None },
             Chain { name: "gate-out", seen: None },
             Chain { name: "gate-in", seen: None },
-            Chain { name: "out", seen: Some(Seen::Output) },
-            Chain { name: "in", seen: Some(Seen::Input) },
+            Chain { name: "out", seen: Some(HookPoint::Output) },
+            Chain { name: "in", seen: Some(HookPoint::Input) },
         ],
         rules,
     }
@@ -147,10 +147,10 @@ fn ipv4(key: Vec<u8>) -> Table {
 /// Gates all ARP with the address as its sender. Otherwise an open socket on a blocked host would announce
 /// the address when it resolves its peer. The kernel's ARP is gated on all interfaces, because it answers on
 /// each for all addresses.
-fn arp(key: Vec<u8>, seen: Seen) -> Table {
+fn arp(key: Vec<u8>, seen: HookPoint) -> Table {
     let sender = [load(ARP_SENDER), equals(&key), jump("gate-out")];
     let (family, expressions) = match seen {
-        Seen::Egress(_) => {
+        HookPoint::Egress(_) => {
             let is_arp = [meta(MetaKey::EtherTypeProtocol), equals(&ETHERTYPE_ARP)];
             (NetfilterProtoFamily::NetDev, [&is_arp[..], &sender].concat())
         }
@@ -203,15 +203,15 @@ fn ipv6(key: Vec<u8>) -> Table {
             Chain { name: "gate-target", seen: None },
             Chain { name: "gate-out", seen: None },
             Chain { name: "gate-in", seen: None },
-            Chain { name: "out", seen: Some(Seen::Output) },
-            Chain { name: "in", seen: Some(Seen::Input) },
+            Chain { name: "out", seen: Some(HookPoint::Output) },
+            Chain { name: "in", seen: Some(HookPoint::Input) },
         ],
         rules,
     }
 }
 
 /// Passes a packet if its address is in the set and the deadline has not passed.
-fn gate(chain: &'static str, place: Place) -> [Rule; 2] {
+fn gate(chain: &'static str, place: PacketField) -> [Rule; 2] {
     let lit = Expressions::Lookup(vec![Lookup::Set(LIT.to_owned()), Lookup::SourceRegister(REGISTER)]);
     [
         Rule { chain, name: "light", expressions: vec![load(place), lit, jump(DEADLINE)] },
@@ -239,7 +239,7 @@ pub(super) fn before(nanos: u64) -> Rule {
     Rule { chain: DEADLINE, name: "before the deadline", expressions }
 }
 
-pub(super) fn load(Place { base, offset, length }: Place) -> Expressions {
+pub(super) fn load(PacketField { base, offset, length }: PacketField) -> Expressions {
     Expressions::Payload(vec![
         Payload::DestinationRegister(REGISTER),
         Payload::Base(base),
@@ -281,7 +281,7 @@ mod tests {
 
     /// Every chain that a rule is in or jumps to exists, and precedes the base chains that jump to it.
     #[test]
-    fn rules_only_name_chains_that_are_there() {
+    fn rules_refer_only_to_existing_chains() {
         let addresses: [IpAddr; 2] = ["192.0.2.7".parse().unwrap(), "2001:db8::7".parse().unwrap()];
         for address in addresses {
             for by in [true, false] {

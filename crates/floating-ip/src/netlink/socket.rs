@@ -15,12 +15,12 @@ use std::io;
 const ALIGNMENT: usize = 4;
 
 /// A socket to one kernel subsystem.
-pub(super) struct Line {
+pub(super) struct NetlinkSocket {
     socket: Socket,
     sequence: u32,
 }
 
-impl Line {
+impl NetlinkSocket {
     /// Opens the socket; `protocol` is one of `netlink_sys::protocols`.
     pub(super) fn open(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
@@ -36,7 +36,7 @@ impl Line {
         M: NetlinkSerializable + NetlinkDeserializable,
     {
         self.send([(message, NLM_F_REQUEST | NLM_F_ACK | flags)])?;
-        self.answers::<M>().map(drop)
+        self.responses::<M>().map(drop)
     }
 
     /// Requests one object.
@@ -45,7 +45,7 @@ impl Line {
         M: NetlinkSerializable + NetlinkDeserializable,
     {
         self.send([(message, NLM_F_REQUEST | NLM_F_ACK)])?;
-        self.answers()
+        self.responses()
     }
 
     /// Requests a dump of all objects of a kind.
@@ -54,7 +54,7 @@ impl Line {
         M: NetlinkSerializable + NetlinkDeserializable,
     {
         self.send([(message, NLM_F_REQUEST | NLM_F_DUMP)])?;
-        self.answers()
+        self.responses()
     }
 
     /// Sends several messages that the kernel applies atomically.
@@ -63,7 +63,7 @@ impl Line {
         M: NetlinkSerializable + NetlinkDeserializable,
     {
         self.send(messages)?;
-        self.answers::<M>().map(drop)
+        self.responses::<M>().map(drop)
     }
 
     fn send<M: NetlinkSerializable>(
@@ -89,7 +89,7 @@ impl Line {
     }
 
     /// Reads all responses up to the kernel's final message.
-    fn answers<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
+    fn responses<M: NetlinkDeserializable>(&mut self) -> io::Result<Vec<M>> {
         let mut found = Vec::new();
         let mut failed = None;
         let mut over = false;
@@ -131,7 +131,7 @@ impl Line {
 }
 
 /// Whether the error has this errno.
-pub(super) fn is(error: &io::Error, errno: Errno) -> bool {
+pub(super) fn is_errno(error: &io::Error, errno: Errno) -> bool {
     error.raw_os_error() == Some(errno.raw_os_error())
 }
 

@@ -19,8 +19,8 @@
 //! The segments go through a raw socket with a supplied header. They thus use the kernel's routes and
 //! neighbours, and the rules drop them while the address is blocked.
 
-use super::socket::is;
-use crate::connection::Connection;
+use super::socket::is_errno;
+use crate::connection::ConnectionTuple;
 use rustix::io::Errno;
 use socket2::{Domain, Protocol, SockAddr, Socket, Type};
 use std::io;
@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Returns the current list of the earlier owners' connections.
-pub(super) type Orphans = Arc<dyn Fn() -> Vec<Connection> + Send + Sync>;
+pub(super) type StaleConnections = Arc<dyn Fn() -> Vec<ConnectionTuple> + Send + Sync>;
 
 /// Start times of the rounds after the address is unblocked. They repeat because a segment or its response
 /// may be lost. They are over half a second apart, because a kernel responds only that often per connection
@@ -55,24 +55,24 @@ const HOPS: u8 = 64;
 const DO_NOT_FRAGMENT: [u8; 2] = [0x40, 0];
 
 /// Sends the tickle ACKs for one address, starting when it is unblocked.
-pub(super) struct Tickling {
+pub(super) struct TickleSender {
     address: IpAddr,
-    orphans: Orphans,
+    orphans: StaleConnections,
     /// Number of rounds started.
     begun: usize,
     /// Connections remaining in the current round.
-    left: Vec<Connection>,
+    left: Vec<ConnectionTuple>,
     socket: Option<Socket>,
 }
 
-impl Tickling {
-    pub(super) fn new(address: IpAddr, orphans: Orphans) -> Self {
+impl TickleSender {
+    pub(super) fn new(address: IpAddr, orphans: StaleConnections) -> Self {
         Self { address, orphans, begun: 0, left: Vec::new(), socket: None }
     }
 
     /// Sends the next batch if one is due. `since` is the time since unblocking. `may` is checked immediately
     /// before each segment.
-    pub(super) fn turn(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
+    pub(super) fn send_due(&mut self, since: Duration, may: &dyn Fn() -> bool) -> io::Result<()> {
         if self.left.is_empty() {
             if ROUNDS.get(self.begun).is_none_or(|at| since < *at) {
                 return Ok(());
@@ -105,7 +105,7 @@ impl Tickling {
                 }
                 let to = SockAddr::from(SocketAddr::new(connection.client, 0));
                 match socket.send_to(&packet(self.address, *connection, numbers), &to) {
-                    Err(error) if is_for_later(&error) => return,
+                    Err(error) if is_buffer_full(&error) => return,
                     // This client is unreachable, or a firewall rule forbids the packet.
                     Err(error) => {
                         tracing::debug!(client = %connection.client, %error, "tickle ACK failed");
@@ -119,8 +119,8 @@ impl Tickling {
 }
 
 /// Whether the kernel's buffers are full.
-fn is_for_later(error: &io::Error) -> bool {
-    is(error, Errno::AGAIN) || is(error, Errno::NOBUFS)
+fn is_buffer_full(error: &io::Error) -> bool {
+    is_errno(error, Errno::AGAIN) || is_errno(error, Errno::NOBUFS)
 }
 
 fn open(address: IpAddr) -> io::Result<Socket> {
@@ -133,7 +133,7 @@ fn open(address: IpAddr) -> io::Result<Socket> {
 }
 
 /// The segment with its IP header.
-fn packet(address: IpAddr, connection: Connection, numbers: (u32, u32)) -> Vec<u8> {
+fn packet(address: IpAddr, connection: ConnectionTuple, numbers: (u32, u32)) -> Vec<u8> {
     let segment = segment(address, connection, numbers);
     let header = match (address, connection.client) {
         (IpAddr::V4(from), IpAddr::V4(to)) => {
@@ -150,7 +150,7 @@ fn packet(address: IpAddr, connection: Connection, numbers: (u32, u32)) -> Vec<u
 }
 
 /// The segment: RFC 9293, section 3.1.
-fn segment(address: IpAddr, connection: Connection, (own, acknowledged): (u32, u32)) -> Vec<u8> {
+fn segment(address: IpAddr, connection: ConnectionTuple, (own, acknowledged): (u32, u32)) -> Vec<u8> {
     let mut segment = [
         &connection.port.to_be_bytes()[..],
         &connection.client_port.to_be_bytes(),
@@ -189,13 +189,13 @@ mod tests {
     use super::*;
     use std::cell::Cell;
 
-    fn connection(client: &str, port: u16) -> Connection {
-        Connection::new(client.parse().unwrap(), port)
+    fn connection(client: &str, port: u16) -> ConnectionTuple {
+        ConnectionTuple::new(client.parse().unwrap(), port)
     }
 
     /// Byte for byte as in RFC 791, RFC 8200 and RFC 9293.
     #[test]
-    fn a_segment_says_nothing_but_ack() {
+    fn a_segment_is_a_bare_ack() {
         let packet_v4 =
             packet("192.0.2.7".parse().unwrap(), connection("198.51.100.9:50000", 443), (0, 1 << 31));
         let expected: [&[u8]; 8] = [
@@ -232,7 +232,7 @@ mod tests {
 
     /// For any numbers that a router tracks, one segment is behind in both directions.
     #[test]
-    fn one_segment_is_behind_whatever_the_numbers_are() {
+    fn one_segment_is_behind_any_sequence_numbers() {
         let is_behind = |number: u32, at: u32| at.wrapping_sub(number) < HALF;
         for seed in 0..100_000_u32 {
             let (ours, theirs) = (seed.wrapping_mul(0x9e37_79b9), seed.wrapping_mul(0x85eb_ca6b));
@@ -242,21 +242,21 @@ mod tests {
     }
 
     #[test]
-    fn rounds_ask_anew_and_come_when_they_are_due() {
+    fn rounds_run_on_schedule_and_refetch_the_connections() {
         let asked = Arc::new(std::sync::atomic::AtomicUsize::new(0));
         let count = Arc::clone(&asked);
         let orphans = Arc::new(move || {
             count.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             vec![connection("[2001:db8::9]:1", 443)] // other address family: no segment is sent
         });
-        let mut tickling = Tickling::new("192.0.2.7".parse().unwrap(), orphans);
+        let mut tickling = TickleSender::new("192.0.2.7".parse().unwrap(), orphans);
         let said = Cell::new(0);
         let may = || {
             said.set(said.get() + 1);
             false
         };
         for millis in [0, 25, 699, 700, 725, 2_500, 2_525, 60_000] {
-            tickling.turn(Duration::from_millis(millis), &may).unwrap();
+            tickling.send_due(Duration::from_millis(millis), &may).unwrap();
         }
         assert_eq!(asked.load(std::sync::atomic::Ordering::Relaxed), ROUNDS.len());
         assert_eq!(said.get(), 0, "nothing was to be sent");

@@ -5,16 +5,16 @@
 
 mod group;
 
-use super::servers::{Destination, unnamed};
+use super::servers::{RouteTargets, unnamed};
 use super::{RoutedApi, RoutedError, Routing};
 use crate::clock::boot_now;
-use crate::provider::Work;
-use group::{Ended, run};
+use crate::provider::ProviderFuture;
+use group::{RunError, run};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use twinsite_model::{BootTime, Errand};
+use twinsite_model::{BootTime, ProviderCall};
 
 /// Version of the request and response format.
 const VERSION: u32 = 1;
@@ -32,33 +32,33 @@ pub struct ExecConfig {
 
 /// Client for one program, shared by all addresses that it routes.
 #[derive(Debug, Clone)]
-pub struct Exec(Arc<ExecConfig>);
+pub struct ExecClient(Arc<ExecConfig>);
 
-impl Exec {
+impl ExecClient {
     /// Creates the client without starting the program.
     pub fn new(config: ExecConfig) -> Self {
         Self(Arc::new(config))
     }
 
     /// Returns the API for one address.
-    pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
+    pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
         Arc::new(Route { config: Arc::clone(&self.0), to })
     }
 }
 
 /// The request to the program, sent as one line of JSON.
 #[derive(Serialize)]
-struct Question<'a> {
+struct ExecRequest<'a> {
     version: u32,
     action: &'static str,
     floating_ip: &'a str,
     address: String,
     /// The prefix to move: the address alone, or its block.
     moved: String,
-    servers: Vec<Place<'a>>,
+    servers: Vec<ServerEntry<'a>>,
     /// The target server, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    to: Option<Place<'a>>,
+    to: Option<ServerEntry<'a>>,
     /// ID of the provider call, never reused, for `route`.
     #[serde(skip_serializing_if = "Option::is_none")]
     errand: Option<u64>,
@@ -70,14 +70,14 @@ struct Question<'a> {
 }
 
 #[derive(Serialize)]
-struct Place<'a> {
+struct ServerEntry<'a> {
     node: &'a str,
     server: &'a str,
 }
 
 /// The response to any action.
 #[derive(Deserialize)]
-struct Answer {
+struct ExecResponse {
     version: u32,
     /// For `routing`.
     #[serde(default)]
@@ -97,27 +97,33 @@ struct Answer {
 
 struct Route {
     config: Arc<ExecConfig>,
-    to: Destination,
+    to: RouteTargets,
 }
 
 impl Route {
-    fn question(&self, action: &'static str, within: Duration) -> Question<'_> {
+    fn request(&self, action: &'static str, timeout: Duration) -> ExecRequest<'_> {
         let servers = self.to.servers.iter();
-        Question {
+        ExecRequest {
             version: VERSION,
             action,
             floating_ip: self.to.ip.as_str(),
             address: self.to.address.to_string(),
-            moved: self.to.moved(),
-            servers: servers.map(|on| Place { node: on.name.as_str(), server: on.server.as_str() }).collect(),
+            moved: self.to.prefix(),
+            servers: servers
+                .map(|on| ServerEntry { node: on.name.as_str(), server: on.server.as_str() })
+                .collect(),
             to: None,
             errand: None,
             token: None,
-            within_ms: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
+            within_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         }
     }
 
-    async fn ask(&self, question: &Question<'_>, until: Option<BootTime>) -> Result<Answer, RoutedError> {
+    async fn call(
+        &self,
+        question: &ExecRequest<'_>,
+        until: Option<BootTime>,
+    ) -> Result<ExecResponse, RoutedError> {
         let program = self.config.program.display();
         let told = |why: &str| format!("{program}: {why}");
         let mut line =
@@ -126,10 +132,10 @@ impl Route {
         let within = Duration::from_millis(question.within_ms);
         let output = match run(&self.config.program, &self.config.arguments, line, within, until).await {
             Ok(output) => output,
-            Err(Ended::NotStarted(why)) => return Err(RoutedError::Refused(told(&why))),
-            Err(Ended::Badly(why)) => return Err(RoutedError::Unanswered(told(&why))),
+            Err(RunError::NotStarted(why)) => return Err(RoutedError::Refused(told(&why))),
+            Err(RunError::Badly(why)) => return Err(RoutedError::Unanswered(told(&why))),
         };
-        let answer: Answer = serde_json::from_slice(&output)
+        let answer: ExecResponse = serde_json::from_slice(&output)
             .map_err(|error| RoutedError::Unanswered(told(&format!("its answer makes no sense: {error}"))))?;
         if answer.version != VERSION {
             let why = format!("it speaks version {}, and this program version {VERSION}", answer.version);
@@ -138,27 +144,27 @@ impl Route {
         Ok(answer)
     }
 
-    async fn look(&self) -> Result<Routing, RoutedError> {
-        let answer = self.ask(&self.question("routing", self.config.timeout), None).await?;
+    async fn read_routing(&self) -> Result<Routing, RoutedError> {
+        let answer = self.call(&self.request("routing", self.config.timeout), None).await?;
         let to = answer.routed_to.and_then(|server| self.to.node_on(&server));
         Ok(Routing { to, busy: answer.busy })
     }
 
-    async fn ask_to_route(&self, errand: &Errand, until: BootTime) -> Result<(), RoutedError> {
+    async fn request_move(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(errand.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?;
         let within = until.since(boot_now()).min(self.config.timeout);
-        let question = Question {
-            to: Some(Place { node: target.name.as_str(), server: target.server.as_str() }),
+        let question = ExecRequest {
+            to: Some(ServerEntry { node: target.name.as_str(), server: target.server.as_str() }),
             errand: Some(errand.id.0),
             token: Some(errand.token.to_string()),
-            ..self.question("route", within)
+            ..self.request("route", within)
         };
         tracing::info!(
             ip = %self.to.ip, errand = %errand.id, server = %target.server, program = %self.config.program.display(),
             "calling the program to move a floating IP"
         );
-        let answer = self.ask(&question, Some(until)).await?;
+        let answer = self.call(&question, Some(until)).await?;
         match (answer.refused, answer.accepted) {
             (Some(why), _) => Err(RoutedError::Refused(format!("{}: {why}", self.config.program.display()))),
             (None, true) => Ok(()),
@@ -170,7 +176,7 @@ impl Route {
     }
 
     async fn findings(&self) -> Vec<String> {
-        match self.ask(&self.question("check", self.config.timeout), None).await {
+        match self.call(&self.request("check", self.config.timeout), None).await {
             Ok(answer) => answer.findings.into_iter().take(8).collect(),
             Err(RoutedError::Refused(why) | RoutedError::Unanswered(why)) => vec![why],
         }
@@ -178,15 +184,19 @@ impl Route {
 }
 
 impl RoutedApi for Route {
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
-        Box::pin(self.look())
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(self.read_routing())
     }
 
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
-        Box::pin(self.ask_to_route(errand, until))
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(self.request_move(errand, until))
     }
 
-    fn examine(&self) -> Work<'_, Vec<String>> {
+    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
         Box::pin(self.findings())
     }
 }

@@ -6,13 +6,13 @@
 //! busy for that long. The rate limit is about a hundred reads an hour for all hosts together. Polling is
 //! slow, and speeds up only briefly while a change is expected.
 
-use super::https::{Answer, Endpoint, Https, NoAnswer, secret_header, segment};
-use super::secret::Secret;
-use super::servers::{Destination, is_same, unnamed};
-use super::settling::Settling;
+use super::https::{HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, secret_header, segment};
+use super::pending_call::PendingCall;
+use super::secret::SecretFile;
+use super::servers::{RouteTargets, is_same, unnamed};
 use super::{RoutedApi, RoutedError, Routing};
 use crate::clock::boot_now;
-use crate::provider::Work;
+use crate::provider::ProviderFuture;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::{Method, Request, StatusCode, header};
@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::time::Instant;
 use twinsite_connector::TlsSetupError;
-use twinsite_model::{BootTime, Errand};
+use twinsite_model::{BootTime, ProviderCall};
 
 /// Time allowed for a move; the documentation states 40 to 60 seconds.
 const ROUTED_WITHIN: Duration = Duration::from_secs(90);
@@ -42,13 +42,13 @@ const HOUR: Duration = Duration::from_hours(1);
 #[derive(Debug, Clone)]
 pub struct HetznerConfig {
     /// The API: `https://robot-ws.your-server.de`.
-    pub endpoint: Endpoint,
+    pub endpoint: ProviderEndpoint,
     /// A PEM file with the trusted CA certificates; `None` for the system's.
     pub authorities: Option<PathBuf>,
     /// The web service user, which is not secret.
     pub user: String,
     /// The user's password.
-    pub password: Secret,
+    pub password: SecretFile,
 }
 
 /// Robot API client, shared by all addresses of one customer.
@@ -56,9 +56,9 @@ pub struct HetznerConfig {
 pub struct HetznerRobot(Arc<Client>);
 
 struct Client {
-    https: Https,
+    https: HttpsClient,
     user: String,
-    password: Secret,
+    password: SecretFile,
 }
 
 impl HetznerRobot {
@@ -68,22 +68,22 @@ impl HetznerRobot {
     ///
     /// See [`TlsSetupError`].
     pub fn new(config: HetznerConfig) -> Result<Self, TlsSetupError> {
-        let https = Https::new(config.endpoint, config.authorities.as_deref())?;
+        let https = HttpsClient::new(config.endpoint, config.authorities.as_deref())?;
         Ok(Self(Arc::new(Client { https, user: config.user, password: config.password })))
     }
 
     /// Returns the API for one address.
-    pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
-        let moved = to.moved();
+    pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
+        let moved = to.prefix();
         let address = moved.split('/').next().unwrap_or_default();
         let path = format!("/failover/{}", segment(address));
         let client = Arc::clone(&self.0);
-        Arc::new(Route { client, to, path, settling: Settling::default(), asked: Mutex::default() })
+        Arc::new(Route { client, to, path, settling: PendingCall::default(), asked: Mutex::default() })
     }
 }
 
 #[derive(Deserialize)]
-struct Told {
+struct FailoverResponse {
     failover: Failover,
 }
 
@@ -94,7 +94,7 @@ struct Failover {
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Complaint {
+struct ErrorBody {
     error: Error,
 }
 
@@ -107,7 +107,7 @@ struct Error {
 
 /// Why a call failed.
 enum CallError {
-    NoAnswer(NoAnswer),
+    NoAnswer(HttpsError),
     Said { status: StatusCode, error: Error },
     NotUnderstood(String),
 }
@@ -121,8 +121,8 @@ impl CallError {
 impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
         match error {
-            CallError::NoAnswer(why @ NoAnswer::NotSent(_)) => Self::Refused(why.to_string()),
-            CallError::NoAnswer(why @ NoAnswer::Lost(_)) => Self::Unanswered(why.to_string()),
+            CallError::NoAnswer(why @ HttpsError::NotSent(_)) => Self::Refused(why.to_string()),
+            CallError::NoAnswer(why @ HttpsError::Lost(_)) => Self::Unanswered(why.to_string()),
             CallError::NotUnderstood(why) => {
                 Self::Unanswered(format!("Hetzner's answer makes no sense: {why}"))
             }
@@ -148,10 +148,10 @@ impl From<CallError> for RoutedError {
 
 struct Route {
     client: Arc<Client>,
-    to: Destination,
+    to: RouteTargets,
     /// `/failover/203.0.113.7`.
     path: String,
-    settling: Settling<()>,
+    settling: PendingCall<()>,
     /// Times of the reads within the last hour.
     asked: Mutex<VecDeque<Instant>>,
 }
@@ -161,46 +161,46 @@ impl Route {
         &self,
         method: Method,
         form: String,
-        within: Duration,
+        timeout: Duration,
         until: Option<BootTime>,
     ) -> Result<Failover, CallError> {
         let password =
-            self.client.password.read().await.map_err(|why| CallError::NoAnswer(NoAnswer::NotSent(why)))?;
+            self.client.password.read().await.map_err(|why| CallError::NoAnswer(HttpsError::NotSent(why)))?;
         let login = BASE64_STANDARD.encode(format!("{}:{password}", self.client.user));
         let login = secret_header(&format!("Basic {login}")).map_err(CallError::NoAnswer)?;
         let mut request = Request::builder().method(method).header(header::AUTHORIZATION, login);
         if !form.is_empty() {
             request = request.header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         }
-        let answer = self.client.https.ask(request, &self.path, form, within, until).await;
-        let Answer { status, body, .. } = answer.map_err(CallError::NoAnswer)?;
+        let answer = self.client.https.send(request, &self.path, form, timeout, until).await;
+        let HttpResponse { status, body, .. } = answer.map_err(CallError::NoAnswer)?;
         if !status.is_success() {
-            let Complaint { error } = serde_json::from_slice(&body).unwrap_or_default();
+            let ErrorBody { error } = serde_json::from_slice(&body).unwrap_or_default();
             return Err(CallError::Said { status, error });
         }
-        let told: Told =
+        let told: FailoverResponse =
             serde_json::from_slice(&body).map_err(|error| CallError::NotUnderstood(error.to_string()))?;
         Ok(told.failover)
     }
 
-    async fn look(&self) -> Result<Routing, RoutedError> {
-        self.note_question();
+    async fn read_routing(&self) -> Result<Routing, RoutedError> {
+        self.record_read();
         let seen = self.call(Method::GET, String::new(), READ_WITHIN, None).await?;
         let to = seen.active_server_ip.and_then(|server| self.to.node_on(&server));
         let busy = self.settling.call().is_some_and(|call| to != Some(call.to));
         if !busy {
-            self.settling.over();
+            self.settling.clear();
         }
         Ok(Routing { to, busy })
     }
 
-    fn note_question(&self) {
+    fn record_read(&self) {
         let mut asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         asked.retain(|at| at.elapsed() < HOUR);
         asked.push_back(Instant::now());
     }
 
-    async fn ask_to_route(&self, errand: &Errand, until: BootTime) -> Result<(), RoutedError> {
+    async fn request_move(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(errand.to);
         let target = &target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?.server;
         let form = form_urlencoded::Serializer::new(String::new())
@@ -217,12 +217,12 @@ impl Route {
                     .as_ref()
                     .is_some_and(|server| is_same(server, target.as_str())) =>
             {
-                self.settling.over();
+                self.settling.clear();
                 Ok(())
             }
             Ok(_) => Ok(()),
             Err(error) if error.code() == "FAILOVER_ALREADY_ROUTED" => {
-                self.settling.over();
+                self.settling.clear();
                 Ok(())
             }
             // Another call is in progress, perhaps an earlier one from this node.
@@ -230,7 +230,7 @@ impl Route {
             Err(error) => {
                 let error = RoutedError::from(error);
                 if matches!(error, RoutedError::Refused(_)) {
-                    self.settling.over();
+                    self.settling.clear();
                 }
                 Err(error)
             }
@@ -239,21 +239,25 @@ impl Route {
 }
 
 impl RoutedApi for Route {
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
-        Box::pin(self.look())
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(self.read_routing())
     }
 
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
-        Box::pin(self.ask_to_route(errand, until))
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(self.request_move(errand, until))
     }
 
-    fn pause(&self, awaited: bool) -> Duration {
+    fn poll_interval(&self, awaited: bool) -> Duration {
         let asked = self.asked.lock().unwrap_or_else(PoisonError::into_inner);
         let lately = asked.iter().filter(|at| at.elapsed() < HOUR).count();
         if awaited && lately < OFTEN_MAX { OFTEN } else { SELDOM }
     }
 
-    fn examine(&self) -> Work<'_, Vec<String>> {
+    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
         let no_address =
             self.to.servers.iter().filter(|server| server.server.as_str().parse::<IpAddr>().is_err());
         let findings = no_address.map(|server| {

@@ -5,10 +5,10 @@
 
 mod connect;
 
-pub use connect::{Endpoint, EndpointError};
+pub use connect::{ProviderEndpoint, ProviderEndpointError};
 
 use bytes::Bytes;
-use connect::Line;
+use connect::DeadlineStream;
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use rustls::ClientConfig;
@@ -16,7 +16,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::timeout;
 use twinsite_connector::{Connector, TlsSetupError, client_config, send_request, start_tls};
 use twinsite_model::BootTime;
 
@@ -25,7 +24,7 @@ const ANSWER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Why there is no response.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(super) enum NoAnswer {
+pub(super) enum HttpsError {
     /// The request was not sent.
     #[error("not reached: {0}")]
     NotSent(String),
@@ -36,7 +35,7 @@ pub(super) enum NoAnswer {
 
 /// A complete response.
 #[derive(Debug, Clone)]
-pub(super) struct Answer {
+pub(super) struct HttpResponse {
     pub(super) status: StatusCode,
     pub(super) headers: http::HeaderMap,
     pub(super) body: Bytes,
@@ -44,41 +43,41 @@ pub(super) struct Answer {
 
 /// HTTPS client for one provider.
 #[derive(Clone)]
-pub(super) struct Https {
-    endpoint: Endpoint,
+pub(super) struct HttpsClient {
+    endpoint: ProviderEndpoint,
     connector: Arc<Connector>,
     tls: Arc<ClientConfig>,
 }
 
-impl Https {
+impl HttpsClient {
     /// Trusts the CA certificates in a file, or the system's.
-    pub(super) fn new(endpoint: Endpoint, authorities: Option<&Path>) -> Result<Self, TlsSetupError> {
+    pub(super) fn new(endpoint: ProviderEndpoint, authorities: Option<&Path>) -> Result<Self, TlsSetupError> {
         let mut config = client_config(authorities)?;
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         Ok(Self { endpoint, connector: Arc::new(Connector::persistent()), tls: Arc::new(config) })
     }
 
     /// Returns a client with the same trust settings for another endpoint.
-    pub(super) fn at(&self, endpoint: Endpoint) -> Self {
+    pub(super) fn at(&self, endpoint: ProviderEndpoint) -> Self {
         Self { endpoint, ..self.clone() }
     }
 
     /// The endpoint.
-    pub(super) const fn endpoint(&self) -> &Endpoint {
+    pub(super) const fn endpoint(&self) -> &ProviderEndpoint {
         &self.endpoint
     }
 
-    /// Sends a request and reads the response, with the overall timeout `within`. `path` is appended to the
+    /// Sends a request and reads the response, with the overall timeout `timeout`. `path` is appended to the
     /// endpoint's path. No data is sent after `until`, if given: the boot clock is checked before every
     /// write.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &self,
         request: http::request::Builder,
         path: &str,
         body: impl Into<Bytes>,
-        within: Duration,
+        timeout: Duration,
         until: Option<BootTime>,
-    ) -> Result<Answer, NoAnswer> {
+    ) -> Result<HttpResponse, HttpsError> {
         let host = self.endpoint.host_and_port();
         let request = request
             .uri(format!("{}{path}", self.endpoint.path()))
@@ -87,15 +86,15 @@ impl Https {
             .header(header::ACCEPT, "application/json")
             .header(header::USER_AGENT, concat!("twinsite/", env!("CARGO_PKG_VERSION")))
             .body(Full::new(body.into()))
-            .map_err(|error| NoAnswer::NotSent(error.to_string()))?;
+            .map_err(|error| HttpsError::NotSent(error.to_string()))?;
         let is_sent = Arc::new(AtomicBool::new(false));
-        let answered = timeout(within, self.exchange(request, within, until, &is_sent)).await;
+        let answered = tokio::time::timeout(timeout, self.exchange(request, timeout, until, &is_sent)).await;
         let failed = match answered {
             Ok(Ok(answer)) => return Ok(answer),
             Ok(Err(why)) => why,
-            Err(_) => format!("no whole answer within {} ms", within.as_millis()),
+            Err(_) => format!("no whole answer within {} ms", timeout.as_millis()),
         };
-        let kind = if is_sent.load(Ordering::Acquire) { NoAnswer::Lost } else { NoAnswer::NotSent };
+        let kind = if is_sent.load(Ordering::Acquire) { HttpsError::Lost } else { HttpsError::NotSent };
         Err(kind(format!("{}: {failed}", self.endpoint.host())))
     }
 
@@ -105,26 +104,26 @@ impl Https {
         timeout: Duration,
         until: Option<BootTime>,
         is_sent: &Arc<AtomicBool>,
-    ) -> Result<Answer, String> {
+    ) -> Result<HttpResponse, String> {
         let host = self.endpoint.host();
         let stream = self.connector.connect_tcp(host, self.endpoint.port(), timeout).await;
         let stream = stream.map_err(|error| format!("cannot connect: {error}"))?;
         let stream = start_tls(Box::new(stream), host, Arc::clone(&self.tls)).await?;
-        let line = Box::new(Line::new(stream, until, Arc::clone(is_sent)));
+        let line = Box::new(DeadlineStream::new(stream, until, Arc::clone(is_sent)));
         send_request(line, request, |response| async {
             let (head, body) = response.into_parts();
             let body = Limited::new(body, ANSWER_BYTES_MAX).collect().await;
             let body = body.map_err(|error| format!("the answer broke off: {error}"))?;
-            Ok(Answer { status: head.status, headers: head.headers, body: body.to_bytes() })
+            Ok(HttpResponse { status: head.status, headers: head.headers, body: body.to_bytes() })
         })
         .await
     }
 }
 
 /// Builds a sensitive header value, which is never printed or stored in an HTTP/2 table.
-pub(super) fn secret_header(value: &str) -> Result<HeaderValue, NoAnswer> {
+pub(super) fn secret_header(value: &str) -> Result<HeaderValue, HttpsError> {
     let mut value = HeaderValue::from_str(value)
-        .map_err(|_| NoAnswer::NotSent("a secret has characters that no header can hold".to_owned()))?;
+        .map_err(|_| HttpsError::NotSent("a secret has characters that no header can hold".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }

@@ -3,31 +3,31 @@
 //! Such a provider (OVH, Hetzner) routes an address to one server at a time. A call to change the route
 //! starts a task of about a minute. The provider does not know tokens: the last call wins. The cluster
 //! therefore journals which node calls, and when (see `twinsite_model::errand`). This module has the client
-//! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`Everywhere`]).
+//! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`RoutedAddress`]).
 
-mod everywhere;
+mod bound_address;
 mod exec;
 mod hetzner;
 mod https;
 mod ovh;
+mod pending_call;
 mod secret;
 mod servers;
-mod settling;
 #[cfg(test)]
 mod strict_server;
 
-pub use everywhere::{Admission, Everywhere, Serving, examine_routed};
-pub use exec::{Exec, ExecConfig};
+pub use bound_address::{Admission, RoutedAddress, ServePermit, preflight_check_routed};
+pub use exec::{ExecClient, ExecConfig};
 pub use hetzner::{HetznerConfig, HetznerRobot};
-pub use https::{Endpoint, EndpointError};
-pub use ovh::{Ovh, OvhConfig, OvhLogin};
-pub use secret::Secret;
-pub use servers::{Destination, Server};
+pub use https::{ProviderEndpoint, ProviderEndpointError};
+pub use ovh::{OvhClient, OvhClientConfig, OvhLogin};
+pub use secret::SecretFile;
+pub use servers::{NodeServer, RouteTargets};
 pub use twinsite_connector::TlsSetupError;
 
-use crate::provider::Work;
+use crate::provider::ProviderFuture;
 use std::time::Duration;
-use twinsite_model::{BootTime, Errand, NodeId};
+use twinsite_model::{BootTime, NodeId, ProviderCall};
 
 /// The routing state of an address, as the provider reports it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,23 +59,27 @@ impl RoutedError {
 /// A provider's API for one address.
 pub trait RoutedApi: Send + Sync + 'static {
     /// Returns where the address is routed, and whether a change is in progress.
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>>;
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>>;
 
     /// Makes a provider call that routes the address to `errand.to`. Completes when the provider has accepted
     /// the task, before it is carried out. A cancelled call may still take effect.
     ///
     /// No data is sent after `until`, which is checked on the boot clock before each write. A process that
     /// stalled while connecting must not make the call when it resumes.
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>>;
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>>;
 
     /// Shortest polling interval that the provider tolerates, depending on whether a change is expected.
-    fn pause(&self, _awaited: bool) -> Duration {
+    fn poll_interval(&self, _awaited: bool) -> Duration {
         Duration::ZERO
     }
 
     /// Returns the problems that would keep this host from moving the address now, one line each with the
     /// remedy. Read-only.
-    fn examine(&self) -> Work<'_, Vec<String>> {
+    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
         Box::pin(std::future::ready(Vec::new()))
     }
 }

@@ -9,9 +9,9 @@ const BYTES_MAX: u64 = 4_096;
 
 /// A secret in a file. The file is read on every use, so that a new secret takes effect immediately.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Secret(PathBuf);
+pub struct SecretFile(PathBuf);
 
-impl Secret {
+impl SecretFile {
     /// Refers to the secret in this file. Surrounding white space is ignored.
     pub fn in_file(path: impl Into<PathBuf>) -> Self {
         Self(path.into())
@@ -41,7 +41,7 @@ impl Secret {
     }
 }
 
-impl fmt::Debug for Secret {
+impl fmt::Debug for SecretFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "the secret in {}", self.0.display())
     }
@@ -52,10 +52,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_secret_is_read_anew_each_time_and_what_is_none_is_told() {
+    async fn a_secret_is_reread_and_validated_each_time() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("key");
-        let secret = Secret::in_file(&path);
+        let secret = SecretFile::in_file(&path);
         assert!(secret.read().await.unwrap_err().contains("key: "));
         for (text, read) in [("abc\n", "abc"), ("  def", "def")] {
             std::fs::write(&path, text).unwrap();

@@ -6,7 +6,7 @@ use twinsite_model::{FloatingIpName, NodeId, NodeName};
 
 /// An address, and the servers it may be routed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Destination {
+pub struct RouteTargets {
     /// Its name.
     pub ip: FloatingIpName,
     /// The address.
@@ -14,12 +14,12 @@ pub struct Destination {
     /// The block that the provider moves as a whole, if larger than the address.
     pub block: Option<Cidr>,
     /// The nodes that have a server at the provider.
-    pub servers: Vec<Server>,
+    pub servers: Vec<NodeServer>,
 }
 
 /// A node with its server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Server {
+pub struct NodeServer {
     /// The node.
     pub node: NodeId,
     /// Its name.
@@ -30,21 +30,21 @@ pub struct Server {
     pub is_candidate: bool,
 }
 
-impl Destination {
+impl RouteTargets {
     /// The prefix that the provider moves: `198.51.100.7/32`, or the block.
-    pub(super) fn moved(&self) -> String {
+    pub(super) fn prefix(&self) -> String {
         let alone = if self.address.is_ipv4() { 32 } else { 128 };
         self.block.map_or_else(|| format!("{}/{alone}", self.address), |block| block.to_string())
     }
 
     /// A node's server.
-    pub(super) fn server_of(&self, node: NodeId) -> Option<&Server> {
+    pub(super) fn server_of(&self, node: NodeId) -> Option<&NodeServer> {
         self.servers.iter().find(|server| server.node == node)
     }
 
     /// Returns the node on a server. The provider may use another letter case, or another notation of an address.
     pub(super) fn node_on(&self, server: &str) -> Option<NodeId> {
-        let is_it = |known: &&Server| is_same(known.server.as_str(), server);
+        let is_it = |known: &&NodeServer| is_same(known.server.as_str(), server);
         self.servers.iter().find(is_it).map(|server| server.node)
     }
 }
@@ -63,14 +63,14 @@ pub(super) fn is_same(one: &str, other: &str) -> bool {
 }
 
 #[cfg(test)]
-pub(super) fn destination(address: &str, servers: &[&str]) -> Destination {
-    let server = |(number, server): (usize, &&str)| Server {
+pub(super) fn destination(address: &str, servers: &[&str]) -> RouteTargets {
+    let server = |(number, server): (usize, &&str)| NodeServer {
         node: NodeId(number as u64 + 1),
         name: format!("node-{}", number + 1).parse().unwrap(),
         server: ServerName::new(*server).unwrap(),
         is_candidate: true,
     };
-    Destination {
+    RouteTargets {
         ip: "public".parse().unwrap(),
         address: address.parse().unwrap(),
         block: None,
@@ -89,9 +89,9 @@ mod tests {
         assert_eq!(to.node_on("192.0.2.9"), Some(NodeId(2)));
         assert_eq!(to.node_on("2001:0db8:0::0"), Some(NodeId(3)));
         assert_eq!(to.node_on("192.0.2.90"), None);
-        assert_eq!(to.moved(), "198.51.100.7/32");
-        let block = Destination { block: Some("198.51.100.0/29".parse().unwrap()), ..to };
-        assert_eq!(block.moved(), "198.51.100.0/29");
-        assert_eq!(destination("2001:db8::7", &[]).moved(), "2001:db8::7/128");
+        assert_eq!(to.prefix(), "198.51.100.7/32");
+        let block = RouteTargets { block: Some("198.51.100.0/29".parse().unwrap()), ..to };
+        assert_eq!(block.prefix(), "198.51.100.0/29");
+        assert_eq!(destination("2001:db8::7", &[]).prefix(), "2001:db8::7/128");
     }
 }

@@ -1,6 +1,6 @@
 //! A mock HTTPS API for tests: responds as the test directs, and records the requests.
 
-use super::https::Endpoint;
+use super::https::ProviderEndpoint;
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
@@ -21,7 +21,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 /// A recorded request.
 #[derive(Debug, Clone)]
-pub(super) struct Asked {
+pub(super) struct RecordedRequest {
     pub(super) method: String,
     /// Includes the query string.
     pub(super) path: String,
@@ -29,7 +29,7 @@ pub(super) struct Asked {
     pub(super) body: String,
 }
 
-impl Asked {
+impl RecordedRequest {
     /// `GET /1.0/ip`.
     pub(super) fn line(&self) -> String {
         format!("{} {}", self.method, self.path)
@@ -41,7 +41,7 @@ impl Asked {
 }
 
 /// The server's reaction to a request.
-pub(super) enum Said {
+pub(super) enum MockResponse {
     /// This status and body, with these headers.
     Answer(u16, String, Vec<(&'static str, String)>),
     /// Closes the connection without a response.
@@ -51,22 +51,24 @@ pub(super) enum Said {
 }
 
 /// Builds a JSON response.
-pub(super) fn says(status: u16, json: &serde_json::Value) -> Said {
-    Said::Answer(status, json.to_string(), vec![("x-ovh-queryid", "EU.ext-3.test".to_owned())])
+pub(super) fn json_response(status: u16, json: &serde_json::Value) -> MockResponse {
+    MockResponse::Answer(status, json.to_string(), vec![("x-ovh-queryid", "EU.ext-3.test".to_owned())])
 }
 
-type Answers = Box<dyn FnMut(&Asked) -> Said + Send>;
+type RequestHandler = Box<dyn FnMut(&RecordedRequest) -> MockResponse + Send>;
 
 /// The mock server. It stops when dropped.
 pub(super) struct StrictServer {
     pub(super) port: u16,
     folder: TempDir,
-    asked: Arc<Mutex<Vec<Asked>>>,
+    asked: Arc<Mutex<Vec<RecordedRequest>>>,
     _stop: DropGuard,
 }
 
 impl StrictServer {
-    pub(super) async fn start(answers: impl FnMut(&Asked) -> Said + Send + 'static) -> Self {
+    pub(super) async fn start(
+        answers: impl FnMut(&RecordedRequest) -> MockResponse + Send + 'static,
+    ) -> Self {
         let CertifiedKey { cert, signing_key } =
             generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let folder = tempfile::tempdir().unwrap();
@@ -81,15 +83,15 @@ impl StrictServer {
             .unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let (asked, stop) = (Arc::<Mutex<Vec<Asked>>>::default(), CancellationToken::new());
-        let answers: Arc<Mutex<Answers>> = Arc::new(Mutex::new(Box::new(answers)));
+        let (asked, stop) = (Arc::<Mutex<Vec<RecordedRequest>>>::default(), CancellationToken::new());
+        let answers: Arc<Mutex<RequestHandler>> = Arc::new(Mutex::new(Box::new(answers)));
         let serving = serve(listener, TlsAcceptor::from(Arc::new(config)), answers, Arc::clone(&asked));
         let stopped = stop.clone();
         tokio::spawn(async move { stopped.run_until_cancelled(serving).await });
         Self { port, folder, asked, _stop: stop.drop_guard() }
     }
 
-    pub(super) fn endpoint(&self, path: &str) -> Endpoint {
+    pub(super) fn endpoint(&self, path: &str) -> ProviderEndpoint {
         format!("https://localhost:{}{path}", self.port).parse().unwrap()
     }
 
@@ -98,27 +100,27 @@ impl StrictServer {
     }
 
     /// Writes a secret to a file.
-    pub(super) fn secret(&self, name: &str, secret: &str) -> super::Secret {
+    pub(super) fn secret(&self, name: &str, secret: &str) -> super::SecretFile {
         let path = self.folder.path().join(name);
         std::fs::write(&path, secret).unwrap();
-        super::Secret::in_file(path)
+        super::SecretFile::in_file(path)
     }
 
     /// Returns all requests so far.
-    pub(super) fn asked(&self) -> Vec<Asked> {
+    pub(super) fn requests(&self) -> Vec<RecordedRequest> {
         self.asked.lock().unwrap().clone()
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
-        self.asked().iter().map(Asked::line).collect()
+        self.requests().iter().map(RecordedRequest::line).collect()
     }
 }
 
 async fn serve(
     listener: TcpListener,
     tls: TlsAcceptor,
-    answers: Arc<Mutex<Answers>>,
-    all: Arc<Mutex<Vec<Asked>>>,
+    answers: Arc<Mutex<RequestHandler>>,
+    all: Arc<Mutex<Vec<RecordedRequest>>>,
 ) {
     loop {
         let (stream, _) = listener.accept().await.unwrap();
@@ -133,12 +135,12 @@ async fn serve(
 
 async fn answer(
     request: Request<Incoming>,
-    answers: &Mutex<Answers>,
-    all: &Mutex<Vec<Asked>>,
+    answers: &Mutex<RequestHandler>,
+    all: &Mutex<Vec<RecordedRequest>>,
 ) -> io::Result<Response<Full<Bytes>>> {
     let (head, body) = request.into_parts();
     let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
-    let asked = Asked {
+    let asked = RecordedRequest {
         method: head.method.to_string(),
         path: head.uri.to_string(),
         headers: head.headers,
@@ -147,9 +149,9 @@ async fn answer(
     all.lock().unwrap().push(asked.clone());
     let said = (answers.lock().unwrap())(&asked);
     match said {
-        Said::Nothing => Err(io::ErrorKind::ConnectionAborted.into()),
-        Said::Silence => std::future::pending().await,
-        Said::Answer(status, body, headers) => {
+        MockResponse::Nothing => Err(io::ErrorKind::ConnectionAborted.into()),
+        MockResponse::Silence => std::future::pending().await,
+        MockResponse::Answer(status, body, headers) => {
             let mut response = Response::new(Full::new(Bytes::from(body)));
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
             for (name, value) in headers {

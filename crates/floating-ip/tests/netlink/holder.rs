@@ -12,7 +12,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 use tokio::task::JoinHandle;
-use twinsite_floating_ip::{Accepted, Connection, Layer, Lease, Netlink, Provider, boot_now};
+use twinsite_floating_ip::{
+    AddressProvider, ConnectionAcceptor, ConnectionTuple, Layer, Lease, Netlink, boot_now,
+};
 use twinsite_model::Token;
 
 /// Environment variable with the holder's host and address.
@@ -25,13 +27,13 @@ const WORD: &str = "holder: ";
 pub(crate) const ALL: [Layer; 3] = [Layer::Element, Layer::Deadline, Layer::Lifetime];
 
 /// The test's handle of a holder process.
-pub(crate) struct Holder {
+pub(crate) struct HolderProcess {
     child: Child,
     orders: Option<ChildStdin>,
     answers: BufReader<ChildStdout>,
 }
 
-impl Holder {
+impl HolderProcess {
     /// Starts a holder on a host, without holding the address yet.
     pub(crate) fn start(hosts: &Hosts, host: &str, address: IpAddr) -> Self {
         Self::with_layers(hosts, host, address, &ALL)
@@ -80,7 +82,7 @@ impl Holder {
     }
 
     /// Registers a client of an earlier owner.
-    pub(crate) fn orphan(&mut self, client: SocketAddr) {
+    pub(crate) fn add_stale_client(&mut self, client: SocketAddr) {
         self.order(&format!("orphan {client}"));
     }
 
@@ -90,7 +92,7 @@ impl Holder {
     }
 
     /// Sends one byte on each idle connection.
-    pub(crate) fn say(&mut self) {
+    pub(crate) fn send_byte(&mut self) {
         self.order("say");
     }
 
@@ -106,7 +108,7 @@ impl Holder {
     }
 
     /// Returns the conflicting host, if any.
-    pub(crate) fn stranger(&mut self) -> String {
+    pub(crate) fn conflicting_host(&mut self) -> String {
         writeln!(self.orders.as_mut().unwrap(), "stranger").unwrap();
         self.answer()
     }
@@ -141,7 +143,7 @@ impl Holder {
     }
 }
 
-impl Drop for Holder {
+impl Drop for HolderProcess {
     fn drop(&mut self) {
         self.child.kill().ok();
         self.child.wait().ok();
@@ -149,25 +151,26 @@ impl Drop for Holder {
 }
 
 /// Runs the holder to completion if this process was started as one, and returns whether it was.
-pub(crate) fn is_played() -> bool {
+pub(crate) fn run_if_child() -> bool {
     let Ok(role) = std::env::var(ROLE) else { return false };
     let [host, address, layers] = role.split(' ').collect::<Vec<_>>()[..] else { panic!("{role}") };
     let layers = layers.split(',').map(|layer| *ALL.iter().find(|one| format!("{one:?}") == layer).unwrap());
-    play(host.to_owned(), address.parse().unwrap(), &layers.collect::<Vec<_>>());
+    run_holder(host.to_owned(), address.parse().unwrap(), &layers.collect::<Vec<_>>());
     true
 }
 
-fn play(host: String, address: IpAddr, layers: &[Layer]) {
+fn run_holder(host: String, address: IpAddr, layers: &[Layer]) {
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let guard = runtime.enter();
-    let open = Open::default();
+    let open = IdleConnections::default();
     let accepted = {
         let open = Arc::clone(&open);
         move |lease| {
-            Arc::new(Service { host: host.clone(), open: Arc::clone(&open), lease }) as Arc<dyn Accepted>
+            Arc::new(Service { host: host.clone(), open: Arc::clone(&open), lease })
+                as Arc<dyn ConnectionAcceptor>
         }
     };
-    let orphans = Orphans::default();
+    let orphans = StaleConnections::default();
     let earlier = {
         let orphans = Arc::clone(&orphans);
         move |_| orphans.lock().unwrap().clone()
@@ -195,7 +198,7 @@ fn play(host: String, address: IpAddr, layers: &[Layer]) {
                 hold(&runtime, &netlink, Token::new(1, epoch.parse().unwrap()), lease);
             }
             ["orphan", client] => {
-                orphans.lock().unwrap().push(Connection::new(client.parse().unwrap(), PORT));
+                orphans.lock().unwrap().push(ConnectionTuple::new(client.parse().unwrap(), PORT));
             }
             ["reset"] => {
                 for stream in open.lock().unwrap().drain(..) {
@@ -247,18 +250,18 @@ async fn renew(netlink: Arc<Netlink>, token: Token) {
     }
 }
 
-type Orphans = Arc<Mutex<Vec<Connection>>>;
-type Open = Arc<Mutex<Vec<TcpStream>>>;
+type StaleConnections = Arc<Mutex<Vec<ConnectionTuple>>>;
+type IdleConnections = Arc<Mutex<Vec<TcpStream>>>;
 
 /// Test service. On request it returns the host's name, streams data, or stays idle. Like the proxy, it
 /// checks the lease before each write to a stream.
 struct Service {
     host: String,
-    open: Open,
+    open: IdleConnections,
     lease: Lease,
 }
 
-impl Accepted for Service {
+impl ConnectionAcceptor for Service {
     fn accept(&self, mut stream: TcpStream) {
         let (host, open, lease) = (self.host.clone(), Arc::clone(&self.open), self.lease.clone());
         thread::spawn(move || {

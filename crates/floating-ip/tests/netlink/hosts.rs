@@ -201,8 +201,8 @@ impl Hosts {
     }
 
     /// Retries until a client is served, and returns the host.
-    pub(crate) fn served_within(&self, address: IpAddr, within: Duration) -> Option<String> {
-        let deadline = Instant::now() + within;
+    pub(crate) fn served_within(&self, address: IpAddr, timeout: Duration) -> Option<String> {
+        let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if let Some(host) = self.served(address) {
                 return Some(host);

@@ -1,9 +1,9 @@
 //! Tests the dead-man switch of a frozen holder: all layers together, each alone, and each left out.
 
-use crate::holder::{self, ALL, Holder, LEASE};
+use crate::holder::{self, ALL, HolderProcess, LEASE};
 use crate::hosts::{Hosts, left_out};
 use crate::measured::{Times, count};
-use crate::outside::{Kind, Watch};
+use crate::outside::{FrameKind, Watch};
 use crate::{GRANULARITY, LIT_AT_MOST, V4, V6};
 use std::fmt::Debug;
 use std::net::{IpAddr, TcpStream};
@@ -19,7 +19,7 @@ const ADDRESS_OUTLIVES: Duration = Duration::from_millis(4_500);
 const AFTERWARDS: Duration = Duration::from_millis(500);
 
 /// Runs `work` concurrently for all variants, such as address families. Each has its own hosts, and mostly waits.
-fn at_once<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts, T) + Sync) {
+fn run_concurrently<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts, T) + Sync) {
     let hosts: Result<Vec<_>, _> =
         kinds.iter().map(|kind| Hosts::for_test(&format!("{test} {kind:?}"))).collect();
     let hosts = match hosts {
@@ -36,18 +36,18 @@ fn at_once<T: Copy + Debug + Sync>(test: &str, kinds: &[T], work: impl Fn(&Hosts
 }
 
 /// A just-frozen holder with a streaming client. Its kernel would resolve the peer and retransmit unacknowledged data.
-struct Frozen {
-    holder: Holder,
+struct FrozenHolder {
+    holder: HolderProcess,
     _client: TcpStream,
     at: Instant,
 }
 
-impl Frozen {
-    fn new(hosts: &Hosts, watch: &Watch, mut holder: Holder, address: IpAddr, epoch: u64) -> Self {
+impl FrozenHolder {
+    fn new(hosts: &Hosts, watch: &Watch, mut holder: HolderProcess, address: IpAddr, epoch: u64) -> Self {
         holder.hold(epoch);
         watch.forget();
         let lit = Instant::now();
-        watch.wait("it answers", hosts, |watch| watch.seen_after(Kind::Answer, lit) > 0);
+        watch.wait("it answers", hosts, |watch| watch.seen_after(FrameKind::Answer, lit) > 0);
         let client = hosts.connect(address);
         let at = Instant::now();
         holder.freeze();
@@ -55,36 +55,36 @@ impl Frozen {
     }
 
     /// Returns how long the host kept sending from the address. Observes for `limit` and a little longer.
-    fn spoke_for(&self, watch: &Watch, limit: Duration) -> Duration {
+    fn kept_sending_for(&self, watch: &Watch, limit: Duration) -> Duration {
         sleep((limit + AFTERWARDS).saturating_sub(self.at.elapsed()));
-        watch.last(Kind::Anything).unwrap().saturating_duration_since(self.at)
+        watch.last(FrameKind::Anything).unwrap().saturating_duration_since(self.at)
     }
 
     /// Resumes the holder after its lease has expired, and checks that it sends no frames.
-    fn thaw(self, watch: &Watch) -> Holder {
+    fn thaw(self, watch: &Watch) -> HolderProcess {
         sleep((LEASE + GRANULARITY).saturating_sub(self.at.elapsed()));
         let thawed = Instant::now();
         self.holder.thaw();
         sleep(Duration::from_millis(100));
-        assert_eq!(watch.seen_after(Kind::Anything, thawed), 0, "after its lease");
+        assert_eq!(watch.seen_after(FrameKind::Anything, thawed), 0, "after its lease");
         self.holder
     }
 }
 
 /// The process is frozen, so only the kernel can block the address.
 #[test]
-fn the_kernel_of_a_frozen_holder_goes_dark() {
-    if holder::is_played() {
+fn the_kernel_blocks_a_frozen_holder() {
+    if holder::run_if_child() {
         return;
     }
-    at_once("the_kernel_of_a_frozen_holder_goes_dark", &[V4, V6], |hosts, address| {
+    run_concurrently("the_kernel_blocks_a_frozen_holder", &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let mut holder = Holder::start(hosts, "a", address);
+        let mut holder = HolderProcess::start(hosts, "a", address);
         let limit = LIT_AT_MOST + GRANULARITY;
         let mut times = Times::new(format!("{address}: spoke after its holder was frozen"), limit);
         for round in 0..count("TWINSITE_FREEZES", 5) {
-            let frozen = Frozen::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
-            times.note(frozen.spoke_for(&watch, limit));
+            let frozen = FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
+            times.note(frozen.kept_sending_for(&watch, limit));
             holder = frozen.thaw(&watch);
             holder.release();
         }
@@ -93,19 +93,19 @@ fn the_kernel_of_a_frozen_holder_goes_dark() {
 
 /// The packet filter is flushed while the holder is frozen, so the address's lifetime must end it.
 #[test]
-fn a_frozen_holder_goes_dark_without_its_rules_too() {
-    if holder::is_played() {
+fn a_frozen_holder_is_fenced_even_without_its_rules() {
+    if holder::run_if_child() {
         return;
     }
-    at_once("a_frozen_holder_goes_dark_without_its_rules_too", &[V4, V6], |hosts, address| {
+    run_concurrently("a_frozen_holder_is_fenced_even_without_its_rules", &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let mut holder = Holder::start(hosts, "a", address);
+        let mut holder = HolderProcess::start(hosts, "a", address);
         let what = format!("{address}: spoke after its holder was frozen and its rules were flushed");
         let mut times = Times::new(what, ADDRESS_OUTLIVES);
         for round in 0..count("TWINSITE_FREEZES", 1) {
-            let frozen = Frozen::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
+            let frozen = FrozenHolder::new(hosts, &watch, holder, address, 2 * round as u64 + 1);
             hosts.at("a", "nft flush ruleset");
-            times.note(frozen.spoke_for(&watch, ADDRESS_OUTLIVES));
+            times.note(frozen.kept_sending_for(&watch, ADDRESS_OUTLIVES));
             holder = frozen.thaw(&watch);
             holder.release();
         }
@@ -115,20 +115,20 @@ fn a_frozen_holder_goes_dark_without_its_rules_too() {
 /// Each layer alone blocks the address within its granularity.
 #[test]
 fn each_layer_alone_ends_a_frozen_holder() {
-    if holder::is_played() {
+    if holder::run_if_child() {
         return;
     }
     let limits = [LIT_AT_MOST + GRANULARITY, LEASE + GRANULARITY, ADDRESS_OUTLIVES];
     let layers = ALL.into_iter().zip(limits);
     let kinds: Vec<_> = layers.flat_map(|layer| [V4, V6].map(|address| (address, layer))).collect();
-    at_once("each_layer_alone_ends_a_frozen_holder", &kinds, |hosts, (address, (layer, limit))| {
+    run_concurrently("each_layer_alone_ends_a_frozen_holder", &kinds, |hosts, (address, (layer, limit))| {
         let watch = Watch::start(hosts, address);
         let what = format!("{address}: spoke after its holder was frozen, {layer:?} alone");
         let mut times = Times::new(what, limit);
         for epoch in 1..=count("TWINSITE_FREEZES", 2) as u64 {
-            let holder = Holder::with_layers(hosts, "a", address, &[layer]);
-            let frozen = Frozen::new(hosts, &watch, holder, address, epoch);
-            times.note(frozen.spoke_for(&watch, limit));
+            let holder = HolderProcess::with_layers(hosts, "a", address, &[layer]);
+            let frozen = FrozenHolder::new(hosts, &watch, holder, address, epoch);
+            times.note(frozen.kept_sending_for(&watch, limit));
             let mut holder = frozen.thaw(&watch);
             holder.release();
         }
@@ -138,15 +138,15 @@ fn each_layer_alone_ends_a_frozen_holder() {
 /// Without the element's timeout, the address answers until the lease expires. The other layers are no faster.
 #[test]
 fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
-    if holder::is_played() {
+    if holder::run_if_child() {
         return;
     }
     let test = "without_its_element_a_frozen_holder_answers_until_its_lease_ends";
-    at_once(test, &[V4, V6], |hosts, address| {
+    run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let holder = Holder::with_layers(hosts, "a", address, &[Layer::Deadline, Layer::Lifetime]);
-        let frozen = Frozen::new(hosts, &watch, holder, address, 1);
-        let spoke = frozen.spoke_for(&watch, LEASE + GRANULARITY);
+        let holder = HolderProcess::with_layers(hosts, "a", address, &[Layer::Deadline, Layer::Lifetime]);
+        let frozen = FrozenHolder::new(hosts, &watch, holder, address, 1);
+        let spoke = frozen.kept_sending_for(&watch, LEASE + GRANULARITY);
         assert!(spoke > LEASE / 2, "{address}: {spoke:?}");
         assert!(spoke <= LEASE + GRANULARITY, "{address}: {spoke:?}");
         frozen.thaw(&watch).release();
@@ -155,17 +155,17 @@ fn without_its_element_a_frozen_holder_answers_until_its_lease_ends() {
 
 /// Without its lifetime, the address stays active once the rules are gone.
 #[test]
-fn without_its_lifetime_a_frozen_holder_answers_for_ever_when_its_rules_are_flushed() {
-    if holder::is_played() {
+fn without_the_lifetime_a_flush_leaves_a_frozen_holder_answering() {
+    if holder::run_if_child() {
         return;
     }
-    let test = "without_its_lifetime_a_frozen_holder_answers_for_ever_when_its_rules_are_flushed";
-    at_once(test, &[V4, V6], |hosts, address| {
+    let test = "without_the_lifetime_a_flush_leaves_a_frozen_holder_answering";
+    run_concurrently(test, &[V4, V6], |hosts, address| {
         let watch = Watch::start(hosts, address);
-        let holder = Holder::with_layers(hosts, "a", address, &[Layer::Element, Layer::Deadline]);
-        let frozen = Frozen::new(hosts, &watch, holder, address, 1);
+        let holder = HolderProcess::with_layers(hosts, "a", address, &[Layer::Element, Layer::Deadline]);
+        let frozen = FrozenHolder::new(hosts, &watch, holder, address, 1);
         hosts.at("a", "nft flush ruleset");
-        let spoke = frozen.spoke_for(&watch, ADDRESS_OUTLIVES);
+        let spoke = frozen.kept_sending_for(&watch, ADDRESS_OUTLIVES);
         assert!(spoke > ADDRESS_OUTLIVES, "{address}: {spoke:?}");
     });
 }

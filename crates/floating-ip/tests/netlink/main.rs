@@ -16,9 +16,9 @@ mod media;
 mod outside;
 mod takeover;
 
-use holder::Holder;
+use holder::HolderProcess;
 use hosts::hosts_or_return;
-use outside::{Kind, Watch};
+use outside::{FrameKind, Watch};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::time::{Duration, Instant};
 use twinsite_floating_ip::{LIT_AT_MOST, take_over};
@@ -39,30 +39,30 @@ fn eth0() -> InterfaceName {
 }
 
 #[test]
-fn an_address_is_held_told_and_let_go() {
-    if holder::is_played() {
+fn an_address_is_held_announced_and_released() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("an_address_is_held_told_and_let_go");
+    let hosts = hosts_or_return!("an_address_is_held_announced_and_released");
     hosts.at("a", "nft add table inet others");
     hosts.at("a", "nft add chain inet others in { type filter hook input priority 0 ; }");
     hosts.at("a", "nft add rule inet others in counter");
     let others = hosts.at("a", "nft -s list table inet others");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
-        let mut holder = Holder::start(&hosts, "a", address);
+        let mut holder = HolderProcess::start(&hosts, "a", address);
         std::thread::sleep(Duration::from_millis(100));
-        assert_eq!(watch.seen(Kind::Anything), 0, "{address}: it is dark before it is held");
+        assert_eq!(watch.seen(FrameKind::Anything), 0, "{address}: it is dark before it is held");
         holder.hold(1);
-        watch.wait("it answers", &hosts, |watch| watch.seen(Kind::Answer) > 0);
-        watch.wait("the network is told", &hosts, |watch| watch.seen(Kind::Announcement) > 0);
+        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
+        watch.wait("the network is told", &hosts, |watch| watch.seen(FrameKind::Announcement) > 0);
         assert_eq!(hosts.served(address), Some("a".to_owned()));
         assert!(hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
         holder.release();
         let after = Instant::now();
         std::thread::sleep(Duration::from_millis(200));
         assert_eq!(
-            watch.seen_after(Kind::Anything, after),
+            watch.seen_after(FrameKind::Anything, after),
             0,
             "{address}: nothing is said after the release"
         );
@@ -74,13 +74,14 @@ fn an_address_is_held_told_and_let_go() {
 }
 
 #[test]
-fn another_host_takes_over_and_clients_follow_at_once() {
-    if holder::is_played() {
+fn clients_follow_a_takeover_immediately() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("another_host_takes_over_and_clients_follow_at_once");
+    let hosts = hosts_or_return!("clients_follow_a_takeover_immediately");
     for address in [V4, V6] {
-        let (mut a, mut b) = (Holder::start(&hosts, "a", address), Holder::start(&hosts, "b", address));
+        let (mut a, mut b) =
+            (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
         for epoch in [1, 3, 5] {
             a.hold(epoch);
             assert_eq!(hosts.served_within(address, SOON), Some("a".to_owned()));
@@ -97,28 +98,28 @@ fn another_host_takes_over_and_clients_follow_at_once() {
 }
 
 #[test]
-fn a_lease_that_is_not_renewed_goes_dark_by_itself() {
-    if holder::is_played() {
+fn an_expired_lease_blocks_the_address() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("a_lease_that_is_not_renewed_goes_dark_by_itself");
+    let hosts = hosts_or_return!("an_expired_lease_blocks_the_address");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
-        let mut holder = Holder::start(&hosts, "a", address);
+        let mut holder = HolderProcess::start(&hosts, "a", address);
         let until = holder.hold_once(1, Duration::from_millis(400));
-        watch.wait("it answers", &hosts, |watch| watch.seen(Kind::Answer) > 0);
+        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
         std::thread::sleep(until.saturating_duration_since(Instant::now()) + Duration::from_millis(300));
-        let last = watch.last(Kind::Anything).unwrap();
+        let last = watch.last(FrameKind::Anything).unwrap();
         assert!(last <= until + GRANULARITY, "{address}: it spoke {:?} after its lease", last - until);
     }
 }
 
 #[test]
-fn rules_that_somebody_removes_are_there_again() {
-    if holder::is_played() {
+fn removed_rules_are_restored() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("rules_that_somebody_removes_are_there_again");
+    let hosts = hosts_or_return!("removed_rules_are_restored");
     let damages = [
         "nft flush ruleset",
         "nft flush table inet twinsite-public",
@@ -128,7 +129,7 @@ fn rules_that_somebody_removes_are_there_again() {
         "nft insert rule inet twinsite-public out accept",
     ];
     for address in [V4, V6] {
-        let mut holder = Holder::start(&hosts, "a", address);
+        let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(1);
         let whole = hosts.rules("a");
         for damage in damages {
@@ -145,36 +146,36 @@ fn rules_that_somebody_removes_are_there_again() {
 
 /// A killed holder leaves the address on the interface, unblocked for one more window.
 #[test]
-fn what_a_killed_holder_left_is_cleared_away() {
-    if holder::is_played() {
+fn leftovers_of_a_killed_holder_are_removed() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("what_a_killed_holder_left_is_cleared_away");
+    let hosts = hosts_or_return!("leftovers_of_a_killed_holder_are_removed");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
-        let mut holder = Holder::start(&hosts, "a", address);
+        let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(1);
-        watch.wait("it answers", &hosts, |watch| watch.seen(Kind::Answer) > 0);
+        watch.wait("it answers", &hosts, |watch| watch.seen(FrameKind::Answer) > 0);
         holder.kill();
         hosts.inside("a", move || twinsite_floating_ip::clear(&name(), address, &eth0()).unwrap());
         let cleared = Instant::now();
         assert!(!hosts.at("a", "ip address show dev eth0").contains(&address.to_string()));
         std::thread::sleep(LIT_AT_MOST + GRANULARITY);
-        assert_eq!(watch.seen_after(Kind::Anything, cleared), 0);
+        assert_eq!(watch.seen_after(FrameKind::Anything, cleared), 0);
 
         // The next incarnation starts with the address blocked, regardless of the cleanup.
-        let mut holder = Holder::start(&hosts, "a", address);
+        let mut holder = HolderProcess::start(&hosts, "a", address);
         holder.hold(2);
-        watch.wait("it answers again", &hosts, |watch| watch.seen_after(Kind::Answer, cleared) > 0);
+        watch.wait("it answers again", &hosts, |watch| watch.seen_after(FrameKind::Answer, cleared) > 0);
     }
 }
 
 #[test]
-fn what_is_missing_is_said_in_one_line() {
-    if holder::is_played() {
+fn a_missing_prerequisite_is_reported_in_one_line() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("what_is_missing_is_said_in_one_line");
+    let hosts = hosts_or_return!("a_missing_prerequisite_is_reported_in_one_line");
     let said = hosts.inside("a", || {
         take_over(&name(), V4, &InterfaceName::new("eth7").unwrap()).unwrap_err().to_string()
     });

@@ -1,11 +1,11 @@
 //! Media to the address reaches the instance that owns the port, and only through the current holder.
 
 use crate::hosts::{Hosts, hosts_or_return};
-use crate::{Holder, SOON, V4, V6, holder};
+use crate::{HolderProcess, SOON, V4, V6, holder};
 use socket2::{Domain, Socket, Type};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{Forwarded, forward_media};
+use twinsite_floating_ip::{ForwardedAddress, forward_media};
 use twinsite_model::spec::media::MediaRoute;
 
 /// The test port of each instance.
@@ -15,13 +15,13 @@ fn unspecified(like: IpAddr) -> IpAddr {
     if like.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
 }
 
-fn forwarded(address: IpAddr) -> Vec<Forwarded> {
+fn forwarded(address: IpAddr) -> Vec<ForwardedAddress> {
     let host = |last: u8| match address {
         IpAddr::V4(_) => IpAddr::from([10, 77, 0, last]),
         IpAddr::V6(_) => Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, last.into()).into(),
     };
     let route = |ports: &str, last| MediaRoute { ports: ports.parse().unwrap(), to: host(last) };
-    vec![Forwarded { address, routes: vec![route("40000-40999", 2), route("41000-41999", 3)] }]
+    vec![ForwardedAddress { address, routes: vec![route("40000-40999", 2), route("41000-41999", 3)] }]
 }
 
 /// Starts an instance that responds with its host's name.
@@ -74,11 +74,11 @@ fn reached(hosts: &Hosts, address: IpAddr) {
 }
 
 #[test]
-fn media_goes_to_its_instance_through_whoever_holds_the_address() {
-    if holder::is_played() {
+fn media_reaches_its_instance_through_the_current_holder() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("media_goes_to_its_instance_through_whoever_holds_the_address");
+    let hosts = hosts_or_return!("media_reaches_its_instance_through_the_current_holder");
     for host in ["a", "b"] {
         hosts.at(host, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1");
     }
@@ -87,7 +87,8 @@ fn media_goes_to_its_instance_through_whoever_holds_the_address() {
             receive(&hosts, host, port, address);
         }
         let forward = |host| hosts.inside(host, move || forward_media(&forwarded(address)).unwrap());
-        let (mut a, mut b) = (Holder::start(&hosts, "a", address), Holder::start(&hosts, "b", address));
+        let (mut a, mut b) =
+            (HolderProcess::start(&hosts, "a", address), HolderProcess::start(&hosts, "b", address));
         assert!(forward("a") && forward("b"), "there was nothing");
         assert!(!forward("a"), "all is there");
         a.hold(1);

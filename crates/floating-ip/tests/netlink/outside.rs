@@ -19,7 +19,7 @@ const ARP: [u8; 2] = [0x08, 0x06];
 const IPV6: [u8; 2] = [0x86, 0xdd];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum FrameKind {
     Anything,
     /// Unicast.
     Answer,
@@ -27,17 +27,17 @@ pub(crate) enum Kind {
     Announcement,
 }
 
-type Seen = Arc<Mutex<Vec<(Instant, Kind)>>>;
+type FrameLog = Arc<Mutex<Vec<(Instant, FrameKind)>>>;
 
 /// Watches until it is dropped.
 pub(crate) struct Watch {
-    seen: Seen,
+    seen: FrameLog,
     over: Arc<AtomicBool>,
 }
 
 impl Watch {
     pub(crate) fn start(hosts: &Hosts, address: IpAddr) -> Self {
-        let (seen, over) = (Seen::default(), Arc::new(AtomicBool::new(false)));
+        let (seen, over) = (FrameLog::default(), Arc::new(AtomicBool::new(false)));
         let namespace = hosts.namespace("client");
         let (ready, begun) = channel();
         let (noted, until) = (Arc::clone(&seen), Arc::clone(&over));
@@ -49,13 +49,14 @@ impl Watch {
                 panic!("no Ethernet");
             };
             let asking = Arc::clone(&until);
-            thread::spawn(move || ask(address, &bridge, out, &asking));
+            thread::spawn(move || probe(address, &bridge, out, &asking));
             ready.send(()).unwrap();
             while !until.load(Ordering::Relaxed) {
                 if let Ok(frame) = heard.next() {
                     let now = Instant::now();
                     if is_of(address, frame) {
-                        let kind = if frame[0] & 1 == 1 { Kind::Announcement } else { Kind::Answer };
+                        let kind =
+                            if frame[0] & 1 == 1 { FrameKind::Announcement } else { FrameKind::Answer };
                         noted.lock().unwrap().push((now, kind));
                     }
                 }
@@ -70,21 +71,21 @@ impl Watch {
         self.seen.lock().unwrap().clear();
     }
 
-    pub(crate) fn seen(&self, kind: Kind) -> usize {
+    pub(crate) fn seen(&self, kind: FrameKind) -> usize {
         self.times(kind).len()
     }
 
-    pub(crate) fn seen_after(&self, kind: Kind, after: Instant) -> usize {
+    pub(crate) fn seen_after(&self, kind: FrameKind, after: Instant) -> usize {
         self.times(kind).into_iter().filter(|at| *at > after).count()
     }
 
-    pub(crate) fn last(&self, kind: Kind) -> Option<Instant> {
+    pub(crate) fn last(&self, kind: FrameKind) -> Option<Instant> {
         self.times(kind).into_iter().max()
     }
 
-    fn times(&self, wanted: Kind) -> Vec<Instant> {
+    fn times(&self, wanted: FrameKind) -> Vec<Instant> {
         let seen = self.seen.lock().unwrap();
-        let wanted = seen.iter().filter(|(_, kind)| wanted == Kind::Anything || *kind == wanted);
+        let wanted = seen.iter().filter(|(_, kind)| wanted == FrameKind::Anything || *kind == wanted);
         wanted.map(|(at, _)| *at).collect()
     }
 
@@ -95,8 +96,8 @@ impl Watch {
             assert!(
                 Instant::now() < deadline,
                 "{what}: not within {SOON:?}: {} frames, the last {:?} ago: {}",
-                self.seen(Kind::Anything),
-                self.last(Kind::Anything).map(|last| last.elapsed()),
+                self.seen(FrameKind::Anything),
+                self.last(FrameKind::Anything).map(|last| last.elapsed()),
                 hosts.describe("a")
             );
             thread::sleep(Duration::from_millis(2));
@@ -128,7 +129,7 @@ fn is_of(address: IpAddr, frame: &[u8]) -> bool {
 }
 
 /// Sends neighbour requests and pings for the address.
-fn ask(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>, over: &AtomicBool) {
+fn probe(address: IpAddr, bridge: &NetworkInterface, mut out: Box<dyn DataLinkSender>, over: &AtomicBool) {
     let (domain, protocol, echo) = match address {
         IpAddr::V4(_) => (Domain::IPV4, Protocol::ICMPV4, vec![8, 0, 0xf7, 0xff, 0, 0, 0, 0]),
         IpAddr::V6(_) => (Domain::IPV6, Protocol::ICMPV6, vec![128, 0, 0, 0, 0, 0, 0, 0]),

@@ -1,13 +1,13 @@
 //! Connections and address conflicts when an owner is lost or a new one starts.
 
-use crate::holder::{self, Holder};
+use crate::holder::{self, HolderProcess};
 use crate::hosts::{Hosts, hosts_or_return, left_out};
-use crate::outside::{Kind, Watch};
+use crate::outside::{FrameKind, Watch};
 use crate::{LIT_AT_MOST, SOON, V4, V6, eth0};
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};
 use std::time::{Duration, Instant};
-use twinsite_floating_ip::{HostFinding, examine};
+use twinsite_floating_ip::{HostFinding, preflight_check};
 
 /// Time within which a client notices. The second tickle round comes 0.7 s after the first.
 const AT_ONCE: Duration = Duration::from_secs(1);
@@ -15,8 +15,8 @@ const AT_ONCE: Duration = Duration::from_secs(1);
 const ALL_SAID: Duration = Duration::from_millis(3_500);
 
 /// Returns how an idle client's connection ends within this time, if it does.
-fn ends(client: &mut TcpStream, within: Duration) -> Option<ErrorKind> {
-    client.set_read_timeout(Some(within)).unwrap();
+fn ends(client: &mut TcpStream, timeout: Duration) -> Option<ErrorKind> {
+    client.set_read_timeout(Some(timeout)).unwrap();
     match client.read(&mut [0]) {
         Ok(0) => Some(ErrorKind::UnexpectedEof),
         Ok(_) => panic!("the host is silent"),
@@ -26,15 +26,16 @@ fn ends(client: &mut TcpStream, within: Duration) -> Option<ErrorKind> {
 }
 
 /// Disconnects the owner of an idle connection, and returns the client's error after another host takes over.
-fn hears(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option<ErrorKind> {
-    let (mut a, mut b) = (Holder::start(hosts, "a", address), Holder::start(hosts, "b", address));
+fn error_after_takeover(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option<ErrorKind> {
+    let (mut a, mut b) =
+        (HolderProcess::start(hosts, "a", address), HolderProcess::start(hosts, "b", address));
     a.hold(1);
     let mut client = hosts.connect_silently(address);
     hosts.set_cut("a", true);
     if is_told {
         let [seen] = a.clients()[..] else { panic!("one client, please") };
         assert_eq!(seen, client.local_addr().unwrap());
-        b.orphan(seen);
+        b.add_stale_client(seen);
     }
     b.hold(2);
     let heard = ends(&mut client, if is_told { AT_ONCE } else { ALL_SAID });
@@ -46,21 +47,29 @@ fn hears(hosts: &Hosts, address: IpAddr, is_told: bool) -> Option<ErrorKind> {
 }
 
 #[test]
-fn clients_of_a_silent_owner_are_reset_at_once() {
-    if holder::is_played() {
+fn clients_of_a_silent_owner_are_reset_immediately() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("clients_of_a_silent_owner_are_reset_at_once");
+    let hosts = hosts_or_return!("clients_of_a_silent_owner_are_reset_immediately");
     for address in [V4, V6] {
-        assert_eq!(hears(&hosts, address, true), Some(ErrorKind::ConnectionReset), "{address}");
-        assert_eq!(hears(&hosts, address, false), None, "{address}: nothing else would tell it");
+        assert_eq!(
+            error_after_takeover(&hosts, address, true),
+            Some(ErrorKind::ConnectionReset),
+            "{address}"
+        );
+        assert_eq!(
+            error_after_takeover(&hosts, address, false),
+            None,
+            "{address}: nothing else would tell it"
+        );
     }
 }
 
 /// Most home clients are behind a NAT router, which tracks sequence numbers that the new owner does not know.
 #[test]
 fn a_client_behind_a_router_is_reset_too() {
-    if holder::is_played() {
+    if holder::run_if_child() {
         return;
     }
     let hosts = hosts_or_return!("a_client_behind_a_router_is_reset_too");
@@ -70,13 +79,13 @@ fn a_client_behind_a_router_is_reset_too() {
     }
     // Initial sequence numbers are random.
     for round in 0..6 {
-        let (mut a, mut b) = (Holder::start(&hosts, "a", V4), Holder::start(&hosts, "b", V4));
+        let (mut a, mut b) = (HolderProcess::start(&hosts, "a", V4), HolderProcess::start(&hosts, "b", V4));
         a.hold(1);
         let mut client = hosts.connect_silently_from("home", V4);
         let [seen] = a.clients()[..] else { panic!("one client, please") };
         assert_ne!(seen.ip(), client.local_addr().unwrap().ip(), "its router's address is seen");
         hosts.set_cut("a", true);
-        b.orphan(seen);
+        b.add_stale_client(seen);
         b.hold(2);
         assert_eq!(ends(&mut client, AT_ONCE), Some(ErrorKind::ConnectionReset), "round {round}");
         b.release();
@@ -88,17 +97,17 @@ fn a_client_behind_a_router_is_reset_too() {
 /// A client that has reconnected to the new owner with the same ports is not disturbed.
 #[test]
 fn a_connection_that_is_served_outlives_its_tickles() {
-    if holder::is_played() {
+    if holder::run_if_child() {
         return;
     }
     let hosts = hosts_or_return!("a_connection_that_is_served_outlives_its_tickles");
     for address in [V4, V6] {
-        let mut a = Holder::start(&hosts, "a", address);
+        let mut a = HolderProcess::start(&hosts, "a", address);
         a.hold(1);
         let earlier = hosts.connect_silently(address);
         let from = earlier.local_addr().unwrap();
         drop(earlier);
-        a.orphan(from);
+        a.add_stale_client(from);
         // A new holding period starts the tickle rounds. The second one comes after the client has reconnected.
         a.hold(2);
         let mut client = hosts.connect_silently_by(from.port(), address);
@@ -110,19 +119,19 @@ fn a_connection_that_is_served_outlives_its_tickles() {
 
 /// The kernel keeps retransmitting a killed process's data, which would arrive under the next token.
 #[test]
-fn what_an_earlier_life_had_to_say_is_never_said() {
-    if holder::is_played() {
+fn data_of_an_earlier_incarnation_is_never_sent() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("what_an_earlier_life_had_to_say_is_never_said");
+    let hosts = hosts_or_return!("data_of_an_earlier_incarnation_is_never_sent");
     for address in [V4, V6] {
-        let mut a = Holder::start(&hosts, "a", address);
+        let mut a = HolderProcess::start(&hosts, "a", address);
         a.hold(1);
         let mut client = hosts.connect_silently(address);
         // The data is dropped, and the killed process leaves it to the kernel.
         hosts.at("a", "nft add table inet void");
         hosts.at("a", "nft add chain inet void out { type filter hook output priority 0 ; policy drop ; }");
-        a.say();
+        a.send_byte();
         a.kill();
         let left = || {
             let of = if address.is_ipv6() { format!("[{address}]") } else { address.to_string() };
@@ -131,7 +140,7 @@ fn what_an_earlier_life_had_to_say_is_never_said() {
         };
         assert_eq!(left(), 1, "{address}: {}", hosts.at("a", "ss --tcp --numeric --all"));
         std::thread::sleep(LIT_AT_MOST);
-        let mut again = Holder::start(&hosts, "a", address);
+        let mut again = HolderProcess::start(&hosts, "a", address);
         again.hold(2);
         assert_eq!(left(), 0, "{address}");
         hosts.at("a", "nft delete table inet void");
@@ -145,13 +154,13 @@ fn what_an_earlier_life_had_to_say_is_never_said() {
 /// A node that has lost its lease resets its connections while blocked, even if its rules were flushed.
 #[test]
 fn connections_of_a_lost_address_end_in_silence() {
-    if holder::is_played() {
+    if holder::run_if_child() {
         return;
     }
     let hosts = hosts_or_return!("connections_of_a_lost_address_end_in_silence");
     for address in [V4, V6] {
         let watch = Watch::start(&hosts, address);
-        let mut a = Holder::start(&hosts, "a", address);
+        let mut a = HolderProcess::start(&hosts, "a", address);
         for (round, flushed) in [(0, false), (1, true)] {
             a.hold(2 * round + 1);
             let mut client = hosts.connect_silently(address);
@@ -169,7 +178,7 @@ fn connections_of_a_lost_address_end_in_silence() {
             a.reset();
             a.release();
             assert_eq!(ends(&mut client, Duration::from_millis(300)), None, "{address}: it was told");
-            let seen = watch.seen_after(Kind::Anything, dark);
+            let seen = watch.seen_after(FrameKind::Anything, dark);
             assert_eq!(seen, 0, "{address}, its rules flushed: {flushed}");
 
             // While the address is unblocked, the client does receive the reset.
@@ -183,36 +192,36 @@ fn connections_of_a_lost_address_end_in_silence() {
 }
 
 #[test]
-fn a_host_that_is_none_of_ours_and_has_the_address_is_found() {
-    if holder::is_played() {
+fn a_foreign_host_with_the_address_is_detected() {
+    if holder::run_if_child() {
         return;
     }
-    let hosts = hosts_or_return!("a_host_that_is_none_of_ours_and_has_the_address_is_found");
+    let hosts = hosts_or_return!("a_foreign_host_with_the_address_is_detected");
     let stranger = hosts.at("b", "cat /sys/class/net/eth0/address").trim().to_owned();
     for (address, by_hand) in [(V4, format!("{V4}/32")), (V6, format!("{V6}/128 nodad"))] {
-        let mut a = Holder::start(&hosts, "a", address);
+        let mut a = HolderProcess::start(&hosts, "a", address);
         hosts.at("b", &format!("ip address add {by_hand} dev eth0"));
-        let found = hosts.inside("a", move || examine(address, &eth0()));
+        let found = hosts.inside("a", move || preflight_check(address, &eth0()));
         let is_said = |finding: &HostFinding| finding.what.contains(&stranger) && !finding.forbids;
         assert!(found.iter().any(is_said), "{address}: before it is held: {found:?}");
         a.hold(1);
         let deadline = Instant::now() + SOON;
-        while a.stranger() != stranger {
-            assert!(Instant::now() < deadline, "{address}: {} answers", a.stranger());
+        while a.conflicting_host() != stranger {
+            assert!(Instant::now() < deadline, "{address}: {} answers", a.conflicting_host());
             std::thread::sleep(Duration::from_millis(20));
         }
         a.release();
         hosts.at("b", &format!("ip address del {} dev eth0", by_hand.replace(" nodad", "")));
 
         // A node that held the address a moment ago is not a conflict.
-        let mut b = Holder::start(&hosts, "b", address);
+        let mut b = HolderProcess::start(&hosts, "b", address);
         b.hold(2);
         assert_eq!(hosts.served_within(address, SOON), Some("b".to_owned()));
         b.release();
         a.hold(3);
         let since = Instant::now();
         while since.elapsed() < ALL_SAID {
-            assert_eq!(a.stranger(), "nobody", "{address}");
+            assert_eq!(a.conflicting_host(), "nobody", "{address}");
             std::thread::sleep(Duration::from_millis(20));
         }
         a.release();

@@ -6,7 +6,9 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use twinsite_floating_ip::routed::{Endpoint, ExecConfig, HetznerConfig, OvhConfig, OvhLogin, Secret};
+use twinsite_floating_ip::routed::{
+    ExecConfig, HetznerConfig, OvhClientConfig, OvhLogin, ProviderEndpoint, SecretFile,
+};
 use twinsite_model::spec::HumanDuration;
 
 /// The providers that this host can call.
@@ -27,7 +29,7 @@ pub struct ProvidersConfig {
 struct OvhSection {
     #[serde(default = "ovh_endpoint")]
     #[schemars(with = "String")]
-    endpoint: Endpoint,
+    endpoint: ProviderEndpoint,
     ca_file: Option<PathBuf>,
     application_key: Option<String>,
     application_secret_file: Option<PathBuf>,
@@ -36,7 +38,7 @@ struct OvhSection {
     client_secret_file: Option<PathBuf>,
     #[serde(default = "ovh_tokens")]
     #[schemars(with = "String")]
-    token_endpoint: Endpoint,
+    token_endpoint: ProviderEndpoint,
 }
 
 /// `[provider.hetzner-robot]`.
@@ -45,7 +47,7 @@ struct OvhSection {
 struct HetznerSection {
     #[serde(default = "hetzner_endpoint")]
     #[schemars(with = "String")]
-    endpoint: Endpoint,
+    endpoint: ProviderEndpoint,
     ca_file: Option<PathBuf>,
     user: String,
     password_file: PathBuf,
@@ -63,19 +65,19 @@ struct ExecSection {
 }
 
 #[allow(clippy::expect_used)] // the constants are valid; a test parses each
-fn constant(endpoint: &str) -> Endpoint {
+fn constant(endpoint: &str) -> ProviderEndpoint {
     endpoint.parse().expect("it is written as an endpoint is")
 }
 
-fn ovh_endpoint() -> Endpoint {
+fn ovh_endpoint() -> ProviderEndpoint {
     constant("https://eu.api.ovh.com/1.0")
 }
 
-fn ovh_tokens() -> Endpoint {
+fn ovh_tokens() -> ProviderEndpoint {
     constant("https://www.ovh.com/auth/oauth2/token")
 }
 
-fn hetzner_endpoint() -> Endpoint {
+fn hetzner_endpoint() -> ProviderEndpoint {
     constant("https://robot-ws.your-server.de")
 }
 
@@ -107,19 +109,19 @@ impl ProvidersConfig {
     /// # Errors
     ///
     /// A message with the remedy, if keys are missing or both login methods are mixed.
-    pub fn ovh(&self) -> Result<Option<OvhConfig>, String> {
+    pub fn ovh(&self) -> Result<Option<OvhClientConfig>, String> {
         let Some(section) = self.ovh.clone() else { return Ok(None) };
         let application =
             (section.application_key, section.application_secret_file, section.consumer_key_file);
         let login = match (application, (section.client_id, section.client_secret_file)) {
             ((Some(key), Some(secret), Some(consumer)), (None, None)) => OvhLogin::Application {
                 key,
-                secret: Secret::in_file(secret),
-                consumer: Secret::in_file(consumer),
+                secret: SecretFile::in_file(secret),
+                consumer: SecretFile::in_file(consumer),
             },
             ((None, None, None), (Some(id), Some(secret))) => OvhLogin::ServiceAccount {
                 id,
-                secret: Secret::in_file(secret),
+                secret: SecretFile::in_file(secret),
                 tokens: section.token_endpoint,
             },
             _ => {
@@ -128,7 +130,7 @@ impl ProvidersConfig {
                     .to_owned());
             }
         };
-        Ok(Some(OvhConfig { endpoint: section.endpoint, authorities: section.ca_file, login }))
+        Ok(Some(OvhClientConfig { endpoint: section.endpoint, authorities: section.ca_file, login }))
     }
 
     /// Returns the Hetzner Robot client configuration, if present.
@@ -138,7 +140,7 @@ impl ProvidersConfig {
             endpoint: section.endpoint,
             authorities: section.ca_file,
             user: section.user,
-            password: Secret::in_file(section.password_file),
+            password: SecretFile::in_file(section.password_file),
         })
     }
 
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_need_little() {
+    fn hetzner_and_exec_have_defaults() {
         let hetzner =
             read("[hetzner-robot]\nuser = \"#ws+x\"\npassword_file = \"p\"\n").hetzner_robot().unwrap();
         assert_eq!(hetzner.endpoint.to_string(), "https://robot-ws.your-server.de");

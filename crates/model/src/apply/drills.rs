@@ -1,7 +1,7 @@
 //! Drills on the live cluster. Only one runs at a time, it has a deadline, and it never blocks other work.
 
 use super::refusal::Refusal;
-use super::{Effect, Handled};
+use super::{Effect, HandlerResult};
 use crate::command::Command;
 use crate::drill::{
     DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, DrillRecord, DrillStop, RunningDrill,
@@ -34,12 +34,12 @@ pub enum DrillBlock {
 }
 
 impl State {
-    pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> Handled {
+    pub(super) fn begin_drill(&mut self, revision: Revision, command: &Command) -> HandlerResult {
         let Command::BeginDrill { name, by, runner, incarnation, until } = command else {
             unreachable!("called for BeginDrill only");
         };
-        within("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
-        within("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
+        check_length("the drill's name", name, DRILL_TEXT_BYTES_MAX)?;
+        check_length("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
         if self.nodes.get(runner).map(|life| life.incarnation) != Some(*incarnation) {
             return Err(Refusal::UnknownNode(*runner));
         }
@@ -90,9 +90,9 @@ impl State {
         Some(DrillBlock::Paused(paused.by.clone()))
     }
 
-    pub(super) fn stop_drill(&mut self, drill: DrillId, by: &str, reason: &str) -> Handled {
-        within("the reason", reason, DRILL_TEXT_BYTES_MAX)?;
-        within("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
+    pub(super) fn stop_drill(&mut self, drill: DrillId, by: &str, reason: &str) -> HandlerResult {
+        check_length("the reason", reason, DRILL_TEXT_BYTES_MAX)?;
+        check_length("the name of who wants it", by, DRILL_TEXT_BYTES_MAX)?;
         let running = self.drill.as_mut().filter(|running| running.id == drill);
         let running = running.ok_or(Refusal::NoSuchDrill(drill))?;
         if running.stop.is_some() {
@@ -103,8 +103,13 @@ impl State {
         Ok((Effect::Done, vec![event]))
     }
 
-    pub(super) fn end_drill(&mut self, drill: DrillId, outcome: DrillOutcome, summary: &str) -> Handled {
-        within("the drill's summary", summary, SUMMARY_BYTES_MAX)?;
+    pub(super) fn end_drill(
+        &mut self,
+        drill: DrillId,
+        outcome: DrillOutcome,
+        summary: &str,
+    ) -> HandlerResult {
+        check_length("the drill's summary", summary, SUMMARY_BYTES_MAX)?;
         let Some(running) = self.drill.take_if(|running| running.id == drill) else {
             return Err(Refusal::NoSuchDrill(drill));
         };
@@ -126,7 +131,7 @@ impl State {
     }
 }
 
-fn within(what: &'static str, text: &str, max: usize) -> Result<(), Refusal> {
+fn check_length(what: &'static str, text: &str, max: usize) -> Result<(), Refusal> {
     let bytes = text.len();
     if bytes <= max { Ok(()) } else { Err(Refusal::DrillTextTooLong { what, bytes, max }) }
 }

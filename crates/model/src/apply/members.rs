@@ -1,15 +1,15 @@
 //! Rules for members: a node id permanently identifies one machine, and a withdrawn certificate stays withdrawn.
 
-use super::Handled;
+use super::HandlerResult;
 use super::refusal::Refusal;
 use crate::apply::Effect;
 use crate::certificates::{CertificateSerial, REASON_LENGTH_MAX, WITHDRAWN_MAX, Withdrawal};
+use crate::disabled_rules::{DisabledRule, DisabledRules};
 use crate::event::Event;
-use crate::faults::{Fault, Faults};
 use crate::format::Format;
 use crate::ids::NodeId;
 use crate::spec::{ClusterSpec, NodeSpec};
-use crate::state::{NodeLife, State};
+use crate::state::{NodeIncarnation, State};
 use crate::time::WallTime;
 
 /// Returns a refusal if another member already has the id of a node being added.
@@ -20,7 +20,7 @@ pub fn id_in_use(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
 
 /// Like `id_in_use`, but for a whole specification, which may rename a member. A node counts as another
 /// machine only if its address differs too.
-fn stands_for_another(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
+fn id_reused_by_other_machine(known: &ClusterSpec, node: &NodeSpec) -> Option<Refusal> {
     let has_moved = known.node(node.id).is_some_and(|member| member.peer != node.peer);
     id_in_use(known, node).filter(|_| has_moved)
 }
@@ -41,7 +41,7 @@ impl State {
         if self.format < Format::AVAILABILITY {
             return Ok(());
         }
-        new.nodes.iter().find_map(|node| stands_for_another(known, node)).map_or(Ok(()), Err)
+        new.nodes.iter().find_map(|node| id_reused_by_other_machine(known, node)).map_or(Ok(()), Err)
     }
 
     pub(super) fn withdraw_certificate(
@@ -50,7 +50,7 @@ impl State {
         by: &str,
         serial: &CertificateSerial,
         reason: &str,
-    ) -> Handled {
+    ) -> HandlerResult {
         if self.withdrawn_certificates.contains_key(serial) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -67,7 +67,7 @@ impl State {
 }
 
 impl State {
-    pub(super) fn raise_format(&mut self, format: Format) -> Handled {
+    pub(super) fn raise_format(&mut self, format: Format) -> HandlerResult {
         if format <= self.format {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -76,14 +76,14 @@ impl State {
             .nodes
             .iter()
             .all(|node| self.nodes.get(&node.id).is_some_and(|life| life.format_max >= format));
-        if !all_read && !Faults::here().has(Fault::FormatRaisedTooEarly) {
+        if !all_read && !DisabledRules::for_thread().has(DisabledRule::FormatRaisedTooEarly) {
             return Err(Refusal::FormatUnsupported(format));
         }
         self.format = format;
         Ok((Effect::Done, vec![Event::FormatRaised(format)]))
     }
 
-    pub(super) fn record_life(&mut self, node: NodeId, life: NodeLife) -> Handled {
+    pub(super) fn record_incarnation(&mut self, node: NodeId, life: NodeIncarnation) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Err(Refusal::RetiredNode(node));
         }

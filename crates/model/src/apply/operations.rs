@@ -2,10 +2,10 @@
 //! a token before the old owner is fenced.
 
 use super::refusal::Refusal;
-use super::{Effect, Handled};
+use super::{Effect, HandlerResult};
 use crate::command::{Command, Proposal};
 use crate::event::Event;
-use crate::failures::{FailedOwners, LostLife};
+use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{Epoch, FloatingIpName, Incarnation, NodeId, OperationId, Revision, Token};
 use crate::operation::{Fence, Operation, OperationKind, Outcome, Reason, Step, StepRecord, StepResult};
@@ -18,7 +18,7 @@ const AUTOMATIC_FAILOVERS_MAX: usize = 64;
 
 impl State {
     /// Applies a command that advances the journal of one floating IP.
-    pub(super) fn drive_operation(&mut self, revision: Revision, proposal: &Proposal) -> Handled {
+    pub(super) fn drive_operation(&mut self, revision: Revision, proposal: &Proposal) -> HandlerResult {
         let now = self.wall;
         match &proposal.command {
             Command::BeginOperation { ip, .. } => self.begin_operation(revision, ip, proposal),
@@ -87,7 +87,12 @@ impl State {
         if lives && may_own { Ok(()) } else { Err(Refusal::UnknownNode(node)) }
     }
 
-    fn begin_operation(&mut self, revision: Revision, ip: &FloatingIpName, proposal: &Proposal) -> Handled {
+    fn begin_operation(
+        &mut self,
+        revision: Revision,
+        ip: &FloatingIpName,
+        proposal: &Proposal,
+    ) -> HandlerResult {
         let Command::BeginOperation {
             kind,
             reason,
@@ -122,7 +127,7 @@ impl State {
         let counts = failed && proposal.is_by_controller() && !is_counted;
         // Blocking the replacement of an owner that is gone would cause an outage.
         if counts && (self.format < Format::AVAILABILITY || reason.leaves_living_owner()) {
-            self.room_for_a_failover()?;
+            self.check_breaker()?;
         }
         let left = left.filter(|_| self.format >= Format::AVAILABILITY);
         if let Some(owner) = &left {
@@ -167,7 +172,7 @@ impl State {
             self.automatic_failovers.push_back(now);
         }
         if let Some(owner) = left.filter(|_| failed && proposal.is_by_controller()) {
-            self.lost_lives.insert(owner.node, LostLife { incarnation: owner.incarnation, at: now });
+            self.lost_lives.insert(owner.node, LostIncarnation { incarnation: owner.incarnation, at: now });
         }
         let began = Event::OperationBegan {
             ip: ip.clone(),
@@ -204,7 +209,7 @@ impl State {
 
     /// Checks the breaker again at apply time. The controller checks it too, but a decision from an earlier
     /// term may still be unapplied, and be committed together with the new one.
-    fn room_for_a_failover(&self) -> Result<(), Refusal> {
+    fn check_breaker(&self) -> Result<(), Refusal> {
         let Some(policy) = self.spec.as_ref().map(|spec| &spec.policy) else { return Ok(()) };
         let counted = self.automatic_failovers_within(policy.failover_window.0, self.wall);
         if counted < policy.failovers_max as usize {
@@ -213,7 +218,7 @@ impl State {
         Err(Refusal::BreakerOpen { counted, window: policy.failover_window })
     }
 
-    fn assign(&mut self, ip: &FloatingIpName, id: OperationId) -> Handled {
+    fn assign(&mut self, ip: &FloatingIpName, id: OperationId) -> HandlerResult {
         let now = self.wall;
         let generation = self.generation;
         let named = self.names(ip);
@@ -257,7 +262,7 @@ impl State {
         id: OperationId,
         (target, incarnation): (NodeId, Incarnation),
         detail: &str,
-    ) -> Handled {
+    ) -> HandlerResult {
         self.live(target, incarnation)?;
         let operation = self.running(ip, id)?;
         if operation.token.is_some() {
@@ -274,7 +279,7 @@ impl State {
         Ok((Effect::Done, vec![Event::Retargeted { ip: ip.clone(), operation: id, target }]))
     }
 
-    fn abort(&mut self, ip: &FloatingIpName, id: OperationId, detail: &str) -> Handled {
+    fn abort(&mut self, ip: &FloatingIpName, id: OperationId, detail: &str) -> HandlerResult {
         let now = self.wall;
         let operation = self.running(ip, id)?;
         if operation.token.is_some() {

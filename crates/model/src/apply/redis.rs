@@ -1,7 +1,7 @@
 //! Commands that select the primary of the managed Redis.
 
 use super::refusal::Refusal;
-use super::{Effect, Handled};
+use super::{Effect, HandlerResult};
 use crate::event::Event;
 use crate::ids::{Epoch, NodeId, Token};
 use crate::redis::{
@@ -11,7 +11,7 @@ use crate::state::State;
 use crate::time::WallTime;
 
 impl State {
-    pub(super) fn drive_redis(&mut self, now: WallTime, by: &str, command: &RedisCommand) -> Handled {
+    pub(super) fn drive_redis(&mut self, now: WallTime, by: &str, command: &RedisCommand) -> HandlerResult {
         match command {
             RedisCommand::Begin { from, to, why } => self.begin_redis_switch(now, by, *from, *to, why),
             RedisCommand::Fence { token } => self.fence_redis(*token),
@@ -45,7 +45,7 @@ impl State {
         from: Option<Token>,
         to: Option<NodeId>,
         why: &str,
-    ) -> Handled {
+    ) -> HandlerResult {
         self.redis_after(from)?;
         to.map_or(Ok(()), |to| self.has_redis(to))?;
         if self.redis.primary.is_none() || self.redis.switch.is_some() {
@@ -56,7 +56,7 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisGivenUp { to, why: why.to_owned() }]))
     }
 
-    fn fence_redis(&mut self, token: Token) -> Handled {
+    fn fence_redis(&mut self, token: Token) -> HandlerResult {
         self.redis_after(Some(token))?;
         let Some(switch) = &mut self.redis.switch else { return Err(Refusal::RedisInUse) };
         if std::mem::replace(&mut switch.fenced, true) {
@@ -65,7 +65,7 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisFenced { token }]))
     }
 
-    fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> Handled {
+    fn appoint_redis(&mut self, primary: RedisPrimary, loss: Option<RedisLoss>) -> HandlerResult {
         let RedisPrimary { node, token, mode, since, .. } = primary;
         self.has_redis(node)?;
         // Endpoints may still be using the previous primary.
@@ -93,7 +93,7 @@ impl State {
         Ok((Effect::Done, vec![Event::RedisAppointed { node, token, mode, loss }]))
     }
 
-    fn set_redis_mode(&mut self, mode: RedisMode) -> Handled {
+    fn set_redis_mode(&mut self, mode: RedisMode) -> HandlerResult {
         let Some(primary) = self.redis.primary.as_mut().filter(|_| self.redis.switch.is_none()) else {
             return Err(Refusal::RedisSwitching);
         };
@@ -105,7 +105,7 @@ impl State {
     }
 
     /// Starts a switch away from the primary, because nodes of an earlier generation may keep using it for a while.
-    pub(super) fn give_redis_up(&mut self, why: &str) {
+    pub(super) fn abandon_redis_primary(&mut self, why: &str) {
         let redis = &mut self.redis;
         if redis.primary.is_some() {
             let (why, by) = (why.to_owned(), "recovery".to_owned());

@@ -4,7 +4,7 @@ use super::drills::DrillBlock;
 use crate::certificates::WITHDRAWN_MAX;
 use crate::format::Format;
 use crate::ids::{
-    DrillId, ErrandId, FloatingIpName, NodeId, NodeName, OperationId, Revision, Token, UpstreamName,
+    DrillId, FloatingIpName, NodeId, NodeName, OperationId, ProviderCallId, Revision, Token, UpstreamName,
 };
 use crate::operation::Step;
 use crate::spec::HumanDuration;
@@ -86,13 +86,13 @@ pub enum Refusal {
     },
     /// A provider call for the address is in progress.
     #[error("provider call {0} is already in progress")]
-    ErrandUnderWay(ErrandId),
+    ErrandUnderWay(ProviderCallId),
     /// No such provider call is in progress.
     #[error("provider call {0} is not in progress")]
-    NoSuchErrand(ErrandId),
+    NoSuchErrand(ProviderCallId),
     /// The provider call was not recalled, so it may start at any time.
     #[error("provider call {0} may still start: it was not recalled")]
-    ErrandStands(ErrandId),
+    ErrandStands(ProviderCallId),
     /// The writer missed a change of owner.
     #[error("token {given} is older than {seen}")]
     StaleToken {
@@ -170,7 +170,9 @@ pub enum Refusal {
     )]
     NodeMissing(NodeId),
     /// A voter would become a non-voter while it remains a member.
-    #[error("node {0} cannot lose its vote and remain a member: remove it, then add it again under another id")]
+    #[error(
+        "node {0} cannot lose its vote and remain a member: remove it, then add it again under another id"
+    )]
     VoteKept(NodeId),
     /// The node has no server of the managed Redis.
     #[error("node {0} has no managed Redis server")]

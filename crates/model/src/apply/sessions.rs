@@ -1,9 +1,9 @@
 //! Session placement in the replicated state. It follows the same rules as the Redis scripts.
 
 use super::refusal::Refusal;
-use super::{Effect, Handled};
+use super::{Effect, HandlerResult};
+use crate::disabled_rules::{DisabledRule, DisabledRules};
 use crate::event::Event;
-use crate::faults::{Fault, Faults};
 use crate::format::Format;
 use crate::ids::{Revision, RoomKey, Token, UpstreamName};
 use crate::state::{EMBEDDED_PINS_MAX, Pin, State};
@@ -13,7 +13,7 @@ impl State {
     /// Rejects a token that is older than the newest one seen.
     fn admit_session_token(&self, given: Token) -> Result<(), Refusal> {
         let seen = self.session_token();
-        let forgets = Faults::here().has(Fault::ForgetTokenCheck);
+        let forgets = DisabledRules::for_thread().has(DisabledRule::ForgetTokenCheck);
         if given < seen && !forgets { Err(Refusal::StaleToken { given, seen }) } else { Ok(()) }
     }
 
@@ -30,7 +30,7 @@ impl State {
         upstream: &UpstreamName,
         replace: Option<&UpstreamName>,
         token: Token,
-    ) -> Handled {
+    ) -> HandlerResult {
         if self.spec.as_ref().ok_or(Refusal::NoSpec)?.upstream(upstream).is_none() {
             return Err(Refusal::UnknownUpstream(upstream.clone()));
         }
@@ -50,7 +50,7 @@ impl State {
         Ok((Effect::Placed(pin), vec![Event::RoomPinned { room, upstream: upstream.clone(), token }]))
     }
 
-    pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: Token) -> Handled {
+    pub(super) fn touch_rooms(&mut self, rooms: &[RoomKey], token: Token) -> HandlerResult {
         self.admit_session_token(token)?;
         let now = self.wall;
         let mut touched = false;

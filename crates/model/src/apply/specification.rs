@@ -1,7 +1,7 @@
 //! Changes to the specification, and the rules that keep them safe on a running cluster.
 
 use super::refusal::Refusal;
-use super::{Handled, upstream_names};
+use super::{HandlerResult, upstream_names};
 use crate::apply::Effect;
 use crate::event::Event;
 use crate::failures::FailedOwners;
@@ -16,7 +16,12 @@ use crate::timing::LeaseBound;
 use std::sync::Arc;
 
 impl State {
-    pub(super) fn apply_spec(&mut self, revision: Revision, spec: &Arc<ClusterSpec>, by: &str) -> Handled {
+    pub(super) fn apply_spec(
+        &mut self,
+        revision: Revision,
+        spec: &Arc<ClusterSpec>,
+        by: &str,
+    ) -> HandlerResult {
         if self.cluster().is_some_and(|cluster| *cluster != spec.cluster) {
             return Err(Refusal::OtherCluster);
         }
@@ -116,12 +121,14 @@ impl State {
         let kept: Vec<_> = held
             .iter()
             .filter_map(|name| known.floating_ip(name))
-            .filter(|old| wanted.floating_ip(&old.name).is_none_or(|new| !is_same_place(old, new)))
+            .filter(|old| {
+                wanted.floating_ip(&old.name).is_none_or(|new| !same_address_and_provider(old, new))
+            })
             .collect();
         // Removed under an earlier format and not fenced yet, so its address is not recorded.
         let unnamed = held.iter().any(|name| known.floating_ip(name).is_none());
         let waits = |ip: &&FloatingIpSpec| {
-            let comes = known.floating_ip(&ip.name).is_none_or(|old| !is_same_place(old, ip));
+            let comes = known.floating_ip(&ip.name).is_none_or(|old| !same_address_and_provider(old, ip));
             comes && (unnamed || kept.iter().any(|old| old.address == ip.address))
         };
         let mut spec = wanted.clone();
@@ -193,7 +200,7 @@ impl State {
         self.floating_ips.get(name).is_some_and(|entry| entry.owner.is_some() || entry.operation.is_some())
     }
 
-    pub(super) fn put_node(&mut self, revision: Revision, node: &NodeSpec) -> Handled {
+    pub(super) fn put_node(&mut self, revision: Revision, node: &NodeSpec) -> HandlerResult {
         if self.retired_nodes.contains(&node.id) {
             return Err(Refusal::RetiredNode(node.id));
         }
@@ -213,7 +220,7 @@ impl State {
 
     /// Removes a node permanently. `by_node` marks the automatic cleanup after a forced recovery, which skips
     /// validation because those nodes are lost in any case.
-    pub(super) fn retire_node(&mut self, revision: Revision, node: NodeId, by_node: bool) -> Handled {
+    pub(super) fn retire_node(&mut self, revision: Revision, node: NodeId, by_node: bool) -> HandlerResult {
         if self.retired_nodes.contains(&node) {
             return Ok((Effect::Unchanged, Vec::new()));
         }
@@ -234,7 +241,7 @@ impl State {
 
 /// Whether two floating IPs have the same address and provider. Ports may differ, because the owner can open
 /// and close them.
-fn is_same_place(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
+fn same_address_and_provider(one: &FloatingIpSpec, other: &FloatingIpSpec) -> bool {
     one.address == other.address && one.provider == other.provider
 }
 

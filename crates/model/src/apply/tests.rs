@@ -11,7 +11,7 @@ mod sessions;
 mod specification;
 
 use super::refusal::Refusal;
-use super::{Applied, Effect};
+use super::{ApplyResult, Effect};
 use crate::command::{Command, NewVerdict, Proposal};
 use crate::event::Event;
 use crate::format::Format;
@@ -36,17 +36,17 @@ impl Cluster {
         let mut cluster = Self { state: State::default(), index: 0, wall: 1_000 };
         cluster.done(Command::ApplySpec { spec: Arc::new(samples::spec()) });
         for node in 1..=5 {
-            cluster.done(life(node, node * 10));
+            cluster.done(record_incarnation(node, node * 10));
         }
         cluster
     }
 
-    fn apply(&mut self, proposal: &Proposal) -> Applied {
+    fn apply(&mut self, proposal: &Proposal) -> ApplyResult {
         self.index += 1;
         self.state.apply(self.index, proposal)
     }
 
-    fn propose(&mut self, command: Command) -> Applied {
+    fn propose(&mut self, command: Command) -> ApplyResult {
         self.wall += 10;
         self.apply(&Proposal::by_controller(WallTime(self.wall), command))
     }
@@ -121,7 +121,7 @@ fn ip() -> FloatingIpName {
     "public".parse().unwrap()
 }
 
-fn life(node: u64, incarnation: u64) -> Command {
+fn record_incarnation(node: u64, incarnation: u64) -> Command {
     Command::RecordLife {
         node: NodeId(node),
         incarnation: Incarnation(incarnation),

@@ -1,7 +1,7 @@
 //! Commands about upstreams: verdicts, drains and announced addresses.
 
 use super::refusal::Refusal;
-use super::{Effect, Handled, upstream_names};
+use super::{Effect, HandlerResult, upstream_names};
 use crate::command::NewVerdict;
 use crate::event::Event;
 use crate::format::Format;
@@ -11,7 +11,7 @@ use crate::time::WallTime;
 use std::net::IpAddr;
 
 impl State {
-    pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> Handled {
+    pub(super) fn set_verdicts(&mut self, now: WallTime, verdicts: &[NewVerdict]) -> HandlerResult {
         let spec = self.spec.clone().ok_or(Refusal::NoSpec)?;
         let named = upstream_names(&spec);
         let mut events = Vec::new();
@@ -34,7 +34,7 @@ impl State {
         Ok(if events.is_empty() { (Effect::Unchanged, events) } else { (Effect::Done, events) })
     }
 
-    pub(super) fn set_drain(&mut self, upstream: &UpstreamName, drain: Option<Drain>) -> Handled {
+    pub(super) fn set_drain(&mut self, upstream: &UpstreamName, drain: Option<Drain>) -> HandlerResult {
         let spec = self.spec.as_ref().ok_or(Refusal::NoSpec)?;
         if spec.upstream(upstream).is_none() {
             return Err(Refusal::UnknownUpstream(upstream.clone()));

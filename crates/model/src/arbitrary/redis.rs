@@ -3,7 +3,7 @@
 use super::{node, text, token, wall};
 use crate::ids::Epoch;
 use crate::redis::{
-    RedisCommand, RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 use proptest::collection::vec_deque;
 use proptest::option::of;
@@ -24,15 +24,15 @@ fn permit() -> impl Strategy<Value = Duration> {
     any::<u64>().prop_map(Duration::from_nanos)
 }
 
-fn life() -> impl Strategy<Value = RedisLife> {
-    any::<u64>().prop_map(RedisLife)
+fn redis_incarnation() -> impl Strategy<Value = RedisIncarnation> {
+    any::<u64>().prop_map(RedisIncarnation)
 }
 
 pub(super) fn command() -> BoxedStrategy<RedisCommand> {
     prop_oneof![
         (of(token()), of(node()), text()).prop_map(|(from, to, why)| RedisCommand::Begin { from, to, why }),
         token().prop_map(|token| RedisCommand::Fence { token }),
-        (of(token()), node(), life(), mode(), permit(), of(loss())).prop_map(
+        (of(token()), node(), redis_incarnation(), mode(), permit(), of(loss())).prop_map(
             |(after, node, life, mode, permit, loss)| RedisCommand::Appoint {
                 after,
                 node,
@@ -48,7 +48,7 @@ pub(super) fn command() -> BoxedStrategy<RedisCommand> {
 }
 
 pub(super) fn state() -> impl Strategy<Value = RedisState> {
-    let primary = (node(), life(), token(), wall(), mode(), permit()).prop_map(
+    let primary = (node(), redis_incarnation(), token(), wall(), mode(), permit()).prop_map(
         |(node, life, token, since, mode, permit)| RedisPrimary { node, life, token, since, mode, permit },
     );
     let switch = (of(node()), text(), text(), wall(), any::<bool>())

@@ -1,17 +1,19 @@
 //! Commands.
 
 use super::fields::{
-    Choice, read_address, read_choices, read_name, read_nanos, read_room, read_secret, read_token, required,
-    required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
+    WireEnum, read_address, read_choices, read_name, read_nanos, read_room, read_secret, read_token,
+    required, required_token, write_address, write_choices, write_name, write_nanos, write_room, write_token,
 };
 use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, certificate, redis, spec, wire};
 use crate::command::{Command, NewVerdict};
 use crate::drill::DrillOutcome;
-use crate::errand::ErrandEnd;
 use crate::format::Format;
-use crate::ids::{DrillId, ErrandId, Generation, Incarnation, NodeId, OperationId, Token, UpstreamName};
+use crate::ids::{
+    DrillId, Generation, Incarnation, NodeId, OperationId, ProviderCallId, Token, UpstreamName,
+};
 use crate::operation::{Fence, OperationKind, Outcome, Reason, Step, StepResult};
+use crate::provider_call::ProviderCallOutcome;
 use crate::state::Verdict;
 use crate::time::WallTime;
 use std::net::IpAddr;
@@ -258,12 +260,12 @@ pub(super) fn read(command: Wire) -> Result<Command, DecodeError> {
             within: read_nanos(c.within_ns),
         },
         Wire::RecallErrand(c) => {
-            Command::RecallErrand { ip: read_name(c.ip, "ip")?, errand: ErrandId(c.errand) }
+            Command::RecallErrand { ip: read_name(c.ip, "ip")?, errand: ProviderCallId(c.errand) }
         }
         Wire::EndErrand(c) => Command::EndErrand {
             ip: read_name(c.ip, "ip")?,
-            errand: ErrandId(c.errand),
-            end: ErrandEnd::read_required(c.end, "end")?,
+            errand: ProviderCallId(c.errand),
+            end: ProviderCallOutcome::read_required(c.end, "end")?,
         },
         Wire::BeginDrill(c) => Command::BeginDrill {
             name: c.name,

@@ -1,6 +1,6 @@
 //! Drills.
 
-use super::fields::Choice;
+use super::fields::WireEnum;
 use super::{DecodeError, wire};
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
 use crate::ids::{DrillId, Incarnation, NodeId};

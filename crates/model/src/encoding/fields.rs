@@ -2,9 +2,9 @@
 
 use super::{DecodeError, wire};
 use crate::drill::DrillOutcome;
-use crate::errand::ErrandEnd;
 use crate::ids::{NameError, RoomKey, Token};
 use crate::operation::{Fence, OperationKind, Outcome, Reason, SafetyRule, Step, StepResult};
+use crate::provider_call::ProviderCallOutcome;
 use crate::redis::RedisMode;
 use crate::state::Verdict;
 use crate::ticket_keys::TicketSecret;
@@ -78,7 +78,7 @@ pub(super) fn read_secret(bytes: &[u8]) -> Result<TicketSecret, DecodeError> {
 }
 
 /// An enum with a wire number for each variant.
-pub(super) trait Choice: Sized {
+pub(super) trait WireEnum: Sized {
     fn write(self) -> i32;
 
     /// Returns `None` for the unspecified value.
@@ -91,7 +91,7 @@ pub(super) trait Choice: Sized {
 
 macro_rules! choice {
     ($model:ident, $wire:ident, [$($variant:ident),+ $(,)?]) => {
-        impl Choice for $model {
+        impl WireEnum for $model {
             fn write(self) -> i32 {
                 match self {
                     $(Self::$variant => wire::$wire::$variant as i32,)+
@@ -137,15 +137,15 @@ choice!(
     LogSafetyRule,
     [TargetHealthy, TargetReachesStore, TargetReady, NotPaused, BreakerClosed, ProviderReady]
 );
-choice!(ErrandEnd, LogErrandEnd, [Accepted, Refused, Unanswered, NotMade, WaitedOut]);
+choice!(ProviderCallOutcome, LogErrandEnd, [Accepted, Refused, Unanswered, NotMade, WaitedOut]);
 choice!(DrillOutcome, LogDrillOutcome, [Passed, Failed, Aborted, Abandoned]);
 choice!(RedisMode, LogRedisMode, [Paired, Solo]);
 choice!(Outcome, LogOutcome, [Verified, Unverified, Aborted]);
 
-pub(super) fn write_choices<C: Choice + Copy>(choices: &[C]) -> Vec<i32> {
+pub(super) fn write_choices<C: WireEnum + Copy>(choices: &[C]) -> Vec<i32> {
     choices.iter().map(|choice| choice.write()).collect()
 }
 
-pub(super) fn read_choices<C: Choice>(numbers: &[i32], field: &'static str) -> Result<Vec<C>, DecodeError> {
+pub(super) fn read_choices<C: WireEnum>(numbers: &[i32], field: &'static str) -> Result<Vec<C>, DecodeError> {
     numbers.iter().map(|number| C::read_required(*number, field)).collect()
 }

@@ -40,7 +40,7 @@ fn states() -> [(&'static str, State); 11] {
         ("state", samples::rich_state()),
         ("state-empty", State::default()),
         ("state-longer-lease", samples::state_with_longer_lease()),
-        ("state-errand", samples::state_with_errand()),
+        ("state-errand", samples::state_with_provider_call()),
         ("state-drill", samples::state_with_drill()),
         ("state-places", samples::state_with_places()),
         ("state-edge", samples::state_with_edge()),
@@ -81,7 +81,7 @@ fn no_golden_file_is_left_without_a_test() {
 
 /// An older program rejects all data of later formats, and reads the rest.
 #[test]
-fn an_older_program_reads_what_its_format_has_and_stops_at_the_rest() {
+fn an_older_program_reads_only_its_own_formats() {
     for known in (Format::FIRST.0..Format::NEWEST.0).map(Format) {
         for (name, proposal) in samples::proposals() {
             let read = decode_proposal_as(&encode_proposal(&proposal), known);

@@ -1,7 +1,7 @@
 //! Operations with their journal, and owners.
 
 use super::fields::{
-    Choice, read_choices, read_name, read_token, required_token, write_choices, write_name, write_token,
+    WireEnum, read_choices, read_name, read_token, required_token, write_choices, write_name, write_token,
 };
 use super::{DecodeError, wire};
 use crate::ids::{Incarnation, NodeId, OperationId};
@@ -41,7 +41,7 @@ pub(super) fn write(operation: &Operation) -> wire::SnapshotOperation {
         target_incarnation: operation.target_incarnation.0,
         by: operation.by.clone(),
         overrides: write_choices(&operation.overrides),
-        fence: operation.fence.map_or(0, Choice::write),
+        fence: operation.fence.map_or(0, WireEnum::write),
         token: operation.token.map(write_token),
         steps: operation.steps.iter().map(write_step).collect(),
         outcome: operation.ended.map_or(0, |(_, outcome)| outcome.write()),

@@ -1,11 +1,11 @@
 //! The managed Redis.
 
-use super::fields::{Choice, read_nanos, read_token, required_token, write_nanos, write_token};
+use super::fields::{WireEnum, read_nanos, read_token, required_token, write_nanos, write_token};
 use super::wire::log_proposal::Command as Wire;
 use super::{DecodeError, wire};
 use crate::ids::{Epoch, NodeId};
 use crate::redis::{
-    RedisCommand, RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+    RedisCommand, RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
 };
 use crate::time::WallTime;
 
@@ -47,7 +47,7 @@ pub(super) fn read_appoint(c: wire::AppointRedis) -> Result<RedisCommand, Decode
     Ok(RedisCommand::Appoint {
         after: c.after.map(read_token),
         node: NodeId(c.node),
-        life: RedisLife(c.life),
+        life: RedisIncarnation(c.life),
         mode: RedisMode::read_required(c.mode, "mode")?,
         permit: read_nanos(c.permit_ns),
         loss: c.loss.map(read_loss),
@@ -97,7 +97,7 @@ pub(super) fn read(state: wire::SnapshotRedis) -> Result<RedisState, DecodeError
     let primary = |primary: wire::SnapshotRedisPrimary| {
         Ok::<_, DecodeError>(RedisPrimary {
             node: NodeId(primary.node),
-            life: RedisLife(primary.life),
+            life: RedisIncarnation(primary.life),
             token: required_token(primary.token)?,
             since: WallTime(primary.since_ms),
             mode: RedisMode::read_required(primary.mode, "mode")?,

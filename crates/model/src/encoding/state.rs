@@ -1,18 +1,18 @@
 //! The replicated state.
 
 use super::fields::{
-    Choice, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
+    WireEnum, read_address, read_name, read_nanos, read_room, read_secret, required, required_token,
     write_address, write_name, write_nanos, write_room, write_token,
 };
-use super::{DecodeError, certificate, drill, errand, operation, read_request, redis, spec, wire};
-use crate::failures::{FailedOwners, LostLife};
+use super::{DecodeError, certificate, drill, operation, provider_call, read_request, redis, spec, wire};
+use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
-    Epoch, ErrandId, FloatingIpName, Generation, Incarnation, NodeId, Revision, RoomKey, UpstreamName,
+    Epoch, FloatingIpName, Generation, Incarnation, NodeId, ProviderCallId, Revision, RoomKey, UpstreamName,
 };
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
-    Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
+    State, Verdict, VerdictRecord,
 };
 use crate::ticket_keys::TicketKey;
 use crate::time::WallTime;
@@ -53,7 +53,7 @@ pub(super) fn write(state: &State) -> wire::Snapshot {
         redis: redis::write(&state.redis),
         pending_spec: state.pending_spec.as_deref().map(spec::write),
         spec_settled: state.spec_settled.0,
-        lost_lives: state.lost_lives.iter().map(write_lost_life).collect(),
+        lost_lives: state.lost_lives.iter().map(write_lost_incarnation).collect(),
         withdrawn_certificates: state.withdrawn_certificates.iter().map(certificate::write).collect(),
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn read(state: wire::Snapshot, newest: Format) -> Result<State, Decod
         moves: Epoch(state.moves),
         pause: state.pause.map(read_pause),
         automatic_failovers: state.automatic_failovers_ms.into_iter().map(WallTime).collect(),
-        lost_lives: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_life(lost)))?,
+        lost_lives: table(state.lost_lives, "lost_lives", |lost| Ok(read_lost_incarnation(lost)))?,
         history: state.history.into_iter().map(operation::read).collect::<Result<_, _>>()?,
         announced: table(state.announced, "announced", read_announced)?,
         sessions,
@@ -161,7 +161,7 @@ fn table<W, K: Ord, V>(
     Ok(table)
 }
 
-fn write_node((node, life): (&NodeId, &NodeLife)) -> wire::SnapshotNode {
+fn write_node((node, life): (&NodeId, &NodeIncarnation)) -> wire::SnapshotNode {
     wire::SnapshotNode {
         node: node.0,
         incarnation: life.incarnation.0,
@@ -171,8 +171,8 @@ fn write_node((node, life): (&NodeId, &NodeLife)) -> wire::SnapshotNode {
     }
 }
 
-fn read_node(node: wire::SnapshotNode) -> (NodeId, NodeLife) {
-    let life = NodeLife {
+fn read_node(node: wire::SnapshotNode) -> (NodeId, NodeIncarnation) {
+    let life = NodeIncarnation {
         incarnation: Incarnation(node.incarnation),
         format_max: Format(node.format_max),
         version: node.version,
@@ -221,7 +221,7 @@ fn write_floating_ip((ip, entry): (&FloatingIpName, &FloatingIpState)) -> wire::
         owner: entry.owner.as_ref().map(operation::write_owner),
         operation: entry.operation.as_ref().map(operation::write),
         errands: entry.errands.0,
-        errand: entry.errand.as_ref().map(errand::write),
+        errand: entry.errand.as_ref().map(provider_call::write),
         failed_owners: write_failed_owners(&entry.failed_owners),
     }
 }
@@ -246,12 +246,12 @@ fn read_failed_owners(failed: wire::SnapshotFailedOwners) -> Result<FailedOwners
     })
 }
 
-fn write_lost_life((node, lost): (&NodeId, &LostLife)) -> wire::SnapshotLostLife {
+fn write_lost_incarnation((node, lost): (&NodeId, &LostIncarnation)) -> wire::SnapshotLostLife {
     wire::SnapshotLostLife { node: node.0, incarnation: lost.incarnation.0, at_ms: lost.at.0 }
 }
 
-fn read_lost_life(lost: wire::SnapshotLostLife) -> (NodeId, LostLife) {
-    let record = LostLife { incarnation: Incarnation(lost.incarnation), at: WallTime(lost.at_ms) };
+fn read_lost_incarnation(lost: wire::SnapshotLostLife) -> (NodeId, LostIncarnation) {
+    let record = LostIncarnation { incarnation: Incarnation(lost.incarnation), at: WallTime(lost.at_ms) };
     (NodeId(lost.node), record)
 }
 
@@ -262,8 +262,8 @@ fn read_floating_ip(
         epoch: Epoch(entry.epoch),
         owner: entry.owner.map(operation::read_owner).transpose()?,
         operation: entry.operation.map(operation::read).transpose()?,
-        errands: ErrandId(entry.errands),
-        errand: entry.errand.map(errand::read).transpose()?,
+        errands: ProviderCallId(entry.errands),
+        errand: entry.errand.map(provider_call::read).transpose()?,
         failed_owners: entry.failed_owners.map(read_failed_owners).transpose()?.unwrap_or_default(),
     };
     Ok((read_name(entry.ip, "ip")?, state))

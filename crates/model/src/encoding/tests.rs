@@ -115,7 +115,7 @@ fn a_newer_specification_is_left_to_a_newer_program() {
 }
 
 #[test]
-fn what_is_always_written_must_be_there() {
+fn missing_required_fields_are_refused() {
     use wire::log_proposal::Command;
     let missing = |field| Err(DecodeError::Missing { field });
     let bytes = altered_proposal("assign", |proposal| proposal.command = None);
@@ -137,7 +137,7 @@ fn what_is_always_written_must_be_there() {
 }
 
 #[test]
-fn values_that_are_never_written_are_refused() {
+fn invalid_values_are_refused() {
     let invalid = |bytes: Vec<u8>| matches!(decode_state(&bytes), Err(DecodeError::Invalid { .. }));
     assert!(invalid(altered_state(|state| state.pins[0].room.push(0))));
     assert!(invalid(altered_state(|state| state.announced[0].address = vec![1, 2, 3])));
@@ -158,7 +158,7 @@ fn values_that_are_never_written_are_refused() {
 }
 
 #[test]
-fn a_proposal_is_no_state_and_a_state_no_proposal() {
+fn proposals_and_states_are_not_interchangeable() {
     let proposal = encode_proposal(&samples::proposals()[0].1);
     let state = encode_state(&samples::rich_state());
     assert_eq!(decode_state(&proposal), Err(DecodeError::NotThis { expected: "a state" }));
@@ -170,7 +170,7 @@ fn a_proposal_is_no_state_and_a_state_no_proposal() {
 
 /// A replicated specification stays readable even if current rules would reject it.
 #[test]
-fn the_agreed_specification_is_read_without_judging_it() {
+fn the_agreed_specification_is_decoded_without_validation() {
     let mut state = samples::rich_state();
     let mut spec = samples::spec();
     spec.nodes.clear();

@@ -3,22 +3,24 @@
 use super::{spec, spec_with_edge, spec_with_media, spec_with_redis, spec_with_windows, upstream};
 use crate::certificates::Withdrawal;
 use crate::drill::{DrillOutcome, DrillRecord, DrillStop, RunningDrill};
-use crate::errand::Errand;
-use crate::failures::{FailedOwners, LostLife};
+use crate::failures::{FailedOwners, LostIncarnation};
 use crate::format::Format;
 use crate::ids::{
-    DrillId, Epoch, ErrandId, Generation, Incarnation, NodeId, OperationId, RequestId, Revision, RoomKey,
-    Token,
+    DrillId, Epoch, Generation, Incarnation, NodeId, OperationId, ProviderCallId, RequestId, Revision,
+    RoomKey, Token,
 };
 use crate::operation::{
     Fence, Operation, OperationKind, Outcome, Reason, SafetyRule, Step, StepRecord, StepResult,
 };
 use crate::owner::Owner;
-use crate::redis::{RedisLife, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch};
+use crate::provider_call::ProviderCall;
+use crate::redis::{
+    RedisIncarnation, RedisLoss, RedisMode, RedisMove, RedisPrimary, RedisState, RedisSwitch,
+};
 use crate::spec::ProviderKind;
 use crate::state::{
-    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeLife, Pause, Pin, State,
-    Verdict, VerdictRecord,
+    AnnouncedRecord, Drain, EarlierSpec, EmbeddedSessions, FloatingIpState, NodeIncarnation, Pause, Pin,
+    State, Verdict, VerdictRecord,
 };
 use crate::ticket_keys::{TicketKey, TicketSecret};
 use crate::time::WallTime;
@@ -67,7 +69,7 @@ fn operation(id: u64, ended: Option<Outcome>) -> Operation {
 
 /// A state with every field set.
 pub(crate) fn rich_state() -> State {
-    let life = NodeLife {
+    let life = NodeIncarnation {
         incarnation: Incarnation(11),
         format_max: Format(1),
         version: "0.1.0".to_owned(),
@@ -149,7 +151,7 @@ pub(crate) fn state_with_redis() -> State {
     let at = |ms: u64| WallTime(1_800_000_000_000 + ms);
     let primary = RedisPrimary {
         node: NodeId(1),
-        life: RedisLife(77),
+        life: RedisIncarnation(77),
         token: Token::new(2, 4),
         since: at(100),
         mode: RedisMode::Paired,
@@ -192,7 +194,7 @@ pub(crate) fn state_with_pending_spec() -> State {
     state.pending_spec = Some(Arc::new(wanted));
     state.spec_settled = Revision(40);
     let at = WallTime(1_800_000_000_700);
-    state.lost_lives.insert(NodeId(1), LostLife { incarnation: Incarnation(11), at });
+    state.lost_lives.insert(NodeId(1), LostIncarnation { incarnation: Incarnation(11), at });
     for ip in state.floating_ips.values_mut() {
         let lives = BTreeMap::from([(NodeId(1), Incarnation(11))]);
         ip.failed_owners = FailedOwners { lives, rounds: 1, last: at };
@@ -273,15 +275,15 @@ pub(crate) fn state_with_drill() -> State {
 }
 
 /// A state with a provider call in progress, in the first format that has them.
-pub(crate) fn state_with_errand() -> State {
+pub(crate) fn state_with_provider_call() -> State {
     let mut state = State { format: Format::ERRANDS, ..rich_state() };
     let mut spec = spec();
     spec.floating_ips[0].provider = ProviderKind::Ovh;
     state.spec = Some(Arc::new(spec));
     if let Some(ip) = state.floating_ips.get_mut(&"public".parse().unwrap()) {
-        ip.errands = ErrandId(3);
-        ip.errand = Some(Errand {
-            id: ErrandId(3),
+        ip.errands = ProviderCallId(3);
+        ip.errand = Some(ProviderCall {
+            id: ProviderCallId(3),
             by: NodeId(2),
             incarnation: Incarnation(22),
             token: Token::new(2, 6),

@@ -95,38 +95,38 @@ mod tests {
     use crate::samples::sound_spec;
     use crate::spec::Balance;
 
-    fn said(change: impl FnOnce(&mut ClusterSpec)) -> Vec<String> {
+    fn diff_lines(change: impl FnOnce(&mut ClusterSpec)) -> Vec<String> {
         let (former, mut new) = (sound_spec(), sound_spec());
         change(&mut new);
         changes(&former, &new).iter().map(ToString::to_string).collect()
     }
 
     #[test]
-    fn what_is_the_same_is_not_said() {
-        assert!(said(|_| ()).is_empty());
+    fn equal_specifications_have_no_diff() {
+        assert!(diff_lines(|_| ()).is_empty());
     }
 
     #[test]
-    fn a_value_is_said_with_its_place() {
+    fn a_changed_value_is_reported_with_its_key() {
         assert_eq!(
-            said(|spec| {
+            diff_lines(|spec| {
                 spec.routes[1].balance = Balance::First;
                 spec.health.rise = 7;
             }),
             ["~ health.rise: 2 -> 7", "~ route (static).balance: \"round_robin\" -> \"first\""]
         );
         assert_eq!(
-            said(|spec| spec.routes[0].room_query = None),
+            diff_lines(|spec| spec.routes[0].room_query = None),
             ["- route (signalling).room_query: \"roomId\""]
         );
     }
 
     #[test]
-    fn what_has_a_name_is_compared_with_its_namesake() {
-        let lines = said(|spec| drop(spec.routes.remove(0)));
+    fn named_items_are_matched_by_name() {
+        let lines = diff_lines(|spec| drop(spec.routes.remove(0)));
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].starts_with("- route (signalling): {"), "{lines:?}");
-        let lines = said(|spec| {
+        let lines = diff_lines(|spec| {
             let mut more = spec.upstreams[0].clone();
             more.name = crate::samples::upstream("gra-meet-9");
             spec.upstreams.insert(0, more);
@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn another_order_is_a_change_too() {
-        let lines = said(|spec| spec.routes.swap(0, 1));
+        let lines = diff_lines(|spec| spec.routes.swap(0, 1));
         assert_eq!(lines.len(), 1, "{lines:?}");
         assert!(lines[0].starts_with("~ route: order: signalling, static"), "{lines:?}");
     }

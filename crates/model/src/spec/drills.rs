@@ -249,7 +249,7 @@ mod tests {
     proptest::proptest! {
         /// No pair of times causes a panic, however far apart they are.
         #[test]
-        fn any_time_can_be_asked_about(from: u64, to: u64, begins in 0..=1_440_u16, ends in 0..=1_440_u16) {
+        fn overlap_check_accepts_any_times(from: u64, to: u64, begins in 0..=1_440_u16, ends in 0..=1_440_u16) {
             let window = BlockedWindow { days: vec![Day::Sat], from: DayTime(begins), to: DayTime(ends) };
             let _ = window.touches(WallTime(from), WallTime(to));
         }

@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_tokens_and_not_of_one_connection() {
+    fn names_are_tokens_and_not_hop_by_hop() {
         let name = |written: &str| HeaderName::try_from(written.to_owned());
         assert_eq!(name("X-Real-IP").unwrap().as_str(), "x-real-ip");
         assert_eq!(name("Transfer-Encoding"), Err(HeaderNameError::NotOurs("transfer-encoding".to_owned())));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_changed_is_not_written() {
+    fn empty_edits_are_not_serialised() {
         let edits: HeaderEdits =
             toml::from_str("remove = [\"Server\"]\nset.X-Forwarded-Proto = \"{scheme}\"\n").unwrap();
         assert_eq!(edits.remove.len(), 1);

@@ -121,7 +121,7 @@ impl MediaSpec {
 /// There are not enough ports for an instance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("there is no room in `media.ports` ({ports}) for {each} ports of `{upstream}`")]
-pub struct NoPorts {
+pub struct PortAllocationError {
     /// The first instance that gets no ports.
     pub upstream: UpstreamName,
     /// The range that is divided among the instances.
@@ -169,7 +169,7 @@ pub struct MediaRoute {
 impl MediaPlan {
     /// Allocates the ports. An instance appended to the list does not change earlier allocations, as long as
     /// the range is large enough.
-    pub fn of(spec: &ClusterSpec) -> Result<Self, NoPorts> {
+    pub fn of(spec: &ClusterSpec) -> Result<Self, PortAllocationError> {
         let media = &spec.media;
         let given: Vec<_> = spec.upstreams.iter().filter_map(|upstream| upstream.media_ports).collect();
         let given = given.as_slice();
@@ -192,7 +192,7 @@ impl MediaPlan {
         );
         let mut blocks = free(each);
         let ports = spec.upstreams.iter().map(|upstream| {
-            let none = || NoPorts { upstream: upstream.name.clone(), ports: media.ports, each };
+            let none = || PortAllocationError { upstream: upstream.name.clone(), ports: media.ports, each };
             let ports = upstream.media_ports.or_else(|| blocks.next()).ok_or_else(none)?;
             Ok((upstream.name.clone(), MediaPorts(ports)))
         });
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_read_as_it_is_written_and_nothing_else_is() {
+    fn only_valid_ranges_are_parsed() {
         assert_eq!(range("40000-40999").to_string(), "40000-40999");
         assert_eq!(range("65535-65535").count(), 1);
         for wrong in ["", "40000", "2-1", "0-5", "-5", "1-", "1-65536", "+1-2", "1-2-3"] {
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_are_shared_out_around_those_that_are_given_and_the_last_one_is_the_probes() {
+    fn allocation_skips_explicit_ranges_and_reserves_a_probe_port() {
         let mut spec = sound_spec();
         spec.upstreams[2].media_ports = Some(range("41500-41599"));
         let plan = MediaPlan::of(&spec).unwrap();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn many_instances_get_fewer_ports_each_and_too_many_are_named() {
+    fn allocation_shrinks_ranges_or_names_the_failing_instance() {
         let mut spec = sound_spec();
         let add = |spec: &mut ClusterSpec, count: usize| {
             while spec.upstreams.len() < count {
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn media_is_passed_on_only_if_it_was_asked_for() {
+    fn media_is_forwarded_only_if_enabled() {
         let mut spec = sound_spec();
         let floating = spec.floating_ips[0].address;
         assert!(spec.media_routes(floating).is_empty());
@@ -296,7 +296,7 @@ mod tests {
     proptest! {
         /// For any input, allocated ports lie within the range and do not overlap those of another instance.
         #[test]
-        fn no_port_is_shared_out_twice(
+        fn no_port_is_allocated_twice(
             given in proptest::collection::vec(proptest::option::of((1_u16.., 0_u16..2_000)), 4),
             (first, more) in (1_u16.., 0_u16..),
             each in proptest::option::of(1_u16..),

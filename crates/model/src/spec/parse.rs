@@ -15,7 +15,7 @@ pub enum SpecError {
     #[error("{}{problem}", place.map_or_else(String::new, |place| format!("{place}: ")))]
     Syntax {
         /// The position, if known.
-        place: Option<Place>,
+        place: Option<TextPosition>,
         /// The problem, in one line.
         problem: String,
     },
@@ -34,14 +34,14 @@ pub enum SpecError {
 
 /// A position in a text. Lines and columns count from 1.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place {
+pub struct TextPosition {
     /// The line.
     pub line: usize,
     /// The character within the line.
     pub column: usize,
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for TextPosition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}", self.line, self.column)
     }
@@ -63,7 +63,10 @@ impl SpecError {
         let place = error.span().map(|span| {
             let before = text.get(..span.start).unwrap_or(text);
             let line_start = before.rfind('\n').map_or(0, |at| at + 1);
-            Place { line: before.matches('\n').count() + 1, column: before[line_start..].chars().count() + 1 }
+            TextPosition {
+                line: before.matches('\n').count() + 1,
+                column: before[line_start..].chars().count() + 1,
+            }
         });
         Self::Syntax { place, problem: with_remedy(one_line(error.message())) }
     }
@@ -185,14 +188,14 @@ mod tests {
     }
 
     #[test]
-    fn another_version_is_told_before_its_unknown_keys_are() {
+    fn a_wrong_version_is_reported_before_unknown_keys() {
         let newer = sound_text().replace("version = 1", "version = 2\nnew_key = true");
         assert_eq!(from_toml(&newer), Err(SpecError::Version { found: 2 }));
         assert!(error("cluster = \"x\"").contains("missing field `version`"));
     }
 
     #[test]
-    fn a_routed_address_says_where_each_node_is() {
+    fn a_routed_address_needs_server_names() {
         let address = "address = \"127.0.0.10\"\nports = [8080]\nprovider = \"loopback\"";
         let routed = "address = \"203.0.113.10\"\nports = [8080]\nprovider = \"hetzner-robot\"";
         let text = sound_text().replace(address, routed);
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_without_end_is_not_read() {
+    fn an_oversized_text_is_refused() {
         assert!(error(&" ".repeat(SPEC_TEXT_BYTES_MAX + 1)).contains("too many"));
     }
 }

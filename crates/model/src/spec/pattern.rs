@@ -110,7 +110,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(written in r"\*?[a-c]{0,3}\*?", text in "[a-c]{0,5}") {
+        fn patterns_survive_a_round_trip(written in r"\*?[a-c]{0,3}\*?", text in "[a-c]{0,5}") {
             let read = pattern(&pattern(&written).to_string());
             prop_assert_eq!(read.matches(&text), pattern(&written).matches(&text));
             prop_assert_eq!(read.matches_in_any_case(text.as_bytes()), read.matches(&text));

@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_providers_are_names_and_parts_of_addresses_are_not() {
+    fn server_names_exclude_url_syntax() {
         for name in ["ns3000001.ip-203-0-113.eu", "203.0.113.7", "2001:db8::", "vps-1a2b3c4d.vps.ovh.net"] {
             assert_eq!(ServerName::new(name).unwrap().as_str(), name);
         }

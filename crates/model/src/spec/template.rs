@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_are_put_in() {
+    fn variables_are_substituted() {
         let all =
             |written: &str| template(written).render(|variable, text| *text += &format!("<{variable}>"));
         assert_eq!(all("https://{host}{uri}"), "https://<host><uri>");
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_template_is_refused() {
+    fn invalid_templates_are_refused() {
         let error = |written: &str| written.parse::<Template>().unwrap_err();
         assert_eq!(error("{host"), TemplateError::WithoutEnd);
         assert_eq!(error("host}"), TemplateError::WithoutBegin);
@@ -268,7 +268,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read_again(written in r"([a-z{}. ]|\{host\}|\{header\.X-Y\}|\{\{|\}\}){0,12}") {
+        fn templates_survive_a_round_trip(written in r"([a-z{}. ]|\{host\}|\{header\.X-Y\}|\{\{|\}\}){0,12}") {
             if let Ok(template) = written.parse::<Template>() {
                 prop_assert_eq!(template.to_string().parse::<Template>().unwrap(), template);
             }

@@ -49,7 +49,7 @@ pub struct Finding {
 
 impl Finding {
     /// Returns key and problem without the list index, which changes when other items are added or removed.
-    fn without_place(&self) -> (String, String) {
+    fn without_index(&self) -> (String, String) {
         let numbered =
             self.key.split_once('[').and_then(|(list, rest)| Some((list, rest.split_once(']')?.1)));
         let key = numbered.map_or_else(|| self.key.clone(), |(list, rest)| format!("{list}{rest}"));
@@ -87,8 +87,8 @@ pub fn check(spec: &ClusterSpec) -> Vec<Finding> {
 
 /// Returns the errors of the new specification that the former one did not have, ignoring list positions.
 pub fn introduced(former: &ClusterSpec, new: &ClusterSpec) -> Vec<Finding> {
-    let former: BTreeSet<_> = check(former).iter().map(Finding::without_place).collect();
-    check(new).into_iter().filter(|finding| !former.contains(&finding.without_place())).collect()
+    let former: BTreeSet<_> = check(former).iter().map(Finding::without_index).collect();
+    check(new).into_iter().filter(|finding| !former.contains(&finding.without_index())).collect()
 }
 
 /// Returns warnings about a usable specification, each with its remedy.

@@ -1,9 +1,9 @@
-//! Automatic reports of unplanned failovers, in the same format as drill reports. `lookout` records
+//! Automatic reports of unplanned failovers, in the same format as drill reports. `recorder` records
 //! observations and schedules reports, `report` builds them, and `writer` saves them.
 
-mod lookout;
+mod recorder;
 mod report;
 mod writer;
 
-pub(crate) use lookout::Life;
-pub(crate) use writer::Incidents;
+pub(crate) use recorder::LocalIncarnation;
+pub(crate) use writer::IncidentSender;

@@ -1,21 +1,27 @@
 //! Builds the report of a real incident.
 
-use super::lookout::{Line, LineKind, Subject};
+use super::recorder::{IncidentSubject, LineKind, TimelineLine};
 use std::collections::BTreeMap;
-use twinsite_api::describe::Names;
+use twinsite_api::describe::NodeNames;
 use twinsite_drill::audit::Audit;
 use twinsite_drill::engine::{
-    GapMs, GapSpan, NodeSpans, Origin, PhaseSpan, PhasesMs, REPORT_VERSION, Report, RunReport, Spans,
-    TimelineEntry, Verdict,
+    DrillReport, DrillVerdict, GapMs, GapSpan, NodeSpans, Origin, PhaseSpan, PhasesMs, REPORT_VERSION,
+    RunReport, Spans, TimelineEntry,
 };
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Operation, Outcome, Profile, State, Step, WallTime};
 
 /// Builds a report from this node's observations. `zero` is the start of the incident by this node's clock.
-pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &State, names: &Names) -> Report {
+pub(super) fn build(
+    subject: &IncidentSubject,
+    lines: &[&TimelineLine],
+    zero: WallTime,
+    state: &State,
+    names: &NodeNames,
+) -> DrillReport {
     let told = match subject {
-        Subject::Moved(operation) => moved(operation, names),
-        Subject::Nearly { ip, owner, silent_for, lease } => Told {
+        IncidentSubject::Moved(operation) => moved(operation, names),
+        IncidentSubject::Nearly { ip, owner, silent_for, lease } => IncidentText {
             title: "near-failover",
             description: format!(
                 "{ip}: {} was silent for {} ms and is back; after {} ms it would have been replaced",
@@ -23,13 +29,13 @@ pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &Sta
                 silent_for.as_millis(),
                 lease.as_millis()
             ),
-            ..Told::default()
+            ..IncidentText::default()
         },
-        Subject::Blocked { ip, reason, why } => Told {
+        IncidentSubject::Blocked { ip, reason, why } => IncidentText {
             title: "blocked-failover",
             description: format!("{ip} should move ({reason}), and something forbids it"),
             broken: why.clone(),
-            ..Told::default()
+            ..IncidentText::default()
         },
     };
     let answers = answers(ip(subject), lines);
@@ -47,13 +53,13 @@ pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &Sta
     };
     let spec = state.spec.as_ref();
     let embedded = spec.is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
-    Report {
+    DrillReport {
         version: REPORT_VERSION,
         origin: Origin::Real,
         began_ms: zero.0,
         scenario: told.title.to_owned(),
         description: told.description,
-        verdict: if told.broken.is_empty() { Verdict::Pass } else { Verdict::Fail },
+        verdict: if told.broken.is_empty() { DrillVerdict::Pass } else { DrillVerdict::Fail },
         profile: spec.map_or_else(Profile::default, |spec| spec.profile).to_string(),
         store: if embedded { "embedded".into() } else { "redis".into() },
         broken: told.broken,
@@ -66,7 +72,7 @@ pub(super) fn of(subject: &Subject, lines: &[&Line], zero: WallTime, state: &Sta
 
 /// The parts of a report that depend on the kind of incident.
 #[derive(Default)]
-struct Told {
+struct IncidentText {
     title: &'static str,
     description: String,
     broken: Vec<String>,
@@ -76,7 +82,7 @@ struct Told {
     evidence: Vec<String>,
 }
 
-fn moved(operation: &Operation, names: &Names) -> Told {
+fn moved(operation: &Operation, names: &NodeNames) -> IncidentText {
     let (from, to) = (operation.from.as_ref(), names.name(operation.target));
     let description = format!(
         "{}: {} -> {to} by {}, because {}",
@@ -93,7 +99,7 @@ fn moved(operation: &Operation, names: &Names) -> Told {
     };
     let details = operation.steps.iter().filter(|record| !record.detail.is_empty());
     let details = details.map(|record| format!("{}: {}", record.step, record.detail));
-    Told {
+    IncidentText {
         title: operation.kind.as_str(),
         description,
         broken: broken.map(str::to_owned).into_iter().collect(),
@@ -122,15 +128,15 @@ fn phases(operation: &Operation) -> PhasesMs {
     }
 }
 
-fn ip(subject: &Subject) -> &FloatingIpName {
+fn ip(subject: &IncidentSubject) -> &FloatingIpName {
     match subject {
-        Subject::Moved(operation) => &operation.ip,
-        Subject::Nearly { ip, .. } | Subject::Blocked { ip, .. } => ip,
+        IncidentSubject::Moved(operation) => &operation.ip,
+        IncidentSubject::Nearly { ip, .. } | IncidentSubject::Blocked { ip, .. } => ip,
     }
 }
 
 /// Returns the sequence of nodes that responded to this node's probes of the address, each with its start time.
-fn answers<'a>(ip: &FloatingIpName, lines: &[&'a Line]) -> Vec<(WallTime, Option<&'a str>)> {
+fn answers<'a>(ip: &FloatingIpName, lines: &[&'a TimelineLine]) -> Vec<(WallTime, Option<&'a str>)> {
     let answers = lines.iter().filter_map(|line| match &line.kind {
         LineKind::Answers(of, node) if of == ip => Some((line.at, node.as_deref())),
         _ => None,
@@ -149,7 +155,7 @@ fn longest_silence(answers: &[(WallTime, Option<&str>)], zero: WallTime) -> Opti
 
 /// Returns the spans for drawing the timeline to scale.
 fn spans(
-    subject: &Subject,
+    subject: &IncidentSubject,
     answers: &[(WallTime, Option<&str>)],
     silence: Option<(WallTime, WallTime)>,
     (zero, end): (WallTime, WallTime),
@@ -163,8 +169,8 @@ fn spans(
         }
     }
     let phases = match subject {
-        Subject::Moved(operation) => phase_spans(operation),
-        Subject::Nearly { .. } | Subject::Blocked { .. } => Vec::new(),
+        IncidentSubject::Moved(operation) => phase_spans(operation),
+        IncidentSubject::Nearly { .. } | IncidentSubject::Blocked { .. } => Vec::new(),
     };
     let gap = silence.map(|(from, to)| GapSpan {
         clients: "this node's probes".into(),
@@ -198,6 +204,6 @@ fn since(at: WallTime, zero: WallTime) -> i64 {
     at.0.cast_signed().saturating_sub(zero.0.cast_signed())
 }
 
-fn entry(line: &Line, zero: WallTime) -> TimelineEntry {
+fn entry(line: &TimelineLine, zero: WallTime) -> TimelineEntry {
     TimelineEntry { at_ms: since(line.at, zero), source: line.source.into(), what: line.what.clone() }
 }

@@ -1,16 +1,16 @@
 //! Writes incident reports to the node's data directory.
 
-use super::lookout::{Life, Lookout, Seen, is_told};
+use super::recorder::{IncidentObservation, IncidentRecorder, LocalIncarnation, is_reportable};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Machine;
-use twinsite_consensus::{Change, TokioRuntime};
+use twinsite_agents::NodeRuntime;
+use twinsite_consensus::{StateChange, TokioRuntime};
 use twinsite_controller::Notice;
 use twinsite_drill::archive::Archive;
-use twinsite_drill::engine::Report;
-use twinsite_health::OutsideAnswers;
+use twinsite_drill::engine::DrillReport;
+use twinsite_health::ExternalProbeResults;
 use twinsite_model::State;
 
 /// Name of the report folder in the data directory.
@@ -20,24 +20,29 @@ const WAITING_MAX: usize = 1_024;
 
 /// Handle that sends changes to the report writer.
 #[derive(Clone)]
-pub(crate) struct Incidents {
-    seen: mpsc::Sender<Seen>,
+pub(crate) struct IncidentSender {
+    seen: mpsc::Sender<IncidentObservation>,
 }
 
-impl Incidents {
+impl IncidentSender {
     /// Creates the handle and its writer.
-    pub(crate) fn new(data: &Path, life: Life, state: Arc<State>) -> (Self, Writer) {
+    pub(crate) fn new(data: &Path, life: LocalIncarnation, state: Arc<State>) -> (Self, IncidentWriter) {
         let (seen, inbox) = mpsc::channel(WAITING_MAX);
-        let writer = Writer { folder: data.join(FOLDER), inbox, lookout: Lookout::new(life, state) };
+        let writer = IncidentWriter {
+            folder: data.join(FOLDER),
+            inbox,
+            incident_recorder: IncidentRecorder::new(life, state),
+        };
         (Self { seen }, writer)
     }
 
     /// Queues a change without blocking.
-    pub(crate) fn tell(&self, change: &Change) {
-        if !change.events.iter().any(is_told) {
+    pub(crate) fn send_change(&self, change: &StateChange) {
+        if !change.events.iter().any(is_reportable) {
             return;
         }
-        let seen = Seen::Change { events: change.events.clone(), state: Arc::clone(&change.state) };
+        let seen =
+            IncidentObservation::Change { events: change.events.clone(), state: Arc::clone(&change.state) };
         if self.seen.try_send(seen).is_err() {
             tracing::debug!("incident queue full; change dropped");
         }
@@ -45,22 +50,22 @@ impl Incidents {
 }
 
 /// Turns observations into reports and saves them.
-pub(crate) struct Writer {
+pub(crate) struct IncidentWriter {
     folder: PathBuf,
-    inbox: mpsc::Receiver<Seen>,
-    lookout: Lookout,
+    inbox: mpsc::Receiver<IncidentObservation>,
+    incident_recorder: IncidentRecorder,
 }
 
-impl Writer {
+impl IncidentWriter {
     /// Runs until `stop` is cancelled.
     pub(crate) async fn run(
         mut self,
-        mut outside: watch::Receiver<OutsideAnswers>,
+        mut outside: watch::Receiver<ExternalProbeResults>,
         mut notices: broadcast::Receiver<Notice>,
         stop: CancellationToken,
     ) {
         loop {
-            let due = self.lookout.next_due().map(|at| at.since(TokioRuntime::wall_now()));
+            let due = self.incident_recorder.next_due().map(|at| at.since(TokioRuntime::wall_now()));
             let sleep = async {
                 match due {
                     Some(pause) => tokio::time::sleep(pause).await,
@@ -71,27 +76,27 @@ impl Writer {
                 biased;
                 () = stop.cancelled() => return,
                 Some(seen) = self.inbox.recv() => seen,
-                Ok(()) = outside.changed() => Seen::Outside(outside.borrow_and_update().clone()),
+                Ok(()) = outside.changed() => IncidentObservation::Outside(outside.borrow_and_update().clone()),
                 notice = notices.recv() => match notice {
-                    Ok(notice) => Seen::Notice(notice),
+                    Ok(notice) => IncidentObservation::Notice(notice),
                     Err(broadcast::error::RecvError::Lagged(_)) => continue,
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
                 () = sleep => {
-                    while let Some(report) = self.lookout.take_due(TokioRuntime::wall_now()) {
+                    while let Some(report) = self.incident_recorder.take_due(TokioRuntime::wall_now()) {
                         self.write(report).await;
                     }
                     continue;
                 }
             };
-            if let Some(report) = self.lookout.see(TokioRuntime::wall_now(), seen) {
+            if let Some(report) = self.incident_recorder.observe(TokioRuntime::wall_now(), seen) {
                 self.write(report).await;
             }
         }
     }
 
     /// Saves a report. On failure the report is dropped and the error is logged.
-    async fn write(&self, report: Report) {
+    async fn write(&self, report: DrillReport) {
         let archive = Archive::at(&self.folder);
         let (what, description) = (report.scenario.clone(), report.description.clone());
         metrics::counter!("twinsite_reports_total", "of" => what.clone()).increment(1);
@@ -100,7 +105,9 @@ impl Writer {
             Ok(Ok(path)) => {
                 tracing::warn!(of = %what, %description, path = %path.display(), "incident report written");
             }
-            Ok(Err(error)) => tracing::error!(of = %what, %description, %error, "incident report could not be written"),
+            Ok(Err(error)) => {
+                tracing::error!(of = %what, %description, %error, "incident report could not be written");
+            }
             Err(error) => tracing::error!(of = %what, %error, "incident report could not be written"),
         }
     }

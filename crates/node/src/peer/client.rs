@@ -2,8 +2,8 @@
 
 use super::pb::{self, node_service_client::NodeServiceClient};
 use super::report_wire;
-use super::wire::{self, Malformed};
-use super::{DrillWish, EndedDrill, REMOVED, drill_wire};
+use super::wire::{self, MalformedMessage};
+use super::{DrillStartRequest, EndedDrill, REMOVED, drill_wire};
 use arc_swap::ArcSwap;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,16 +14,16 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
-use twinsite_agents::{Heard, Noted, PermitGrant, RollCall, TellRolls, urgent_runtime};
+use twinsite_agents::{ConnectionSync, PermitGrant, ReleaseAck, ReportAck, SyncMessage, urgent_runtime};
 use twinsite_api::ApiError;
 use twinsite_consensus::LogIndex;
 use twinsite_consensus::grpc::{PeerIdentity, PeerTls};
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    Applied, ClusterName, ClusterSpec, NodeId, Proposal, RoomKey, UpstreamName, WallTime, encoding,
+    ApplyResult, ClusterName, ClusterSpec, NodeId, Proposal, RoomKey, UpstreamName, WallTime, encoding,
 };
-use twinsite_sessions::{Gossip, Pin};
+use twinsite_sessions::{Gossip, RoomPin};
 
 /// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ const STALE_AFTER: Duration = Duration::from_millis(500);
 
 /// Traffic class. Each class has its own connection, so that neither waits for the other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lane {
+enum CallPriority {
     /// Calls that a lease depends on. Pings keep this connection open.
     Urgent,
     /// All other calls.
@@ -70,12 +70,12 @@ pub enum PeerError {
     },
     /// The response is malformed.
     #[error(transparent)]
-    Malformed(#[from] Malformed),
+    Malformed(#[from] MalformedMessage),
 }
 
 /// Result of a ping.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Echo {
+pub struct PingResult {
     /// Round-trip time.
     pub took: Duration,
     /// The node's clock when it responded; `None` if its version does not send it.
@@ -84,7 +84,7 @@ pub struct Echo {
 
 /// Connections to the other nodes.
 #[derive(Clone)]
-pub struct Peers(Arc<Inner>);
+pub struct PeerClient(Arc<Inner>);
 
 struct Inner {
     me: NodeId,
@@ -94,10 +94,10 @@ struct Inner {
     removed: AtomicBool,
     dial: DialMap,
     addresses: ArcSwap<BTreeMap<NodeId, SocketAddr>>,
-    connections: Mutex<BTreeMap<(NodeId, Lane), Connection>>,
+    connections: Mutex<BTreeMap<(NodeId, CallPriority), Connection>>,
 }
 
-impl Peers {
+impl PeerClient {
     /// Creates a client for the nodes in the specification. Connections are opened on demand.
     pub fn new(me: NodeId, spec: &ClusterSpec, tls: PeerTls, dial: DialMap) -> Self {
         let inner = Inner {
@@ -149,27 +149,36 @@ impl Peers {
         &self,
         to: NodeId,
         proposal: &Proposal,
-        within: Duration,
-    ) -> Result<Applied, PeerError> {
+        timeout: Duration,
+    ) -> Result<ApplyResult, PeerError> {
         let request = pb::ProposeSessionRequest { proposal: encoding::encode_proposal(proposal) };
         let answer = self
-            .call(to, Lane::Ordinary, within, async |mut client| client.propose_session(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| {
+                client.propose_session(request).await
+            })
             .await?;
         Ok(wire::applied(&proposal.command, answer)?)
     }
 
     /// Sends room placements to a node.
-    pub async fn spread(&self, to: NodeId, gossip: &Gossip, within: Duration) -> Result<(), PeerError> {
+    pub async fn send_gossip(&self, to: NodeId, gossip: &Gossip, timeout: Duration) -> Result<(), PeerError> {
         let request = wire::gossip_to_pb(gossip);
-        self.call(to, Lane::Ordinary, within, async |mut client| client.spread_pins(request).await).await?;
+        self.call(to, CallPriority::Ordinary, timeout, async |mut client| client.spread_pins(request).await)
+            .await?;
         Ok(())
     }
 
     /// Asks a node for a room's pin.
-    pub async fn ask(&self, to: NodeId, room: RoomKey, within: Duration) -> Result<Option<Pin>, PeerError> {
+    pub async fn query_pin(
+        &self,
+        to: NodeId,
+        room: RoomKey,
+        timeout: Duration,
+    ) -> Result<Option<RoomPin>, PeerError> {
         let request = pb::AskPinRequest { room: room.0.to_vec() };
-        let answer =
-            self.call(to, Lane::Ordinary, within, async |mut client| client.ask_pin(request).await).await?;
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.ask_pin(request).await)
+            .await?;
         Ok(answer.pin.map(wire::pin).transpose()?.map(|update| update.pin))
     }
 
@@ -182,7 +191,7 @@ impl Peers {
     ) -> Result<Option<UpstreamName>, PeerError> {
         let request = pb::FindUpstreamRequest { key: key.0.to_vec() };
         let answer = self
-            .call(to, Lane::Ordinary, timeout, async |mut client| client.find_upstream(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.find_upstream(request).await)
             .await?;
         Ok(answer.upstream.map(wire::upstream_name).transpose()?)
     }
@@ -195,7 +204,9 @@ impl Peers {
     ) -> Result<Option<PermitGrant>, PeerError> {
         let request = pb::GetRedisPermitRequest {};
         let answer = self
-            .call(to, Lane::Urgent, timeout, async |mut client| client.get_redis_permit(request).await)
+            .call(to, CallPriority::Urgent, timeout, async |mut client| {
+                client.get_redis_permit(request).await
+            })
             .await?;
         Ok(wire::permit(&answer)?)
     }
@@ -204,13 +215,13 @@ impl Peers {
     pub async fn begin_drill(
         &self,
         to: NodeId,
-        wish: &DrillWish,
+        wish: &DrillStartRequest,
         dry_run: bool,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Result<u64, ApiError>, PeerError> {
-        let request = drill_wire::drill_wish_to_pb(wish, dry_run);
+        let request = drill_wire::drill_request_to_pb(wish, dry_run);
         let answer = self
-            .call(to, Lane::Ordinary, within, async |mut client| client.begin_drill(request).await)
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.begin_drill(request).await)
             .await?;
         Ok(answer.refused.map_or(Ok(answer.drill), |refused| Err(drill_wire::refused(refused))))
     }
@@ -220,33 +231,35 @@ impl Peers {
         &self,
         to: NodeId,
         ended: &EndedDrill,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Result<(), ApiError>, PeerError> {
         let request = drill_wire::drill_ended_to_pb(ended);
-        let answer =
-            self.call(to, Lane::Ordinary, within, async |mut client| client.end_drill(request).await).await?;
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.end_drill(request).await)
+            .await?;
         Ok(answer.refused.map_or(Ok(()), |refused| Err(drill_wire::refused(refused))))
     }
 
     /// Pings a node with this many bytes of padding in each direction.
-    pub async fn echo(&self, to: NodeId, bytes: usize, within: Duration) -> Result<Echo, PeerError> {
+    pub async fn echo(&self, to: NodeId, bytes: usize, timeout: Duration) -> Result<PingResult, PeerError> {
         let request = pb::PingRequest { padding: vec![0; bytes] };
         let asked = Instant::now();
-        let answer =
-            self.call(to, Lane::Urgent, within, async |mut client| client.ping(request).await).await?;
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.ping(request).await)
+            .await?;
         let clock = Some(WallTime(answer.wall_ms)).filter(|clock| clock.0 > 0);
-        Ok(Echo { took: asked.elapsed(), clock })
+        Ok(PingResult { took: asked.elapsed(), clock })
     }
 
     async fn call<R>(
         &self,
         to: NodeId,
-        lane: Lane,
-        within: Duration,
+        lane: CallPriority,
+        timeout: Duration,
         call: impl AsyncFnOnce(NodeServiceClient<Channel>) -> Result<Response<R>, Status>,
     ) -> Result<R, PeerError> {
         let client = NodeServiceClient::new(self.channel(to, lane)?);
-        let result = match tokio::time::timeout(within, call(client)).await {
+        let result = match tokio::time::timeout(timeout, call(client)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status))
                 if matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled) =>
@@ -269,15 +282,15 @@ impl Peers {
         result
     }
 
-    fn connections(&self) -> MutexGuard<'_, BTreeMap<(NodeId, Lane), Connection>> {
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<(NodeId, CallPriority), Connection>> {
         self.0.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn channel(&self, to: NodeId, lane: Lane) -> Result<Channel, PeerError> {
+    fn channel(&self, to: NodeId, lane: CallPriority) -> Result<Channel, PeerError> {
         let address = self.0.addresses.load().get(&to).copied().ok_or(PeerError::Unknown(to))?;
         let mut connections = self.connections();
         let connection = connections.entry((to, lane)).or_default();
-        if let Some(channel) = connection.take_turn(Instant::now()) {
+        if let Some(channel) = connection.channel_for_call(Instant::now()) {
             return Ok(channel);
         }
         let address = self.0.dial.resolve(address);
@@ -293,7 +306,7 @@ impl Peers {
         let endpoint =
             self.0.tls.load().secure(endpoint, expected).map_err(|error| refused(error.to_string()))?;
         // A connection's task runs on the runtime in which the connection is created.
-        let runtime = if lane == Lane::Urgent { urgent_runtime() } else { Handle::current() };
+        let runtime = if lane == CallPriority::Urgent { urgent_runtime() } else { Handle::current() };
         let _entered = runtime.enter();
         let channel = endpoint.connect_lazy();
         connection.channel = Some(channel.clone());
@@ -301,27 +314,35 @@ impl Peers {
     }
 }
 
-impl twinsite_agents::Peers for Peers {
+impl twinsite_agents::PeerRpc for PeerClient {
     type Error = PeerError;
 
     fn others(&self) -> Vec<NodeId> {
         self.0.addresses.load().keys().copied().filter(|node| *node != self.0.me).collect()
     }
 
-    fn everybody(&self) -> Vec<NodeId> {
+    fn all_nodes(&self) -> Vec<NodeId> {
         self.0.addresses.load().keys().copied().collect()
     }
 
-    async fn report(&self, to: NodeId, report: NodeReport, within: Duration) -> Result<Heard, PeerError> {
+    async fn report(
+        &self,
+        to: NodeId,
+        report: NodeReport,
+        timeout: Duration,
+    ) -> Result<ReportAck, PeerError> {
         let request = report_wire::report_to_pb(report);
-        let answer =
-            self.call(to, Lane::Ordinary, within, async |mut client| client.report(request).await).await?;
-        Ok(report_wire::heard(answer)?)
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.report(request).await)
+            .await?;
+        Ok(report_wire::report_ack(answer)?)
     }
 
-    async fn ping(&self, to: NodeId, within: Duration) -> Result<(), PeerError> {
-        self.call(to, Lane::Urgent, within, async |mut client| client.ping(pb::PingRequest::default()).await)
-            .await?;
+    async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), PeerError> {
+        self.call(to, CallPriority::Urgent, timeout, async |mut client| {
+            client.ping(pb::PingRequest::default()).await
+        })
+        .await?;
         Ok(())
     }
 
@@ -329,43 +350,52 @@ impl twinsite_agents::Peers for Peers {
         &self,
         to: NodeId,
         renewal: Renewal,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<RenewalAnswer, PeerError> {
         let request = wire::renewal_to_pb(renewal);
-        let answer =
-            self.call(to, Lane::Urgent, within, async |mut client| client.renew(request).await).await?;
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.renew(request).await)
+            .await?;
         Ok(wire::answer(answer)?)
     }
 
-    async fn read_index(&self, to: NodeId, within: Duration) -> Result<LogIndex, PeerError> {
+    async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, PeerError> {
         let request = pb::ReadIndexRequest {};
-        let answer =
-            self.call(to, Lane::Urgent, within, async |mut client| client.read_index(request).await).await?;
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.read_index(request).await)
+            .await?;
         Ok(LogIndex(answer.index))
     }
 
-    async fn release(&self, to: NodeId, release: &Release, within: Duration) -> Result<Noted, PeerError> {
+    async fn release(
+        &self,
+        to: NodeId,
+        release: &Release,
+        timeout: Duration,
+    ) -> Result<ReleaseAck, PeerError> {
         let request = wire::release_to_pb(release);
-        let answer =
-            self.call(to, Lane::Urgent, within, async |mut client| client.release(request).await).await?;
-        Ok(Noted { leads: answer.leads, current: answer.current.map(wire::token) })
+        let answer = self
+            .call(to, CallPriority::Urgent, timeout, async |mut client| client.release(request).await)
+            .await?;
+        Ok(ReleaseAck { leads: answer.leads, current: answer.current.map(wire::token) })
     }
 }
 
-impl TellRolls for Peers {
+impl ConnectionSync for PeerClient {
     type Error = PeerError;
 
-    async fn tell(&self, to: NodeId, call: RollCall, within: Duration) -> Result<u64, PeerError> {
-        let request = wire::roll_call_to_pb(call);
-        let answer =
-            self.call(to, Lane::Ordinary, within, async |mut client| client.call_roll(request).await).await?;
+    async fn send_updates(&self, to: NodeId, call: SyncMessage, timeout: Duration) -> Result<u64, PeerError> {
+        let request = wire::sync_message_to_pb(call);
+        let answer = self
+            .call(to, CallPriority::Ordinary, timeout, async |mut client| client.call_roll(request).await)
+            .await?;
         Ok(answer.has)
     }
 }
 
 impl Connection {
     /// Returns the channel, unless it is missing or stale. A caller that gives up leaves `unanswered_since` set.
-    fn take_turn(&mut self, now: Instant) -> Option<Channel> {
+    fn channel_for_call(&mut self, now: Instant) -> Option<Channel> {
         let since = *self.unanswered_since.get_or_insert(now);
         if now - since > STALE_AFTER {
             self.channel = None;
@@ -384,18 +414,21 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_silence_makes_a_connection_anew() {
+    async fn only_prolonged_silence_replaces_a_connection() {
         let channel = Endpoint::from_static("http://127.0.0.1:1").connect_lazy();
         let mut connection = Connection { channel: Some(channel), unanswered_since: None };
         let began = Instant::now();
         for millis in [0, 20, 100, 500] {
             let at = began + Duration::from_millis(millis);
-            assert!(connection.take_turn(at).is_some(), "calls given up early say nothing: {millis} ms");
+            assert!(
+                connection.channel_for_call(at).is_some(),
+                "calls given up early say nothing: {millis} ms"
+            );
         }
         connection.unanswered_since = None; // one call got a response
         let later = began + Duration::from_secs(3_600);
-        assert!(connection.take_turn(later).is_some(), "nobody asked anything meanwhile");
-        assert!(connection.take_turn(later + STALE_AFTER).is_some());
-        assert!(connection.take_turn(later + STALE_AFTER + Duration::from_millis(1)).is_none());
+        assert!(connection.channel_for_call(later).is_some(), "nobody asked anything meanwhile");
+        assert!(connection.channel_for_call(later + STALE_AFTER).is_some());
+        assert!(connection.channel_for_call(later + STALE_AFTER + Duration::from_millis(1)).is_none());
     }
 }

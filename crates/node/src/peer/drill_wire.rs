@@ -1,14 +1,14 @@
 //! Converts drill messages between nodes to and from protobuf.
 
 use super::pb;
-use super::wire::Malformed;
+use super::wire::MalformedMessage;
 use std::time::Duration;
 use tonic::Status;
-use twinsite_api::{ApiError, Reason};
+use twinsite_api::{ApiError, ErrorReason};
 use twinsite_model::drill::{DRILL_TEXT_BYTES_MAX, SUMMARY_BYTES_MAX};
 use twinsite_model::{DrillId, DrillOutcome, Incarnation, NodeId, RequestId};
 
-pub(super) fn drill_wish_to_pb(wish: &DrillWish, dry_run: bool) -> pb::BeginDrillRequest {
+pub(super) fn drill_request_to_pb(wish: &DrillStartRequest, dry_run: bool) -> pb::BeginDrillRequest {
     pb::BeginDrillRequest {
         name: wish.name.clone(),
         person: wish.person.clone(),
@@ -20,11 +20,11 @@ pub(super) fn drill_wish_to_pb(wish: &DrillWish, dry_run: bool) -> pb::BeginDril
     }
 }
 
-pub(super) fn drill_wish(wire: pb::BeginDrillRequest) -> Result<DrillWish, Malformed> {
+pub(super) fn drill_request(wire: pb::BeginDrillRequest) -> Result<DrillStartRequest, MalformedMessage> {
     if wire.name.len().max(wire.person.len()) > DRILL_TEXT_BYTES_MAX {
-        return Err(Malformed("a text about a drill is too long"));
+        return Err(MalformedMessage("a text about a drill is too long"));
     }
-    Ok(DrillWish {
+    Ok(DrillStartRequest {
         name: wire.name,
         person: wire.person,
         runner: NodeId(wire.runner),
@@ -50,16 +50,16 @@ pub(super) fn drill_ended_to_pb(ended: &EndedDrill) -> pb::EndDrillRequest {
     }
 }
 
-pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, Malformed> {
+pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, MalformedMessage> {
     let outcome = match wire.end() {
         pb::DrillEnd::Passed => DrillOutcome::Passed,
         pb::DrillEnd::Failed => DrillOutcome::Failed,
         pb::DrillEnd::Aborted => DrillOutcome::Aborted,
         pb::DrillEnd::Abandoned => DrillOutcome::Abandoned,
-        pb::DrillEnd::Unspecified => return Err(Malformed("the end of a drill is missing")),
+        pb::DrillEnd::Unspecified => return Err(MalformedMessage("the end of a drill is missing")),
     };
     if wire.summary.len() > SUMMARY_BYTES_MAX {
-        return Err(Malformed("the summary of a drill is too long"));
+        return Err(MalformedMessage("the summary of a drill is too long"));
     }
     Ok(EndedDrill {
         drill: DrillId(wire.drill),
@@ -70,8 +70,8 @@ pub(super) fn drill_ended(wire: pb::EndDrillRequest) -> Result<EndedDrill, Malfo
     })
 }
 
-fn request(id: String) -> Result<RequestId, Malformed> {
-    RequestId::new(id).ok_or(Malformed("a request id has 1 to 64 bytes"))
+fn request(id: String) -> Result<RequestId, MalformedMessage> {
+    RequestId::new(id).ok_or(MalformedMessage("a request id has 1 to 64 bytes"))
 }
 
 /// Converts the leader's decision. A lost leadership becomes a call error, so that the caller retries with the new leader.
@@ -83,7 +83,9 @@ pub(super) fn drill_begun_to_pb(begun: Result<u64, ApiError>) -> Result<pb::Begi
 pub(super) fn refused_to_pb(answer: Result<(), ApiError>) -> Result<Option<pb::DrillRefused>, Status> {
     match answer {
         Ok(()) => Ok(None),
-        Err(error) if error.reason == Reason::NotLeader => Err(Status::failed_precondition(error.message)),
+        Err(error) if error.reason == ErrorReason::NotLeader => {
+            Err(Status::failed_precondition(error.message))
+        }
         Err(error) => {
             Ok(Some(pb::DrillRefused { reason: error.reason.as_str().to_owned(), message: error.message }))
         }
@@ -91,13 +93,13 @@ pub(super) fn refused_to_pb(answer: Result<(), ApiError>) -> Result<Option<pb::D
 }
 
 pub(super) fn refused(wire: pb::DrillRefused) -> ApiError {
-    let known = Reason::ALL.iter().copied().find(|reason| reason.as_str() == wire.reason);
-    ApiError::new(known.unwrap_or(Reason::Refused), wire.message)
+    let known = ErrorReason::ALL.iter().copied().find(|reason| reason.as_str() == wire.reason);
+    ApiError::new(known.unwrap_or(ErrorReason::Refused), wire.message)
 }
 
 /// A user's request to run a drill on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct DrillWish {
+pub struct DrillStartRequest {
     /// The scenario's name.
     pub name: String,
     /// The user who requested the drill.
@@ -131,8 +133,8 @@ pub struct EndedDrill {
 mod tests {
     use super::*;
 
-    fn wish() -> DrillWish {
-        DrillWish {
+    fn wish() -> DrillStartRequest {
+        DrillStartRequest {
             name: "switchover-and-back".to_owned(),
             person: "operator anna".to_owned(),
             runner: NodeId(3),
@@ -143,8 +145,8 @@ mod tests {
     }
 
     #[test]
-    fn wishes_and_ends_survive_the_wire() {
-        assert_eq!(drill_wish(drill_wish_to_pb(&wish(), false)), Ok(wish()));
+    fn drill_requests_and_outcomes_round_trip() {
+        assert_eq!(drill_request(drill_request_to_pb(&wish(), false)), Ok(wish()));
         for outcome in DrillOutcome::ALL {
             let ended = EndedDrill {
                 drill: DrillId(9),
@@ -158,12 +160,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_long_or_missing_is_malformed() {
-        let long = DrillWish { person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1), ..wish() };
-        assert!(drill_wish(drill_wish_to_pb(&long, false)).is_err());
-        let mut nameless = drill_wish_to_pb(&wish(), true);
+    fn oversized_or_missing_fields_are_malformed() {
+        let long = DrillStartRequest { person: "x".repeat(DRILL_TEXT_BYTES_MAX + 1), ..wish() };
+        assert!(drill_request(drill_request_to_pb(&long, false)).is_err());
+        let mut nameless = drill_request_to_pb(&wish(), true);
         nameless.request_id.clear();
-        assert!(drill_wish(nameless).is_err());
+        assert!(drill_request(nameless).is_err());
         let end = pb::EndDrillRequest { request_id: "r".to_owned(), ..pb::EndDrillRequest::default() };
         assert!(drill_ended(end.clone()).is_err(), "how it ended is missing");
         let summary = "x".repeat(SUMMARY_BYTES_MAX + 1);
@@ -173,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_refusal_keeps_its_reason_and_no_leader_is_an_error() {
-        let error = ApiError::new(Reason::DrillBlocked, "not now");
+        let error = ApiError::new(ErrorReason::DrillBlocked, "not now");
         let wire = drill_begun_to_pb(Err(error.clone())).unwrap();
         assert_eq!(refused(wire.refused.unwrap()), error);
         assert!(drill_begun_to_pb(Err(ApiError::not_leader(None))).is_err());

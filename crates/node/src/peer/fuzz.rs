@@ -53,7 +53,7 @@ fn report() -> Vec<u8> {
     report.encode_to_vec()
 }
 
-fn rolls() -> Vec<Vec<u8>> {
+fn sync_messages() -> Vec<Vec<u8>> {
     use pb::call_roll_request::Piece;
     let connection =
         |client: &[u8]| pb::RollConnection { client: client.to_vec(), client_port: 4_711, port: 443 };
@@ -64,9 +64,9 @@ fn rolls() -> Vec<Vec<u8>> {
         last: true,
         ..Default::default()
     });
-    let roll =
+    let connection_log =
         |piece| pb::CallRollRequest { ip: "public".to_owned(), token: Some(token()), piece: Some(piece) };
-    vec![roll(changes).encode_to_vec(), roll(part).encode_to_vec()]
+    vec![connection_log(changes).encode_to_vec(), connection_log(part).encode_to_vec()]
 }
 
 fn pins() -> Vec<u8> {
@@ -89,11 +89,11 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_roll_call(bytes in mutated(rolls())) {
-        let Some(call) = pb::CallRollRequest::decode(&bytes[..]).ok().and_then(|m| wire::roll_call(m).ok()) else {
+    fn fuzz_sync_message(bytes in mutated(sync_messages())) {
+        let Some(call) = pb::CallRollRequest::decode(&bytes[..]).ok().and_then(|m| wire::sync_message(m).ok()) else {
             return Ok(());
         };
-        prop_assert_eq!(wire::roll_call(wire::roll_call_to_pb(call.clone())), Ok(call));
+        prop_assert_eq!(wire::sync_message(wire::sync_message_to_pb(call.clone())), Ok(call));
     }
 
     #[test]

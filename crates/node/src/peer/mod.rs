@@ -10,9 +10,9 @@ mod server;
 pub(crate) mod tests;
 mod wire;
 
-pub use client::{Echo, PeerError, Peers};
-pub use drill_wire::{DrillWish, EndedDrill};
-pub use server::{Local, serve};
+pub use client::{PeerClient, PeerError, PingResult};
+pub use drill_wire::{DrillStartRequest, EndedDrill};
+pub use server::{PeerServerDeps, serve};
 
 /// Metadata that marks a refusal of a node that was removed from the cluster.
 const REMOVED: &str = "twinsite-removed";

@@ -2,18 +2,19 @@
 
 use super::pb;
 use super::wire::{
-    LIST_MAX, Malformed, bounded, ip_name, nanos, required_token, room, token, token_to_pb, upstream_name,
+    LIST_MAX, MalformedMessage, bounded, ip_name, nanos, required_token, room, token, token_to_pb,
+    upstream_name,
 };
 use std::time::Duration;
-use twinsite_agents::Heard;
+use twinsite_agents::ReportAck;
 use twinsite_controller::report::{DETAIL_LENGTH_MAX, REPORT_MEDIA_MAX};
 use twinsite_controller::{
     AnnouncedView, CertificateView, EndpointView, FloatingIpView, LoadView, MediaView, NodeReport,
-    OutsideView, ProviderView, RedisPart, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
+    OutsideView, ProviderView, RedisRole, RedisServerView, RedisView, RoutingView, StoreView, UpstreamView,
 };
 use twinsite_model::{
-    ErrandEnd, ErrandId, FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, RedisLife, Revision,
-    WallTime,
+    FloatingIpName, Format, HardwareAddress, Incarnation, NodeId, ProviderCallId, ProviderCallOutcome,
+    RedisIncarnation, Revision, WallTime,
 };
 
 pub(super) fn report_to_pb(report: NodeReport) -> pb::ReportRequest {
@@ -89,7 +90,7 @@ fn address_to_pb(ip: &FloatingIpName, view: FloatingIpView) -> pb::ReportedAddre
         errand: view.errand.map_or(0, |(errand, _)| errand.0),
         errand_end: view
             .errand
-            .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| errand_end_to_pb(end))
+            .map_or(pb::ReportedErrandEnd::Unspecified, |(_, end)| call_outcome_to_pb(end))
             .into(),
         stranger: view.stranger.map(|hardware| hardware.0.to_vec()),
         provider: view.provider.map(|provider| match provider {
@@ -124,8 +125,8 @@ fn redis_to_pb(view: RedisView) -> pb::ReportedRedis {
     };
     let server = view.server.map(|server| {
         let (replicas, linked) = match server.part {
-            RedisPart::Primary { replicas } => (Some(replicas), false),
-            RedisPart::Replica { linked } => (None, linked),
+            RedisRole::Primary { replicas } => (Some(replicas), false),
+            RedisRole::Replica { linked } => (None, linked),
         };
         let RedisServerView { life, offset, keys, age, silence, .. } = server;
         let (age_ns, silence_ns) = (nanos(age), silence.map(nanos));
@@ -147,10 +148,10 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
         None => EndpointView::None,
     };
     let server = m.server.map(|server| RedisServerView {
-        life: RedisLife(server.life),
+        life: RedisIncarnation(server.life),
         part: match server.replicas {
-            Some(replicas) => RedisPart::Primary { replicas },
-            None => RedisPart::Replica { linked: server.linked },
+            Some(replicas) => RedisRole::Primary { replicas },
+            None => RedisRole::Replica { linked: server.linked },
         },
         offset: server.offset,
         keys: server.keys,
@@ -165,45 +166,45 @@ fn redis(m: pb::ReportedRedis) -> RedisView {
     }
 }
 
-const fn errand_end_to_pb(end: ErrandEnd) -> pb::ReportedErrandEnd {
+const fn call_outcome_to_pb(end: ProviderCallOutcome) -> pb::ReportedErrandEnd {
     match end {
-        ErrandEnd::Accepted => pb::ReportedErrandEnd::Accepted,
-        ErrandEnd::Refused => pb::ReportedErrandEnd::Refused,
-        ErrandEnd::Unanswered => pb::ReportedErrandEnd::Unanswered,
-        ErrandEnd::NotMade => pb::ReportedErrandEnd::NotMade,
-        ErrandEnd::WaitedOut => pb::ReportedErrandEnd::Unspecified,
+        ProviderCallOutcome::Accepted => pb::ReportedErrandEnd::Accepted,
+        ProviderCallOutcome::Refused => pb::ReportedErrandEnd::Refused,
+        ProviderCallOutcome::Unanswered => pb::ReportedErrandEnd::Unanswered,
+        ProviderCallOutcome::NotMade => pb::ReportedErrandEnd::NotMade,
+        ProviderCallOutcome::WaitedOut => pb::ReportedErrandEnd::Unspecified,
     }
 }
 
-const fn errand_end(end: pb::ReportedErrandEnd) -> Option<ErrandEnd> {
+const fn call_outcome(end: pb::ReportedErrandEnd) -> Option<ProviderCallOutcome> {
     match end {
         pb::ReportedErrandEnd::Unspecified => None,
-        pb::ReportedErrandEnd::Accepted => Some(ErrandEnd::Accepted),
-        pb::ReportedErrandEnd::Refused => Some(ErrandEnd::Refused),
-        pb::ReportedErrandEnd::Unanswered => Some(ErrandEnd::Unanswered),
-        pb::ReportedErrandEnd::NotMade => Some(ErrandEnd::NotMade),
+        pb::ReportedErrandEnd::Accepted => Some(ProviderCallOutcome::Accepted),
+        pb::ReportedErrandEnd::Refused => Some(ProviderCallOutcome::Refused),
+        pb::ReportedErrandEnd::Unanswered => Some(ProviderCallOutcome::Unanswered),
+        pb::ReportedErrandEnd::NotMade => Some(ProviderCallOutcome::NotMade),
     }
 }
 
-pub(super) fn heard_to_pb(heard: Heard) -> pb::ReportResponse {
+pub(super) fn report_ack_to_pb(heard: ReportAck) -> pb::ReportResponse {
     let routes = heard.routes.into_iter().map(|(ip, node)| (ip.to_string(), node.0)).collect();
     pb::ReportResponse { leads: heard.leads, has_quorum: heard.has_quorum, routes }
 }
 
-pub(super) fn heard(m: pb::ReportResponse) -> Result<Heard, Malformed> {
+pub(super) fn report_ack(m: pb::ReportResponse) -> Result<ReportAck, MalformedMessage> {
     if m.routes.len() > LIST_MAX {
-        return Err(Malformed("a list is too long"));
+        return Err(MalformedMessage("a list is too long"));
     }
     let routes = m.routes.into_iter().map(|(ip, node)| Ok((ip_name(ip)?, NodeId(node))));
-    Ok(Heard { leads: m.leads, has_quorum: m.has_quorum, routes: routes.collect::<Result<_, _>>()? })
+    Ok(ReportAck { leads: m.leads, has_quorum: m.has_quorum, routes: routes.collect::<Result<_, _>>()? })
 }
 
-pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
+pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, MalformedMessage> {
     if [m.upstreams.len(), m.rooms_in_use.len(), m.announced.len(), m.unannounced.len()]
         .iter()
         .any(|length| *length > LIST_MAX)
     {
-        return Err(Malformed("a list is too long"));
+        return Err(MalformedMessage("a list is too long"));
     }
     let store = match m.store() {
         pb::StoreState::Embedded => StoreView::Embedded,
@@ -221,11 +222,11 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
             age: Duration::from_millis(view.age_ms.into()),
         })
     };
-    let upstreams: Vec<_> = m.upstreams.into_iter().map(upstream).collect::<Result<_, Malformed>>()?;
+    let upstreams: Vec<_> = m.upstreams.into_iter().map(upstream).collect::<Result<_, MalformedMessage>>()?;
     let announcement = |view: pb::ReportedAnnouncement| {
         Ok(AnnouncedView {
             upstream: upstream_name(view.upstream)?,
-            address: view.address.parse().map_err(|_| Malformed("not an IP address"))?,
+            address: view.address.parse().map_err(|_| MalformedMessage("not an IP address"))?,
             token: required_token(view.token)?,
         })
     };
@@ -242,13 +243,13 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
         peers_heard: m.peers_heard.into_iter().map(NodeId).collect(),
         upstreams: m.has_upstreams.then_some(upstreams),
         floating_ips: m.addresses.into_iter().map(address).collect::<Result<_, _>>()?,
-        announced: m.announced.into_iter().map(announcement).collect::<Result<_, Malformed>>()?,
+        announced: m.announced.into_iter().map(announcement).collect::<Result<_, MalformedMessage>>()?,
         rooms_in_use: m.rooms_in_use.iter().map(|key| room(key)).collect::<Result<_, _>>()?,
         unannounced: m
             .unannounced
             .into_iter()
             .map(|instance| Ok((upstream_name(instance.upstream)?, instance.text.as_deref().map(bounded))))
-            .collect::<Result<_, Malformed>>()?,
+            .collect::<Result<_, MalformedMessage>>()?,
         site_reachable: m.site_reachable,
         load: LoadView { rooms: m.rooms, tunnels: m.tunnels },
         redis: m.redis.map(redis).unwrap_or_default(),
@@ -256,20 +257,20 @@ pub(super) fn report(m: pb::ReportRequest) -> Result<NodeReport, Malformed> {
     })
 }
 
-fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, Malformed> {
+fn certificate(m: pb::ReportedCertificate) -> Result<CertificateView, MalformedMessage> {
     Ok(CertificateView {
-        serial: m.serial.parse().map_err(|_| Malformed("not a serial number"))?,
+        serial: m.serial.parse().map_err(|_| MalformedMessage("not a serial number"))?,
         ends: WallTime(m.ends_ms),
         authority_ends: WallTime(m.authority_ends_ms),
     })
 }
 
-fn port_number(number: u32) -> Result<u16, Malformed> {
-    u16::try_from(number).map_err(|_| Malformed("not a port"))
+fn port_number(number: u32) -> Result<u16, MalformedMessage> {
+    u16::try_from(number).map_err(|_| MalformedMessage("not a port"))
 }
 
-fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), Malformed> {
-    let ended = errand_end(m.errand_end());
+fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), MalformedMessage> {
+    let ended = call_outcome(m.errand_end());
     let outside = match (m.outside_node, m.outside_token, m.outside_silent) {
         (Some(node), Some(seen), _) => Some(OutsideView::Answered { node: NodeId(node), token: token(seen) }),
         (_, _, Some(detail)) => {
@@ -283,9 +284,9 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
         routing: m.routing.map(|seen| RoutingView {
             to: seen.to.map(NodeId),
             busy: seen.busy,
-            after: ErrandId(seen.after),
+            after: ProviderCallId(seen.after),
         }),
-        errand: ended.map(|end| (ErrandId(m.errand), end)),
+        errand: ended.map(|end| (ProviderCallId(m.errand), end)),
         outside,
         provider: m
             .provider
@@ -297,22 +298,22 @@ fn address(m: pb::ReportedAddress) -> Result<(FloatingIpName, FloatingIpView), M
             .last_clients
             .iter()
             .map(|client| Ok((port_number(client.port)?, Duration::from_millis(client.age_ms))))
-            .collect::<Result<_, Malformed>>()?,
+            .collect::<Result<_, MalformedMessage>>()?,
     };
     Ok((ip_name(m.ip)?, view))
 }
 
-fn media(m: pb::ReportedMedia) -> Result<MediaView, Malformed> {
+fn media(m: pb::ReportedMedia) -> Result<MediaView, MalformedMessage> {
     if m.lost.len() > REPORT_MEDIA_MAX {
-        return Err(Malformed("a list is too long"));
+        return Err(MalformedMessage("a list is too long"));
     }
     let lost = m.lost.into_iter().map(|lost| {
         let detail = lost.detail.chars().take(DETAIL_LENGTH_MAX).collect();
         Ok((upstream_name(lost.upstream)?, detail))
     });
-    Ok(MediaView { reached: m.reached, lost: lost.collect::<Result<_, Malformed>>()? })
+    Ok(MediaView { reached: m.reached, lost: lost.collect::<Result<_, MalformedMessage>>()? })
 }
 
-fn hardware(bytes: Vec<u8>) -> Result<HardwareAddress, Malformed> {
-    bytes.try_into().map(HardwareAddress).map_err(|_| Malformed("a hardware address has six bytes"))
+fn hardware(bytes: Vec<u8>) -> Result<HardwareAddress, MalformedMessage> {
+    bytes.try_into().map(HardwareAddress).map_err(|_| MalformedMessage("a hardware address has six bytes"))
 }

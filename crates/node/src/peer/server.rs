@@ -2,11 +2,11 @@
 
 use super::pb::{self, node_service_server::NodeService, node_service_server::NodeServiceServer};
 use super::report_wire;
-use super::{Peers, REMOVED, drill_wire, wire};
-use crate::tasks::{DrillDesk, Raft};
+use super::{PeerClient, REMOVED, drill_wire, wire};
+use crate::tasks::{DrillCoordinator, Raft};
 use tonic::{Request, Response, Status};
-use twinsite_agents::{Connections, Desk, Machine, RollRefused};
-use twinsite_consensus::grpc::KnownCertificates;
+use twinsite_agents::{Connections, NodeRuntime, PeerRequestHandler, SyncError};
+use twinsite_consensus::grpc::PeerIdentityCache;
 use twinsite_consensus::{ProposeError, ReadError, TokioRuntime};
 use twinsite_model::{ClusterName, Command, NodeId, encoding};
 use twinsite_proxy::Proxy;
@@ -18,11 +18,11 @@ const MESSAGE_BYTES_MAX: usize = 8 << 20;
 const PADDING_BYTES_MAX: usize = 64 << 10;
 
 /// The parts of a node that serve its peers.
-pub struct Local {
+pub struct PeerServerDeps {
     /// The cluster name that every peer's certificate must contain.
     pub cluster: ClusterName,
     /// Handles reports, renewals, releases and permit requests.
-    pub desk: Desk<TokioRuntime, Peers>,
+    pub request_handler: PeerRequestHandler<TokioRuntime, PeerClient>,
     /// Room placements.
     pub sessions: Sessions,
     /// The data plane; a witness has none.
@@ -30,12 +30,12 @@ pub struct Local {
     /// Replicated client connections of floating IPs.
     pub connections: Connections,
     /// Starts and ends drills while this node leads.
-    pub drills: DrillDesk,
+    pub drills: DrillCoordinator,
 }
 
 /// Creates the service for the peer server.
-pub fn serve(local: Local) -> NodeServiceServer<Service> {
-    NodeServiceServer::new(Service { local, known: KnownCertificates::new() })
+pub fn serve(local: PeerServerDeps) -> NodeServiceServer<NodePeerService> {
+    NodeServiceServer::new(NodePeerService { local, known: PeerIdentityCache::new() })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
 }
@@ -45,13 +45,13 @@ fn is_session_command(command: &Command) -> bool {
     matches!(command, Command::PinRoom { .. } | Command::TouchRooms { .. } | Command::ExpireRooms { .. })
 }
 
-/// Implements the generated gRPC service on top of [`Local`].
-pub struct Service {
-    local: Local,
-    known: KnownCertificates,
+/// Implements the generated gRPC service on top of [`PeerServerDeps`].
+pub struct NodePeerService {
+    local: PeerServerDeps,
+    known: PeerIdentityCache,
 }
 
-impl Service {
+impl NodePeerService {
     /// Returns the node named in the caller's certificate, which must belong to this cluster.
     fn certified<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let certificates = request.peer_certs();
@@ -64,7 +64,7 @@ impl Service {
     /// Returns the calling node, which must be a current member of the cluster.
     fn caller<T>(&self, request: &Request<T>) -> Result<NodeId, Status> {
         let caller = self.certified(request)?;
-        check_member(caller, self.raft().is_retired(caller), self.local.desk.peers.knows(caller))?;
+        check_member(caller, self.raft().is_retired(caller), self.local.request_handler.peers.knows(caller))?;
         Ok(caller)
     }
 
@@ -74,7 +74,7 @@ impl Service {
     }
 
     fn raft(&self) -> &Raft {
-        &self.local.desk.raft
+        &self.local.request_handler.raft
     }
 }
 
@@ -100,22 +100,22 @@ fn check_claim(caller: NodeId, claimed: u64) -> Result<(), Status> {
 }
 
 #[tonic::async_trait]
-impl NodeService for Service {
+impl NodeService for NodePeerService {
     async fn report(
         &self,
         request: Request<pb::ReportRequest>,
     ) -> Result<Response<pb::ReportResponse>, Status> {
         self.check(&request, request.get_ref().node)?;
         let report = report_wire::report(request.into_inner())?;
-        let heard = self.local.desk.report(report).await;
+        let heard = self.local.request_handler.report(report).await;
         let heard = heard.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
-        Ok(Response::new(report_wire::heard_to_pb(heard)))
+        Ok(Response::new(report_wire::report_ack_to_pb(heard)))
     }
 
     async fn renew(&self, request: Request<pb::RenewRequest>) -> Result<Response<pb::RenewResponse>, Status> {
         self.check(&request, request.get_ref().node)?;
         let renewal = wire::renewal(request.into_inner())?;
-        Ok(Response::new(wire::answer_to_pb(self.local.desk.renew(renewal).await)))
+        Ok(Response::new(wire::answer_to_pb(self.local.request_handler.renew(renewal).await)))
     }
 
     async fn release(
@@ -126,7 +126,7 @@ impl NodeService for Service {
         let caller = self.certified(&request)?;
         check_claim(caller, request.get_ref().node)?;
         let release = wire::release(request.into_inner())?;
-        let noted = self.local.desk.release(release).await;
+        let noted = self.local.request_handler.release(release).await;
         let noted = noted.map_err(|busy| Status::resource_exhausted(busy.to_string()))?;
         let current = noted.current.map(wire::token_to_pb);
         Ok(Response::new(pb::ReleaseResponse { leads: noted.leads, current }))
@@ -196,7 +196,7 @@ impl NodeService for Service {
         &self,
         request: Request<pb::GetRedisPermitRequest>,
     ) -> Result<Response<pb::GetRedisPermitResponse>, Status> {
-        let grant = self.local.desk.redis_permit(self.caller(&request)?).await;
+        let grant = self.local.request_handler.redis_permit(self.caller(&request)?).await;
         Ok(Response::new(grant.map(wire::permit_to_pb).unwrap_or_default()))
     }
 
@@ -205,14 +205,14 @@ impl NodeService for Service {
         request: Request<pb::CallRollRequest>,
     ) -> Result<Response<pb::CallRollResponse>, Status> {
         let from = self.caller(&request)?;
-        let call = wire::roll_call(request.into_inner())?;
+        let call = wire::sync_message(request.into_inner())?;
         if self.raft().state().spec.as_ref().is_none_or(|spec| spec.floating_ip(&call.ip).is_none()) {
             return Err(Status::not_found("there is no such floating IP"));
         }
         let taken = self.local.connections.receive(from, call, TokioRuntime::boot_now());
         let has = taken.map_err(|refused| match refused {
-            RollRefused::TooMany(_) => Status::resource_exhausted(refused.to_string()),
-            RollRefused::Old | RollRefused::NotTheHolder => Status::failed_precondition(refused.to_string()),
+            SyncError::TooMany(_) => Status::resource_exhausted(refused.to_string()),
+            SyncError::Old | SyncError::NotTheHolder => Status::failed_precondition(refused.to_string()),
         })?;
         Ok(Response::new(pb::CallRollResponse { has }))
     }
@@ -224,7 +224,7 @@ impl NodeService for Service {
         self.check(&request, request.get_ref().runner)?;
         let request = request.into_inner();
         let dry_run = request.dry_run;
-        let wish = drill_wire::drill_wish(request)?;
+        let wish = drill_wire::drill_request(request)?;
         let begun = if dry_run {
             self.local.drills.may_begin(&wish).await.map(|()| 0)
         } else {

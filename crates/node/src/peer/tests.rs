@@ -1,8 +1,8 @@
 //! Tests peer authorisation over real connections, with certificates from one CA.
 
 use super::client::PeerError;
-use super::{Local, Peers, serve};
-use crate::tasks::{DrillDesk, Raft};
+use super::{PeerClient, PeerServerDeps, serve};
+use crate::tasks::{DrillCoordinator, Raft};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,28 +12,29 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::transport::server::TcpIncoming;
 use twinsite_agents::{
-    Brain, Connections, Desk, PIECE_MAX, Peers as _, Piece, RollCall, Supervisor, TellRolls as _,
+    ConnectionSync as _, Connections, ControllerHandle, PIECE_MAX, PeerRequestHandler, PeerRpc as _,
+    Supervisor, SyncChunk, SyncMessage,
 };
 use twinsite_consensus::grpc::{GrpcTransport, PeerTls};
-use twinsite_consensus::{Consensus, MemoryDisk, Options, TokioRuntime};
-use twinsite_controller::{Release, ReleasedBy, Renewal};
-use twinsite_floating_ip::Connection;
+use twinsite_consensus::{Consensus, MemoryDisk, RaftOptions, TokioRuntime};
+use twinsite_controller::{Release, ReleaseSource, Renewal};
+use twinsite_floating_ip::ConnectionTuple;
 use twinsite_model::dial::DialMap;
 use twinsite_model::{
-    Applied, ClusterSpec, Command, FloatingIpName, Incarnation, NodeId, Profile, Proposal, RoomKey, State,
-    Timing, Token, WallTime,
+    ApplyResult, ClusterSpec, Command, FloatingIpName, Incarnation, NodeId, Profile, Proposal, RoomKey,
+    State, Timing, Token, WallTime,
 };
 use twinsite_sessions::{
-    BoxFuture, ClusterView, EmbeddedStore, Gossip, PeersAnswer, ProposeFailed, Proposer, Sessions,
-    SessionsOptions, Spread,
+    BoxFuture, ClusterView, EmbeddedStore, Gossip, PeerGossip, PeersAnswer, PinProposalError, Proposer,
+    Sessions, SessionsOptions,
 };
 
 const WITHIN: Duration = Duration::from_secs(5);
 
 /// A certificate authority for tests.
-pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct TestCa(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
+impl TestCa {
     /// Creates a CA with a new key.
     pub(crate) fn new() -> Self {
         let mut params = CertificateParams::default();
@@ -58,15 +59,15 @@ impl Authority {
 
     /// A node's certificate.
     pub(crate) fn node(&self, spec: &ClusterSpec, node: NodeId) -> PeerTls {
-        self.tls(&twinsite_model::Holder::Node(node).uri(&spec.cluster))
+        self.tls(&twinsite_model::Principal::Node(node).uri(&spec.cluster))
     }
 }
 
-struct Nobody(Raft);
+struct StubCluster(Raft);
 
-impl Proposer for Nobody {
-    fn propose(&self, _: Command) -> BoxFuture<'_, Result<Applied, ProposeFailed>> {
-        Box::pin(async { Err(ProposeFailed::NoLeader) })
+impl Proposer for StubCluster {
+    fn propose(&self, _: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
+        Box::pin(async { Err(PinProposalError::NoLeader) })
     }
 
     fn state(&self) -> Arc<State> {
@@ -74,7 +75,7 @@ impl Proposer for Nobody {
     }
 }
 
-impl Spread for Nobody {
+impl PeerGossip for StubCluster {
     fn broadcast(&self, _: Gossip) {}
 
     fn ask_peers(&self, _: RoomKey, _: Duration) -> BoxFuture<'_, PeersAnswer> {
@@ -83,15 +84,15 @@ impl Spread for Nobody {
 }
 
 /// A cluster's first node, running alone as leader, with the data that clients need to reach it.
-struct Served {
-    authority: Authority,
+struct PeerServerFixture {
+    authority: TestCa,
     spec: ClusterSpec,
     raft: Raft,
     connections: Connections,
     _stop: tokio_util::sync::DropGuard,
 }
 
-impl Served {
+impl PeerServerFixture {
     async fn start() -> Self {
         let text = include_str!("../../../../deploy/example/cluster.toml");
         let mut spec = twinsite_model::spec::from_toml(text).unwrap();
@@ -101,9 +102,9 @@ impl Served {
         for node in &mut spec.nodes {
             node.peer = address;
         }
-        let (authority, me) = (Authority::new(), spec.nodes[0].id);
+        let (authority, me) = (TestCa::new(), spec.nodes[0].id);
 
-        let options = Options::new(spec.cluster.clone(), me, Timing::of(Profile::Lan));
+        let options = RaftOptions::new(spec.cluster.clone(), me, Timing::of(Profile::Lan));
         let transport = GrpcTransport::new(spec.cluster.clone(), DialMap::default(), None);
         let disk = Arc::new(MemoryDisk::new(1));
         let raft = Consensus::<TokioRuntime>::start(options, disk, transport).await.unwrap();
@@ -113,23 +114,24 @@ impl Served {
         tokio::time::timeout(WITHIN, leading).await.unwrap().unwrap();
 
         let stop = CancellationToken::new();
-        let brain = Brain::start(me, raft.clone(), &Supervisor::new(stop.clone()), stop.clone());
-        let peers = Peers::new(me, &spec, authority.node(&spec, me), DialMap::default());
-        let store = Arc::new(EmbeddedStore::new(Nobody(raft.clone())));
+        let controller_task =
+            ControllerHandle::start(me, raft.clone(), &Supervisor::new(stop.clone()), stop.clone());
+        let peers = PeerClient::new(me, &spec, authority.node(&spec, me), DialMap::default());
+        let store = Arc::new(EmbeddedStore::new(StubCluster(raft.clone())));
         let view = tokio::sync::watch::Sender::new(ClusterView::default());
         let sessions = Sessions::start(
             SessionsOptions::new(me),
             store,
-            Arc::new(Nobody(raft.clone())),
+            Arc::new(StubCluster(raft.clone())),
             view.subscribe(),
         );
         let cluster = spec.cluster.clone();
         let connections = Connections::default();
         let server = Server::builder().tls_config(authority.node(&spec, me).server()).unwrap().add_service(
-            serve(Local {
+            serve(PeerServerDeps {
                 cluster,
-                drills: DrillDesk::new(me, brain.clone(), raft.clone()),
-                desk: Desk { me, peers, brain, raft: raft.clone() },
+                drills: DrillCoordinator::new(me, controller_task.clone(), raft.clone()),
+                request_handler: PeerRequestHandler { me, peers, controller_task, raft: raft.clone() },
                 sessions,
                 proxy: None,
                 connections: connections.clone(),
@@ -146,15 +148,15 @@ impl Served {
     }
 
     /// Returns a client that uses this certificate.
-    fn peers(&self, certificate: PeerTls) -> Peers {
-        Peers::new(self.id(1), &self.spec, certificate, DialMap::default())
+    fn peers(&self, certificate: PeerTls) -> PeerClient {
+        PeerClient::new(self.id(1), &self.spec, certificate, DialMap::default())
     }
 
-    fn peers_of(&self, node: NodeId) -> Peers {
+    fn peers_of(&self, node: NodeId) -> PeerClient {
         self.peers(self.authority.node(&self.spec, node))
     }
 
-    async fn agree(&self, command: Command) {
+    async fn commit(&self, command: Command) {
         let by = "test".to_owned();
         let proposal =
             Proposal { at: WallTime::default(), by, request: None, expected_revision: None, command };
@@ -171,8 +173,8 @@ fn is_refused(result: &Result<impl Sized, PeerError>, why: &str) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_members_are_heard_and_only_for_themselves() {
-    let served = Served::start().await;
+async fn only_members_may_call_and_only_as_themselves() {
+    let served = PeerServerFixture::start().await;
     let (first, second, third) = (served.id(0), served.id(1), served.id(2));
     served.peers_of(second).ping(first, WITHIN).await.unwrap();
     let echo = served.peers_of(second).echo(first, 16 << 10, WITHIN).await.unwrap();
@@ -198,13 +200,13 @@ async fn only_members_are_heard_and_only_for_themselves() {
     assert!(is_refused(&borrowed, "another node's"), "{:?}", borrowed.err());
 
     served.peers_of(third).ping(first, WITHIN).await.unwrap();
-    served.agree(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
-    served.agree(Command::RetireNode { node: third }).await;
+    served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
+    served.commit(Command::RetireNode { node: third }).await;
     let retired = served.peers_of(third).ping(first, WITHIN).await;
     assert!(is_refused(&retired, "removed for good"), "{retired:?}");
     // Its releases are still accepted, because other nodes may be waiting for them.
     let (incarnation, token) = (Incarnation(1), Token::new(1, 1));
-    let release = Release { ip, node: third, incarnation, token, by: ReleasedBy::Holder };
+    let release = Release { ip, node: third, incarnation, token, by: ReleaseSource::Holder };
     assert!(served.peers_of(third).release(first, &release, WITHIN).await.unwrap().leads);
     let borrowed = served.peers_of(second).release(first, &release, WITHIN).await;
     assert!(is_refused(&borrowed, "another node's"), "{borrowed:?}");
@@ -212,23 +214,23 @@ async fn only_members_are_heard_and_only_for_themselves() {
 
 /// Replicates one node's client connections to another over real gRPC.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_roll_is_told_as_it_is_and_only_of_addresses_that_there_are() {
-    let served = Served::start().await;
+async fn connection_logs_replicate_only_for_known_addresses() {
+    let served = PeerServerFixture::start().await;
     let (first, ip) = (served.id(0), served.spec.floating_ips[0].name.clone());
-    let connection = |client: &str, port| Connection::new(client.parse().unwrap(), port);
+    let connection = |client: &str, port| ConnectionTuple::new(client.parse().unwrap(), port);
     let (v4, v6) = (connection("192.0.2.9:50000", 443), connection("[2001:db8::9]:65535", 80));
-    let call = |ip: &FloatingIpName, piece| RollCall { ip: ip.clone(), token: Token::new(1, 4), piece };
-    let tell = async |by: NodeId, call| served.peers_of(by).tell(first, call, WITHIN).await;
+    let call = |ip: &FloatingIpName, piece| SyncMessage { ip: ip.clone(), token: Token::new(1, 4), piece };
+    let tell = async |by: NodeId, call| served.peers_of(by).send_updates(first, call, WITHIN).await;
 
-    let all = |connections| Piece::Part { at: 7, number: 0, connections, until: 7, last: true };
+    let all = |connections| SyncChunk::Part { at: 7, number: 0, connections, until: 7, last: true };
     let unknown = tell(served.id(1), call(&ip, all(vec![v4]))).await;
     assert!(is_refused(&unknown, "no such floating IP"), "nothing is agreed yet: {unknown:?}");
-    served.agree(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
+    served.commit(Command::ApplySpec { spec: Arc::new(served.spec.clone()) }).await;
     assert_eq!(tell(served.id(1), call(&ip, all(vec![v4, v6]))).await, Ok(7));
     assert_eq!(served.connections.before(&ip, Token::new(1, 5)), [v4, v6]);
     assert_eq!(served.connections.before(&ip, Token::new(1, 4)), []);
 
-    let wrong_sum = Piece::Changes { from: 7, changes: vec![(v4, false)], sum: 1 };
+    let wrong_sum = SyncChunk::Changes { from: 7, changes: vec![(v4, false)], sum: 1 };
     assert_eq!(tell(served.id(1), call(&ip, wrong_sum)).await, Ok(0), "it must be told anew");
     let borrowed = tell(served.id(2), call(&ip, all(vec![v4]))).await;
     assert!(is_refused(&borrowed, "another node's"), "{borrowed:?}");
@@ -237,8 +239,8 @@ async fn a_roll_is_told_as_it_is_and_only_of_addresses_that_there_are() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_node_that_is_meant_may_answer() {
-    let served = Served::start().await;
+async fn only_the_expected_node_may_respond() {
+    let served = PeerServerFixture::start().await;
     let peers = served.peers_of(served.id(1));
     peers.ping(served.id(0), WITHIN).await.unwrap();
     // The same server, reached under another node's address.
@@ -247,6 +249,6 @@ async fn only_the_node_that_is_meant_may_answer() {
     let foreign =
         ClusterSpec { cluster: twinsite_model::ClusterName::new("other").unwrap(), ..served.spec.clone() };
     let certificate = served.authority.node(&served.spec, served.id(1));
-    let peers = Peers::new(served.id(1), &foreign, certificate, DialMap::default());
+    let peers = PeerClient::new(served.id(1), &foreign, certificate, DialMap::default());
     assert_eq!(peers.ping(served.id(0), WITHIN).await, Err(PeerError::Unreachable(served.id(0))));
 }

@@ -3,15 +3,15 @@
 use super::pb;
 use std::net::IpAddr;
 use std::time::Duration;
-use twinsite_agents::{PIECE_MAX, PermitGrant, Piece, RollCall};
+use twinsite_agents::{PIECE_MAX, PermitGrant, SyncChunk, SyncMessage};
 use twinsite_controller::report::UNABLE_LENGTH_MAX;
-use twinsite_controller::{Release, ReleasedBy, Renewal, RenewalAnswer, RenewalRefusal};
-use twinsite_floating_ip::Connection;
+use twinsite_controller::{Release, ReleaseSource, Renewal, RenewalAnswer, RenewalRefusal};
+use twinsite_floating_ip::ConnectionTuple;
 use twinsite_model::{
-    Applied, Command, Effect, Event, FloatingIpName, Incarnation, NodeId, Refusal, Revision, RoomKey, Token,
-    UpstreamName, WallTime,
+    ApplyResult, Command, Effect, Event, FloatingIpName, Incarnation, NodeId, Refusal, Revision, RoomKey,
+    Token, UpstreamName, WallTime,
 };
-use twinsite_sessions::{Gossip, NodeConnections, PIN_BATCH_MAX, Pin, PinUpdate};
+use twinsite_sessions::{Gossip, NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin};
 
 /// Maximum number of entries in one list of a message.
 pub(super) const LIST_MAX: usize = 20_000;
@@ -19,10 +19,10 @@ pub(super) const LIST_MAX: usize = 20_000;
 /// A message that does not follow the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message: {0}")]
-pub struct Malformed(pub(super) &'static str);
+pub struct MalformedMessage(pub(super) &'static str);
 
-impl From<Malformed> for tonic::Status {
-    fn from(malformed: Malformed) -> Self {
+impl From<MalformedMessage> for tonic::Status {
+    fn from(malformed: MalformedMessage) -> Self {
         Self::invalid_argument(malformed.to_string())
     }
 }
@@ -43,20 +43,20 @@ pub(super) fn token(token: pb::Token) -> Token {
     Token::new(token.generation, token.epoch)
 }
 
-pub(super) fn required_token(field: Option<pb::Token>) -> Result<Token, Malformed> {
-    field.map(token).ok_or(Malformed("a token is missing"))
+pub(super) fn required_token(field: Option<pb::Token>) -> Result<Token, MalformedMessage> {
+    field.map(token).ok_or(MalformedMessage("a token is missing"))
 }
 
-pub(super) fn ip_name(name: String) -> Result<FloatingIpName, Malformed> {
-    FloatingIpName::new(name).map_err(|_| Malformed("not the name of a floating IP"))
+pub(super) fn ip_name(name: String) -> Result<FloatingIpName, MalformedMessage> {
+    FloatingIpName::new(name).map_err(|_| MalformedMessage("not the name of a floating IP"))
 }
 
-pub(super) fn upstream_name(name: String) -> Result<UpstreamName, Malformed> {
-    UpstreamName::new(name).map_err(|_| Malformed("not the name of an upstream"))
+pub(super) fn upstream_name(name: String) -> Result<UpstreamName, MalformedMessage> {
+    UpstreamName::new(name).map_err(|_| MalformedMessage("not the name of an upstream"))
 }
 
-pub(super) fn room(bytes: &[u8]) -> Result<RoomKey, Malformed> {
-    bytes.try_into().map(RoomKey).map_err(|_| Malformed("a room key has 16 bytes"))
+pub(super) fn room(bytes: &[u8]) -> Result<RoomKey, MalformedMessage> {
+    bytes.try_into().map(RoomKey).map_err(|_| MalformedMessage("a room key has 16 bytes"))
 }
 
 pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
@@ -67,9 +67,9 @@ pub(super) fn permit_to_pb(grant: PermitGrant) -> pb::GetRedisPermitResponse {
     }
 }
 
-pub(super) fn permit(m: &pb::GetRedisPermitResponse) -> Result<Option<PermitGrant>, Malformed> {
+pub(super) fn permit(m: &pb::GetRedisPermitResponse) -> Result<Option<PermitGrant>, MalformedMessage> {
     let Some(token) = m.token.map(token) else { return Ok(None) };
-    let server = m.server.parse().map_err(|_| Malformed("not the address of a server"))?;
+    let server = m.server.parse().map_err(|_| MalformedMessage("not the address of a server"))?;
     Ok(Some(PermitGrant { server, token, duration: Duration::from_nanos(m.duration_nanos) }))
 }
 
@@ -84,7 +84,7 @@ pub(super) fn renewal_to_pb(renewal: Renewal) -> pb::RenewRequest {
     }
 }
 
-pub(super) fn renewal(m: pb::RenewRequest) -> Result<Renewal, Malformed> {
+pub(super) fn renewal(m: pb::RenewRequest) -> Result<Renewal, MalformedMessage> {
     Ok(Renewal {
         ip: ip_name(m.ip)?,
         node: NodeId(m.node),
@@ -117,7 +117,7 @@ pub(super) fn answer_to_pb(answer: RenewalAnswer) -> pb::RenewResponse {
     }
 }
 
-pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, Malformed> {
+pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, MalformedMessage> {
     if let Some(nanos) = m.lease_nanos {
         return Ok(RenewalAnswer::Granted { seq: m.sequence, lease: Duration::from_nanos(nanos) });
     }
@@ -129,7 +129,7 @@ pub(super) fn answer(m: pb::RenewResponse) -> Result<RenewalAnswer, Malformed> {
         pb::RenewRefusal::NotOwner => RenewalRefusal::NotOwner,
         pb::RenewRefusal::Revoked => RenewalRefusal::Revoked,
         pb::RenewRefusal::Released => RenewalRefusal::Released,
-        pb::RenewRefusal::Unspecified => return Err(Malformed("neither granted nor refused")),
+        pb::RenewRefusal::Unspecified => return Err(MalformedMessage("neither granted nor refused")),
     };
     Ok(RenewalAnswer::Refused { seq: m.sequence, why })
 }
@@ -140,21 +140,21 @@ pub(super) fn release_to_pb(release: &Release) -> pb::ReleaseRequest {
         node: release.node.0,
         incarnation: release.incarnation.0,
         token: Some(token_to_pb(release.token)),
-        by_guardian: release.by == ReleasedBy::Guardian,
+        by_guardian: release.by == ReleaseSource::Guardian,
     }
 }
 
-pub(super) fn release(m: pb::ReleaseRequest) -> Result<Release, Malformed> {
+pub(super) fn release(m: pb::ReleaseRequest) -> Result<Release, MalformedMessage> {
     Ok(Release {
         ip: ip_name(m.ip)?,
         node: NodeId(m.node),
         incarnation: Incarnation(m.incarnation),
         token: required_token(m.token)?,
-        by: if m.by_guardian { ReleasedBy::Guardian } else { ReleasedBy::Holder },
+        by: if m.by_guardian { ReleaseSource::Guardian } else { ReleaseSource::Holder },
     })
 }
 
-pub(super) fn pin_to_pb(room: RoomKey, pin: &Pin) -> pb::Pin {
+pub(super) fn pin_to_pb(room: RoomKey, pin: &RoomPin) -> pb::Pin {
     pb::Pin {
         room: room.0.to_vec(),
         upstream: pin.upstream.to_string(),
@@ -163,9 +163,9 @@ pub(super) fn pin_to_pb(room: RoomKey, pin: &Pin) -> pb::Pin {
     }
 }
 
-pub(super) fn pin(m: pb::Pin) -> Result<PinUpdate, Malformed> {
+pub(super) fn pin(m: pb::Pin) -> Result<PinUpdate, MalformedMessage> {
     let pin =
-        Pin { upstream: upstream_name(m.upstream)?, token: required_token(m.token)?, version: m.version };
+        RoomPin { upstream: upstream_name(m.upstream)?, token: required_token(m.token)?, version: m.version };
     Ok(PinUpdate { room: room(&m.room)?, pin })
 }
 
@@ -189,8 +189,8 @@ pub(super) fn gossip_to_pb(gossip: &Gossip) -> pb::SpreadPinsRequest {
     pb::SpreadPinsRequest { pins, connections }
 }
 
-pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, Malformed> {
-    let counts = |counts: pb::ConnectionCounts| -> Result<_, Malformed> {
+pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, MalformedMessage> {
+    let counts = |counts: pb::ConnectionCounts| -> Result<_, MalformedMessage> {
         let rooms = counts.rooms.into_iter().take(LIST_MAX);
         let upstreams = counts.upstreams.into_iter().take(LIST_MAX);
         Ok(NodeConnections {
@@ -204,17 +204,17 @@ pub(super) fn gossip(from: NodeId, m: pb::SpreadPinsRequest) -> Result<Gossip, M
     Ok(Gossip { from, pins, connections: m.connections.map(counts).transpose()? })
 }
 
-pub(super) fn roll_call_to_pb(call: RollCall) -> pb::CallRollRequest {
+pub(super) fn sync_message_to_pb(call: SyncMessage) -> pb::CallRollRequest {
     use pb::call_roll_request::Piece as Pb;
     let piece = match call.piece {
-        Piece::Changes { from, changes, sum } => {
+        SyncChunk::Changes { from, changes, sum } => {
             let changes = changes.into_iter().map(|(connection, open)| pb::RollChange {
                 connection: Some(connection_to_pb(connection)),
                 open,
             });
             Pb::Changes(pb::RollChanges { from, changes: changes.collect(), sum })
         }
-        Piece::Part { at, number, connections, until, last } => {
+        SyncChunk::Part { at, number, connections, until, last } => {
             let connections = connections.into_iter().map(connection_to_pb).collect();
             Pb::Part(pb::RollPart { at, number, connections, until, last })
         }
@@ -222,29 +222,29 @@ pub(super) fn roll_call_to_pb(call: RollCall) -> pb::CallRollRequest {
     pb::CallRollRequest { ip: call.ip.to_string(), token: Some(token_to_pb(call.token)), piece: Some(piece) }
 }
 
-pub(super) fn roll_call(m: pb::CallRollRequest) -> Result<RollCall, Malformed> {
+pub(super) fn sync_message(m: pb::CallRollRequest) -> Result<SyncMessage, MalformedMessage> {
     use pb::call_roll_request::Piece as Pb;
     let too_long = |length: usize| length > PIECE_MAX;
-    let piece = match m.piece.ok_or(Malformed("nothing is said of a roll"))? {
-        Pb::Changes(m) if too_long(m.changes.len()) => return Err(Malformed("a list is too long")),
-        Pb::Part(m) if too_long(m.connections.len()) => return Err(Malformed("a list is too long")),
+    let piece = match m.piece.ok_or(MalformedMessage("nothing is said of a roll"))? {
+        Pb::Changes(m) if too_long(m.changes.len()) => return Err(MalformedMessage("a list is too long")),
+        Pb::Part(m) if too_long(m.connections.len()) => return Err(MalformedMessage("a list is too long")),
         Pb::Changes(m) => {
             let change = |change: pb::RollChange| {
-                let missing = Malformed("a connection is missing");
+                let missing = MalformedMessage("a connection is missing");
                 Ok((connection(change.connection.ok_or(missing)?)?, change.open))
             };
-            let changes = m.changes.into_iter().map(change).collect::<Result<_, Malformed>>()?;
-            Piece::Changes { from: m.from, changes, sum: m.sum }
+            let changes = m.changes.into_iter().map(change).collect::<Result<_, MalformedMessage>>()?;
+            SyncChunk::Changes { from: m.from, changes, sum: m.sum }
         }
         Pb::Part(m) => {
             let connections = m.connections.into_iter().map(connection).collect::<Result<_, _>>()?;
-            Piece::Part { at: m.at, number: m.number, connections, until: m.until, last: m.last }
+            SyncChunk::Part { at: m.at, number: m.number, connections, until: m.until, last: m.last }
         }
     };
-    Ok(RollCall { ip: ip_name(m.ip)?, token: required_token(m.token)?, piece })
+    Ok(SyncMessage { ip: ip_name(m.ip)?, token: required_token(m.token)?, piece })
 }
 
-fn connection_to_pb(connection: Connection) -> pb::RollConnection {
+fn connection_to_pb(connection: ConnectionTuple) -> pb::RollConnection {
     let client = match connection.client {
         IpAddr::V4(client) => client.octets().to_vec(),
         IpAddr::V6(client) => client.octets().to_vec(),
@@ -252,19 +252,19 @@ fn connection_to_pb(connection: Connection) -> pb::RollConnection {
     pb::RollConnection { client, client_port: connection.client_port.into(), port: connection.port.into() }
 }
 
-fn connection(m: pb::RollConnection) -> Result<Connection, Malformed> {
-    let port = |port: u32| u16::try_from(port).map_err(|_| Malformed("not a port"));
+fn connection(m: pb::RollConnection) -> Result<ConnectionTuple, MalformedMessage> {
+    let port = |port: u32| u16::try_from(port).map_err(|_| MalformedMessage("not a port"));
     let v4 = <[u8; 4]>::try_from(&m.client[..]).map(IpAddr::from);
     let client = v4.or_else(|_| <[u8; 16]>::try_from(&m.client[..]).map(IpAddr::from));
-    Ok(Connection {
-        client: client.map_err(|_| Malformed("not an IP address"))?,
+    Ok(ConnectionTuple {
+        client: client.map_err(|_| MalformedMessage("not an IP address"))?,
         client_port: port(m.client_port)?,
         port: port(m.port)?,
     })
 }
 
 /// Converts the result of a session command for the requesting node.
-pub(super) fn applied_to_pb(applied: Applied) -> pb::ProposeSessionResponse {
+pub(super) fn applied_to_pb(applied: ApplyResult) -> pb::ProposeSessionResponse {
     use pb::propose_session_response::Result as Pb;
     let revision = applied.revision.0;
     let result = match applied.result {
@@ -283,14 +283,17 @@ pub(super) fn applied_to_pb(applied: Applied) -> pb::ProposeSessionResponse {
 }
 
 /// Parses the result of a session command that another node proposed for this one.
-pub(super) fn applied(command: &Command, m: pb::ProposeSessionResponse) -> Result<Applied, Malformed> {
+pub(super) fn applied(
+    command: &Command,
+    m: pb::ProposeSessionResponse,
+) -> Result<ApplyResult, MalformedMessage> {
     use pb::propose_session_response::Result as Pb;
     let given = match command {
         Command::PinRoom { token, .. } | Command::TouchRooms { token, .. } => *token,
         _ => Token::default(),
     };
     let mut events = Vec::new();
-    let result = match m.result.ok_or(Malformed("no result"))? {
+    let result = match m.result.ok_or(MalformedMessage("no result"))? {
         Pb::Placed(pin) => {
             let (upstream, token) = (upstream_name(pin.upstream)?, required_token(pin.token)?);
             if let (true, Command::PinRoom { room, .. }) = (m.changed, command) {
@@ -304,5 +307,5 @@ pub(super) fn applied(command: &Command, m: pb::ProposeSessionResponse) -> Resul
         Pb::Full(_) => Err(Refusal::SessionsFull),
         Pb::Refused(_) => Err(Refusal::NoSpec),
     };
-    Ok(Applied { revision: Revision(m.revision), events, result })
+    Ok(ApplyResult { revision: Revision(m.revision), events, result })
 }

@@ -1,7 +1,7 @@
 //! The endpoint's connection to the node of its host: receives permits, confirms stops, and reports counters.
 
 use super::router::Router;
-use crate::redis_guide::{Guide, LINE_BYTES_MAX, Said, TOLD_EVERY};
+use crate::redis_protocol::{LINE_BYTES_MAX, RedisEndpointMessage, RedisRouteMessage, TOLD_EVERY};
 use std::io;
 use std::path::Path;
 use std::time::Duration;
@@ -9,15 +9,15 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::watch;
-use twinsite_agents::{Guidance, PermitClient};
+use twinsite_agents::{PermitClient, RedisRouteUpdate};
 use twinsite_model::Token;
-use twinsite_redis_endpoint::Endpoint;
+use twinsite_redis_endpoint::RedisEndpoint;
 
 /// Pause before a reconnect.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Keeps the connection open. A permit stays valid when the connection ends.
-pub(super) async fn run(socket: &Path, router: &Router, endpoint: &Endpoint) {
+pub(super) async fn run(socket: &Path, router: &Router, endpoint: &RedisEndpoint) {
     loop {
         if let Err(error) = connect(socket, router, endpoint).await {
             tracing::debug!(%error, "connection to the node ended");
@@ -26,7 +26,7 @@ pub(super) async fn run(socket: &Path, router: &Router, endpoint: &Endpoint) {
     }
 }
 
-async fn connect(socket: &Path, router: &Router, endpoint: &Endpoint) -> io::Result<()> {
+async fn connect(socket: &Path, router: &Router, endpoint: &RedisEndpoint) -> io::Result<()> {
     let (read, write) = UnixStream::connect(socket).await?.into_split();
     let (stopped, to_confirm) = watch::channel(None);
     tokio::select! {
@@ -46,9 +46,9 @@ async fn receive(
         if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
             return Ok(());
         }
-        let guidance = Guidance::from(serde_json::from_slice::<Guide>(&line)?);
-        router.apply(&guidance);
-        if let Guidance::Stop { upto: Some(upto) } = guidance {
+        let route_update = RedisRouteUpdate::from(serde_json::from_slice::<RedisRouteMessage>(&line)?);
+        router.apply(&route_update);
+        if let RedisRouteUpdate::Stop { upto: Some(upto) } = route_update {
             stopped.send_replace(Some(upto));
         }
     }
@@ -56,15 +56,15 @@ async fn receive(
 
 async fn send(
     mut write: OwnedWriteHalf,
-    endpoint: &Endpoint,
+    endpoint: &RedisEndpoint,
     mut stopped: watch::Receiver<Option<Token>>,
 ) -> io::Result<()> {
     let mut ticks = tokio::time::interval(TOLD_EVERY);
     loop {
         let said = tokio::select! {
             biased;
-            Ok(()) = stopped.changed() => Said { upto: stopped.borrow().map(Into::into), ..Said::default() },
-            _ = ticks.tick() => Said { counts: Some(endpoint.counts()), ..Said::default() },
+            Ok(()) = stopped.changed() => RedisEndpointMessage { upto: stopped.borrow().map(Into::into), ..RedisEndpointMessage::default() },
+            _ = ticks.tick() => RedisEndpointMessage { counts: Some(endpoint.counts()), ..RedisEndpointMessage::default() },
         };
         let mut line = serde_json::to_vec(&said)?;
         line.push(b'\n');

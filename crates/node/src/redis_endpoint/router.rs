@@ -1,16 +1,16 @@
 //! Chooses the server for the endpoint's commands: by the settings, by Sentinels, or by permits.
 
-use crate::peer::Peers;
+use crate::peer::PeerClient;
 use crate::tasks::{redis_credentials, redis_server};
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::{Guidance, HeldPermit, PermitClient, PermitGrant, PermitHolder};
-use twinsite_host::config::Loaded;
+use twinsite_agents::{HeldPermit, PermitClient, PermitGrant, PermitHolder, RedisRouteUpdate};
+use twinsite_host::config::HostConfig;
 use twinsite_host::redis_settings::{EndpointSettings, PrimarySource};
 use twinsite_model::NodeId;
-use twinsite_redis_endpoint::{Endpoint, Permit, Route};
+use twinsite_redis_endpoint::{Permit, RedisEndpoint, Route};
 use twinsite_sessions::{RedisConfigError, RedisServer, primary_by_sentinels};
 
 /// Time between two reads of the settings, and between two queries of the Sentinels.
@@ -18,21 +18,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Publishes the endpoint's route. It runs on the endpoint's thread, so a change applies before the next response is read.
 pub(super) struct Router {
-    loaded: Loaded,
+    loaded: HostConfig,
     settings: RefCell<EndpointSettings>,
     route: watch::Sender<Route>,
     holder: Cell<PermitHolder>,
     /// URL of the server that the Sentinels named last.
     named_by_sentinels: RefCell<Option<String>>,
     /// `None` if this process has no certificate.
-    peers: Option<Peers>,
+    peers: Option<PeerClient>,
 }
 
 impl Router {
     pub(super) fn new(
-        loaded: Loaded,
+        loaded: HostConfig,
         settings: EndpointSettings,
-        peers: Option<Peers>,
+        peers: Option<PeerClient>,
     ) -> Result<Self, RedisConfigError> {
         let route = watch::Sender::new(first_route(&loaded, &settings.source)?);
         let (holder, named_by_sentinels) = (Cell::default(), RefCell::default());
@@ -47,7 +47,7 @@ impl Router {
     }
 
     /// Applies every change of the committed settings. Client connections stay open.
-    pub(super) async fn follow_settings(&self, endpoint: &Endpoint) {
+    pub(super) async fn follow_settings(&self, endpoint: &RedisEndpoint) {
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             let data = self.loaded.node.data.clone();
@@ -140,9 +140,9 @@ impl PermitClient for Router {
         self.peers.as_ref()?.redis_permit(node, timeout).await.ok()?
     }
 
-    fn apply(&self, guidance: &Guidance) {
+    fn apply(&self, route_update: &RedisRouteUpdate) {
         let mut holder = self.holder.get();
-        holder.apply(guidance);
+        holder.apply(route_update);
         let before = self.holder.replace(holder).permit();
         if self.is_managed() && holder.permit() != before {
             let route = holder.permit().and_then(|permit| self.route_of(permit, before));
@@ -152,7 +152,7 @@ impl PermitClient for Router {
     }
 }
 
-fn first_route(loaded: &Loaded, source: &PrimarySource) -> Result<Route, RedisConfigError> {
+fn first_route(loaded: &HostConfig, source: &PrimarySource) -> Result<Route, RedisConfigError> {
     match source {
         PrimarySource::Cluster => Ok(nowhere("no node has said yet which Redis is primary")),
         PrimarySource::Sentinels { .. } => Ok(nowhere("no Sentinel has said yet which Redis is primary")),
@@ -161,7 +161,7 @@ fn first_route(loaded: &Loaded, source: &PrimarySource) -> Result<Route, RedisCo
 }
 
 /// Returns the route to a server that this cluster does not manage.
-fn unmanaged(loaded: &Loaded, url: &str) -> Result<Route, RedisConfigError> {
+fn unmanaged(loaded: &HostConfig, url: &str) -> Result<Route, RedisConfigError> {
     let mut server = RedisServer::new(url, loaded.node.sessions.ca_file.as_deref())?;
     (server.credentials, server.dial) = (redis_credentials(&loaded.node), loaded.node.dial.clone());
     Ok(Route::To { server: Arc::new(server), under: None })

@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{Instances, Outside};
-use twinsite_announce::{Announcement, Announcer, Endpoint, Reconciled, Told};
-use twinsite_connector::Target;
+use twinsite_agents::{ExternalProbes, InstanceClient};
+use twinsite_announce::{AnnounceEndpoint, Announcement, Announcer, InstanceReport, ReconcileResult};
+use twinsite_connector::ConnectTarget;
 use twinsite_controller::OutsideView;
-use twinsite_health::{AnnouncedPage, OutsideAnswers, ReadBack};
+use twinsite_health::{AnnouncedPage, AnnouncementPoller, ExternalProbeResults};
 use twinsite_model::{ClusterName, ClusterSpec, FloatingIpName, UpstreamName};
 
 /// Host names that sites announce instead of their addresses.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Names(Arc<Mutex<BTreeMap<IpAddr, String>>>);
+pub(super) struct AnnouncedNames(Arc<Mutex<BTreeMap<IpAddr, String>>>);
 
-impl Names {
+impl AnnouncedNames {
     fn configure(&self, spec: &ClusterSpec) {
         let named =
             spec.sites.iter().filter_map(|site| Some((site.announced_ip?, site.announced_name.clone()?)));
@@ -40,21 +40,21 @@ impl Names {
 
 /// Handle for delivering announced addresses.
 #[derive(Clone)]
-pub(super) struct Announced {
+pub(super) struct AnnouncementHandle {
     /// Notified of changes that may require a new announcement.
     pub again: Arc<Notify>,
     /// The endpoint at which instances fetch their address and report the one in use.
-    pub endpoint: Endpoint,
-    names: Names,
-    read_back: Arc<ReadBack>,
+    pub endpoint: AnnounceEndpoint,
+    names: AnnouncedNames,
+    read_back: Arc<AnnouncementPoller>,
     instances: Arc<Vec<UpstreamName>>,
 }
 
-impl Announced {
+impl AnnouncementHandle {
     /// Creates the handle for the instances in this node's configuration.
-    pub(super) fn new(read_back: Arc<ReadBack>, instances: Vec<UpstreamName>) -> Self {
-        let endpoint = Endpoint::new(instances.iter().cloned());
-        let (again, names) = (Arc::default(), Names::default());
+    pub(super) fn new(read_back: Arc<AnnouncementPoller>, instances: Vec<UpstreamName>) -> Self {
+        let endpoint = AnnounceEndpoint::new(instances.iter().cloned());
+        let (again, names) = (Arc::default(), AnnouncedNames::default());
         Self { again, endpoint, names, read_back, instances: Arc::new(instances) }
     }
 
@@ -63,32 +63,32 @@ impl Announced {
         self.names.configure(spec);
         let mine = spec.upstreams.iter().filter(|upstream| self.instances.contains(&upstream.name));
         self.read_back
-            .configure(mine.map(|upstream| (upstream.name.clone(), Target::of(upstream))).collect());
+            .configure(mine.map(|upstream| (upstream.name.clone(), ConnectTarget::of(upstream))).collect());
     }
 
     /// Returns a sink that delivers through these files and through the endpoint.
-    pub(super) fn files(&self, announcer: Announcer) -> Files {
-        Files { announcer: Some(announcer), announced: self.clone() }
+    pub(super) fn files(&self, announcer: Announcer) -> AnnouncementFiles {
+        AnnouncementFiles { announcer: Some(announcer), announced: self.clone() }
     }
 
     /// Returns a view of the addresses that the instances announce.
-    pub(super) fn seen(&self) -> SeenAnnounced {
-        SeenAnnounced {
+    pub(super) fn view(&self) -> AnnouncementView {
+        AnnouncementView {
             read_back: self.read_back.announced(),
-            told: self.endpoint.told(),
+            told: self.endpoint.reports(),
             names: self.names.clone(),
         }
     }
 }
 
 /// The addresses that this node's instances announce, as read back from them or else as reported to the endpoint.
-pub(super) struct SeenAnnounced {
+pub(super) struct AnnouncementView {
     read_back: watch::Receiver<BTreeMap<UpstreamName, AnnouncedPage>>,
-    told: watch::Receiver<BTreeMap<UpstreamName, Told>>,
-    names: Names,
+    told: watch::Receiver<BTreeMap<UpstreamName, InstanceReport>>,
+    names: AnnouncedNames,
 }
 
-impl SeenAnnounced {
+impl AnnouncementView {
     /// Returns the address of each responding instance. The error is its invalid text, or `None` if it reports no address.
     pub(super) fn now(&self) -> BTreeMap<UpstreamName, Result<IpAddr, Option<String>>> {
         let parse = |text: String| self.names.address(&text).ok_or(Some(text));
@@ -118,13 +118,13 @@ impl SeenAnnounced {
 }
 
 /// Writes the instances' address files on a blocking thread.
-pub(super) struct Files {
+pub(super) struct AnnouncementFiles {
     announcer: Option<Announcer>,
-    announced: Announced,
+    announced: AnnouncementHandle,
 }
 
-impl Instances for Files {
-    async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<Reconciled>> {
+impl InstanceClient for AnnouncementFiles {
+    async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
         let mut writer = self.announcer.take()?;
         let name = self.announced.names.of(wanted.address);
         let text = name.clone().unwrap_or_else(|| wanted.address.to_string());
@@ -146,9 +146,9 @@ impl Instances for Files {
 }
 
 /// Results of this node's external probes.
-pub(super) struct Probed(pub watch::Receiver<OutsideAnswers>);
+pub(super) struct ExternalProbeReceiver(pub watch::Receiver<ExternalProbeResults>);
 
-impl Outside for Probed {
+impl ExternalProbes for ExternalProbeReceiver {
     fn answers(&mut self, cluster: &ClusterName) -> BTreeMap<FloatingIpName, OutsideView> {
         let answers = self.0.borrow_and_update();
         answers.iter().map(|(ip, answer)| (ip.clone(), outside_view(answer.for_cluster(cluster)))).collect()

@@ -1,16 +1,17 @@
 //! This node's implementation of the public API, backed by its state, its controller and its consensus.
 
-use super::answers::reason;
-use super::drill_runner::{Access, DrillRunner};
-use super::shared::Shared;
+use super::api_convert::reason;
+use super::drill_runner::{ClusterAccess, DrillRunner};
+use super::shared::NodeShared;
 use super::voters::Voters;
-use super::{answers, reported};
+use super::{api_convert, reported};
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use twinsite_agents::{Machine, timing};
+use twinsite_agents::{NodeRuntime, timing};
 use twinsite_api::{
-    ApiError, Backend, DrillCall, DrillMessages, LeaderHint, MoveAnswer, Mutation, Reason, RoomPlace, v1,
+    ApiBackend, ApiError, DrillCall, DrillMessages, ErrorReason, LeaderHint, MoveResponse, Mutation,
+    RoomLocation, v1,
 };
 use twinsite_consensus::{MemberRole, ReadError, TokioRuntime, TransferError};
 use twinsite_controller::report::report_interval;
@@ -29,13 +30,13 @@ const QUORUM_FRESH_MIN: Duration = Duration::from_secs(1);
 
 /// The backend behind the API services.
 pub(super) struct NodeBackend {
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeShared>,
     drills: DrillRunner,
 }
 
 impl NodeBackend {
     /// Creates the backend. `access` lets the node call its own cluster when it runs a drill.
-    pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
+    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
         let drills = DrillRunner::new(Arc::clone(&shared), access);
         Self { shared, drills }
     }
@@ -65,7 +66,7 @@ impl NodeBackend {
     }
 
     /// Fails unless this node leads, because only the leader executes operator requests. The error names the leader.
-    pub(super) fn leads(&self) -> Result<(), ApiError> {
+    pub(super) fn require_leader(&self) -> Result<(), ApiError> {
         let (leads, leader) = {
             let status = self.shared.raft.status();
             let status = status.borrow();
@@ -82,7 +83,7 @@ impl NodeBackend {
         mutation: Mutation,
         action: OperatorAction,
     ) -> Result<OperatorAnswer, ApiError> {
-        self.leads()?;
+        self.require_leader()?;
         let request = OperatorRequest {
             by: caller.to_owned(),
             request: mutation.request,
@@ -91,9 +92,11 @@ impl NodeBackend {
         };
         // An isolated leader cannot commit, so limit the caller's wait.
         let patience = 2 * timing(&self.shared.raft).lease + Duration::from_secs(1);
-        match tokio::time::timeout(patience, self.shared.brain.operator(request)).await {
-            Err(_) => Err(ApiError::new(Reason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string())),
-            Ok(Err(busy)) => Err(ApiError::new(Reason::Busy, busy.to_string())),
+        match tokio::time::timeout(patience, self.shared.controller_task.operator(request)).await {
+            Err(_) => {
+                Err(ApiError::new(ErrorReason::OutcomeUnknown, OperatorRefusal::OutcomeUnknown.to_string()))
+            }
+            Ok(Err(busy)) => Err(ApiError::new(ErrorReason::Busy, busy.to_string())),
             Ok(Ok(Ok(answer))) => Ok(answer),
             Ok(Ok(Err(refusal))) => Err(self.refused(&refusal)),
         }
@@ -125,20 +128,20 @@ impl NodeBackend {
         let look = move |controller: &twinsite_controller::Controller| {
             controller.reports(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.brain.look(look).await.unwrap_or_default()
+        self.shared.controller_task.inspect(look).await.unwrap_or_default()
     }
 
     pub(super) async fn heard(&self) -> Option<std::collections::BTreeSet<NodeId>> {
         let state = self.shared.raft.state();
         let look = move |controller: &twinsite_controller::Controller| {
-            controller.heard(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
+            controller.live_nodes(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &state)
         };
-        self.shared.brain.look(look).await.ok().flatten()
+        self.shared.controller_task.inspect(look).await.ok().flatten()
     }
 }
 
 #[tonic::async_trait]
-impl Backend for NodeBackend {
+impl ApiBackend for NodeBackend {
     fn me(&self) -> (NodeId, NodeName) {
         (self.shared.me, self.shared.name.clone())
     }
@@ -151,10 +154,10 @@ impl Backend for NodeBackend {
         let index = self.shared.raft.read_index().await.map_err(|error| match error {
             ReadError::NotLeader { leader } => self.not_leader(leader),
             ReadError::NoQuorum => self.voters().no_quorum(&self.shared),
-            ReadError::Stopped(why) => ApiError::new(Reason::Unavailable, why.to_string()),
+            ReadError::Stopped(why) => ApiError::new(ErrorReason::Unavailable, why.to_string()),
         })?;
         let caught_up = self.shared.raft.wait_applied(index, APPLY_MAX).await;
-        caught_up.map_err(|error| ApiError::new(Reason::Unavailable, error.to_string()))?;
+        caught_up.map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?;
         // The first leader after `init`, `restore` or `recover` commits the specification and the generation in a moment.
         let is_complete =
             |state: &State| state.spec.is_some() && state.generation >= self.shared.raft.generation();
@@ -171,7 +174,7 @@ impl Backend for NodeBackend {
         let (reports, heard) = (self.reports().await, self.heard().await);
         let state = self.shared.raft.state();
         let status = self.shared.raft.status().borrow().clone();
-        let name = |node: NodeId| answers::node_name(&state, node);
+        let name = |node: NodeId| api_convert::node_name(&state, node);
         let members = status.members.iter().map(|(node, member)| v1::Member {
             id: node.0,
             name: name(*node),
@@ -215,7 +218,7 @@ impl Backend for NodeBackend {
             let (now, wall) = (TokioRuntime::boot_now(), TokioRuntime::wall_now());
             (controller.upstream_evidence(now, wall, &state), controller.reports(now, wall, &state))
         };
-        let (evidence, reports) = self.shared.brain.look(look).await.unwrap_or_default();
+        let (evidence, reports) = self.shared.controller_task.inspect(look).await.unwrap_or_default();
         reported::refresh_upstreams(upstreams, evidence, &reports);
     }
 
@@ -235,21 +238,22 @@ impl Backend for NodeBackend {
         consistency: v1::Consistency,
     ) -> Result<v1::Explanation, ApiError> {
         if consistency != v1::Consistency::Local {
-            self.leads()?;
+            self.require_leader()?;
         }
         let state = self.shared.raft.state();
         let (looked_at, wanted) = (Arc::clone(&state), ip.clone());
         let look = move |controller: &twinsite_controller::Controller| {
             controller.explain(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &wanted)
         };
-        let explained = self.shared.brain.look(look).await;
-        let explained = explained.map_err(|busy| ApiError::new(Reason::Busy, busy.to_string()))?;
-        let unknown = || ApiError::new(Reason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
-        let explanation = answers::explanation(&state, &explained.ok_or_else(unknown)?);
+        let explained = self.shared.controller_task.inspect(look).await;
+        let explained = explained.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
+        let unknown =
+            || ApiError::new(ErrorReason::UnknownFloatingIp, format!("there is no floating IP `{ip}`"));
+        let explanation = api_convert::explanation(&state, &explained.ok_or_else(unknown)?);
         if self.quorum().0 {
             return Ok(explanation);
         }
-        Ok(answers::without_quorum(explanation, self.voters().no_quorum(&self.shared).message))
+        Ok(api_convert::without_quorum(explanation, self.voters().no_quorum(&self.shared).message))
     }
 
     async fn move_ip(
@@ -258,31 +262,31 @@ impl Backend for NodeBackend {
         mutation: Mutation,
         request: MoveRequest,
         plan_only: bool,
-    ) -> Result<MoveAnswer, ApiError> {
-        self.leads()?;
+    ) -> Result<MoveResponse, ApiError> {
+        self.require_leader()?;
         let state = self.shared.raft.state();
         if plan_only {
             let looked_at = Arc::clone(&state);
             let look = move |controller: &twinsite_controller::Controller| {
                 controller.plan(TokioRuntime::boot_now(), TokioRuntime::wall_now(), &looked_at, &request)
             };
-            let planned = self.shared.brain.look(look).await;
-            let planned = planned.map_err(|busy| ApiError::new(Reason::Busy, busy.to_string()))?;
+            let planned = self.shared.controller_task.inspect(look).await;
+            let planned = planned.map_err(|busy| ApiError::new(ErrorReason::Busy, busy.to_string()))?;
             let plan = planned.map_err(|refusal| self.refused(&refusal))?;
-            let plan = Some(answers::plan(&state, &plan));
-            return Ok(MoveAnswer { operation: None, revision: state.revision, plan });
+            let plan = Some(api_convert::plan(&state, &plan));
+            return Ok(MoveResponse { operation: None, revision: state.revision, plan });
         }
         let answer = self.operate(caller, mutation, OperatorAction::Move(request)).await?;
         Ok(match answer {
             OperatorAnswer::Began { operation, revision } => {
-                MoveAnswer { operation: Some(operation), revision, plan: None }
+                MoveResponse { operation: Some(operation), revision, plan: None }
             }
             // The original request started a move, and a move's id is the revision at which it began.
             OperatorAnswer::Repeated { revision } => {
-                MoveAnswer { operation: Some(OperationId(revision.0)), revision, plan: None }
+                MoveResponse { operation: Some(OperationId(revision.0)), revision, plan: None }
             }
             OperatorAnswer::Done { revision } | OperatorAnswer::Unchanged { revision } => {
-                MoveAnswer { operation: None, revision, plan: None }
+                MoveResponse { operation: None, revision, plan: None }
             }
         })
     }
@@ -363,7 +367,7 @@ impl Backend for NodeBackend {
     }
 
     async fn certificates(&self) -> Result<v1::ListCertificatesResponse, ApiError> {
-        self.leads()?;
+        self.require_leader()?;
         Ok(self.list_certificates().await)
     }
 
@@ -386,15 +390,15 @@ impl Backend for NodeBackend {
     }
 
     async fn transfer_leadership(&self, caller: &str, node: NodeId) -> Result<(), ApiError> {
-        self.leads()?;
+        self.require_leader()?;
         if node == self.shared.me {
             return Ok(());
         }
         tracing::info!(%node, by = caller, "transferring leadership");
         self.shared.raft.transfer_leadership(node).await.map_err(|error| match error {
             TransferError::NotLeader { leader } => self.not_leader(leader),
-            TransferError::NotVoter(_) => ApiError::new(Reason::UnknownNode, error.to_string()),
-            other => ApiError::new(Reason::Unavailable, other.to_string()),
+            TransferError::NotVoter(_) => ApiError::new(ErrorReason::UnknownNode, error.to_string()),
+            other => ApiError::new(ErrorReason::Unavailable, other.to_string()),
         })
     }
 
@@ -421,21 +425,21 @@ impl Backend for NodeBackend {
         let state = self.shared.raft.state();
         if state.verdict(&to) != Verdict::Healthy {
             let why = format!("{to} is {}, so no room goes there", state.verdict(&to).as_str());
-            return Err(ApiError::new(Reason::RuleForbids, why));
+            return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
         tracing::info!(%room, %from, %to, caller, "moving room");
         let placed = self.shared.sessions.place(room, to, Some(from)).await;
-        placed.map(|placed| placed.upstream).map_err(|why| ApiError::new(Reason::Busy, why.to_string()))
+        placed.map(|placed| placed.upstream).map_err(|why| ApiError::new(ErrorReason::Busy, why.to_string()))
     }
 
-    fn pins(&self) -> Vec<RoomPlace> {
+    fn pins(&self) -> Vec<RoomLocation> {
         let mut participants = BTreeMap::<RoomKey, u32>::new();
         for counts in self.shared.sessions.connections().into_values() {
             for (room, count) in counts.rooms {
                 *participants.entry(room).or_default() += count;
             }
         }
-        let known = self.shared.sessions.snapshot().into_iter().map(|update| RoomPlace {
+        let known = self.shared.sessions.snapshot().into_iter().map(|update| RoomLocation {
             participants: participants.get(&update.room).copied().unwrap_or(0),
             room: update.room,
             upstream: update.pin.upstream,
@@ -451,7 +455,7 @@ impl Backend for NodeBackend {
         let nodes =
             self.shared.sessions.connections().into_iter().map(|(node, counts)| v1::NodeConnections {
                 node: node.0,
-                node_name: answers::node_name(&state, node),
+                node_name: api_convert::node_name(&state, node),
                 rooms: u32::try_from(counts.rooms.len()).unwrap_or(u32::MAX),
                 upstreams: counts
                     .upstreams

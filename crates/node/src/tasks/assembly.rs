@@ -1,21 +1,21 @@
 //! Starts the tasks of a node, and waits for the first reason to shut down.
 
-use super::announcing::{Announced, Probed};
-use super::follow::Here;
-use super::guard::Patience;
-use super::media::{Media, Rejoining};
-use super::observe::Sources;
+use super::announcing::{AnnouncementHandle, ExternalProbeReceiver};
+use super::guardian_handle::GuardianTimeouts;
+use super::media::{MediaForwarder, RoomReconnector};
+use super::observe::ObservationSources;
 use super::preflight::Preflight;
-use super::providers::Runners;
-use super::readiness::{Readiness, Watcher};
-use super::redis::{Beside, RedisHere, guide, publish_settings};
-use super::restarting::Restarting;
-use super::servers::Listeners;
-use super::shared::Shared;
-use super::shutdown::end;
-use super::{Raft, connections, notifying, servers};
+use super::providers::ProviderCallRunners;
+use super::readiness::{Readiness, ReadinessMonitor};
+use super::reconcile::NodeComponents;
+use super::redis::{HostRedisStatus, LocalRedisDriver, publish_settings, serve_endpoint};
+use super::restarting::InstanceRestarter;
+use super::servers::NodeListeners;
+use super::shared::NodeShared;
+use super::shutdown::shut_down;
+use super::{Raft, connections, notifications, servers};
 use crate::error::NodeError;
-use crate::incident::{Incidents, Life};
+use crate::incident::{IncidentSender, LocalIncarnation};
 use futures_util::FutureExt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -23,14 +23,14 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
-    Announcing, Keeper, Luggage, Permits, RecoveryNote, Reporter, Routes, ServerKeeper, listen_to_peers,
-    urgent_runtime,
+    AnnouncementTask, BootstrapInput, MembershipReconciler, PermitIssuer, RecoveryNote, RedisRoleReconciler,
+    Reporter, Routes, ping_peers, urgent_runtime,
 };
 use twinsite_announce::Announcer;
 use twinsite_api::WatchHub;
-use twinsite_consensus::{MembershipError, StopReason, TokioRuntime};
-use twinsite_health::{MediaProbes, OutsideProbes, ReadBack, UpstreamProbes};
-use twinsite_host::config::Loaded;
+use twinsite_consensus::{MembershipError, RaftStopReason, TokioRuntime};
+use twinsite_health::{AnnouncementPoller, ExternalProber, MediaProbes, UpstreamProbes};
+use twinsite_host::config::HostConfig;
 use twinsite_host::service_manager;
 
 /// Time that a node waits for its guardian, at start-up and after losing it.
@@ -43,18 +43,18 @@ const END_WITHIN: Duration = Duration::from_secs(20);
 const BROKEN_END_WITHIN: Duration = Duration::from_secs(2);
 
 /// Runs all tasks until a signal arrives, the guardian is lost, or the consensus stops.
-pub(super) async fn attend(
-    loaded: Loaded,
+pub(super) async fn run_until_stopped(
+    loaded: HostConfig,
     recovery: Option<RecoveryNote>,
-    shared: Arc<Shared>,
-    listeners: Listeners,
+    shared: Arc<NodeShared>,
+    listeners: NodeListeners,
     ended: CancellationToken,
     stop: CancellationToken,
 ) -> Result<(), NodeError> {
     let data = loaded.node.data.clone();
     let dial = loaded.node.dial.clone();
     let upstreams = shared.proxy.as_ref().map(|_| Arc::new(UpstreamProbes::start(dial.clone(), shared.me.0)));
-    let outside = Arc::new(OutsideProbes::start(dial.clone()));
+    let outside = Arc::new(ExternalProber::start(dial.clone()));
     let instances: Vec<_> = loaded
         .node
         .instances
@@ -64,9 +64,9 @@ pub(super) async fn attend(
     let names = instances.iter().map(|(name, _)| name.clone()).collect();
     let timing = loaded.spec.timing();
     let read_every = (timing.lease / 2).clamp(Duration::from_millis(100), Duration::from_secs(1));
-    let read_back = Arc::new(ReadBack::start(dial.clone(), read_every));
-    let announced = Announced::new(read_back, names);
-    let media = Media::new(&loaded.me, MediaProbes::start(dial.clone()));
+    let read_back = Arc::new(AnnouncementPoller::start(dial.clone(), read_every));
+    let announced = AnnouncementHandle::new(read_back, names);
+    let media = MediaForwarder::new(&loaded.me, MediaProbes::start(dial.clone()));
     let announced_token = Arc::new(Mutex::default());
     let hub = WatchHub::new(shared.raft.state(), CHANGES_KEPT);
     let draining = Arc::new(AtomicBool::new(false));
@@ -75,44 +75,44 @@ pub(super) async fn attend(
 
     let mut tasks = JoinSet::new();
     let supervisor = shared.supervisor.clone();
-    let life = Life { node: shared.me, incarnation: shared.incarnation };
-    let (incidents, reports) = Incidents::new(&data, life, shared.raft.state());
+    let life = LocalIncarnation { node: shared.me, incarnation: shared.incarnation };
+    let (incidents, reports) = IncidentSender::new(&data, life, shared.raft.state());
     // Not supervised, because a failed report must not stop the node.
-    tasks.spawn(reports.run(outside.answers(), shared.brain.notices(), stop.clone()).boxed());
+    tasks.spawn(reports.run(outside.answers(), shared.controller_task.notices(), stop.clone()).boxed());
     let follow_stop = CancellationToken::new();
-    let here = Here {
+    let here = NodeComponents {
         shared: Arc::clone(&shared),
         config: loaded.node.clone(),
         upstreams: upstreams.clone(),
         outside: Arc::clone(&outside),
         announced: announced.clone(),
         media: media.clone(),
-        rejoining: Rejoining::default(),
+        rejoining: RoomReconnector::default(),
         hub: hub.clone(),
         incidents,
-        providers: Runners::new(shared.customers.clone()),
+        providers: ProviderCallRunners::new(shared.provider_clients.clone()),
         stop: stop.clone(),
     };
     let follower = here.follow(shared.quorum.clone());
     let mut following =
-        tokio::spawn(supervisor.passing("what follows the state", follower.run(follow_stop.clone())));
+        tokio::spawn(supervisor.transient("what follows the state", follower.run(follow_stop.clone())));
     let redis = start_redis(&loaded, &shared, &mut tasks, &stop);
     let routes = Routes::default();
-    let announcing = Announcing {
+    let announcing = AnnouncementTask {
         me: shared.me,
         raft: shared.raft.clone(),
         quorum: shared.quorum.clone(),
-        hands: shared.hands.clone(),
+        ip_driver: shared.ip_driver.clone(),
         errands: shared.errands.clone(),
         routes: routes.clone(),
         instances: announced.files(Announcer::new(instances)),
-        outside: Probed(outside.answers()),
+        outside: ExternalProbeReceiver(outside.answers()),
         under: Arc::clone(&announced_token),
         again: Arc::clone(&announced.again),
     };
-    tasks.spawn(supervisor.lasting("the delivery of announced addresses", announcing.run(stop.clone())));
-    tasks.spawn(supervisor.lasting("the rules for media", media.clone().keep(stop.clone())));
-    let restarting = Restarting::new(
+    tasks.spawn(supervisor.permanent("the delivery of announced addresses", announcing.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the rules for media", media.clone().run(stop.clone())));
+    let restarting = InstanceRestarter::new(
         shared.me,
         shared.raft.clone(),
         shared.sessions.clone(),
@@ -120,13 +120,13 @@ pub(super) async fn attend(
         dial,
         &loaded.node.instances,
     );
-    tasks.spawn(supervisor.lasting("the restarts of meeting instances", restarting.run(stop.clone())));
-    notifying::start(
+    tasks.spawn(supervisor.permanent("the restarts of meeting instances", restarting.run(stop.clone())));
+    notifications::start(
         &loaded.node.notify,
         shared.name.clone(),
         &shared.raft,
         &shared.quorum,
-        shared.brain.notices(),
+        shared.controller_task.notices(),
         &mut tasks,
         &stop,
     );
@@ -134,19 +134,19 @@ pub(super) async fn attend(
     let reporter = Reporter {
         me: shared.me,
         raft: shared.raft.clone(),
-        brain: shared.brain.clone(),
+        controller_task: shared.controller_task.clone(),
         peers: shared.peers.clone(),
         quorum: shared.quorum.clone(),
         routes,
-        observations: Sources {
+        observations: ObservationSources {
             me: shared.me,
             incarnation: shared.incarnation,
             upstreams: upstreams.as_ref().map_or_else(|| nothing.subscribe(), |probes| probes.opinions()),
             outside: outside.answers(),
-            announced: announced.seen(),
+            announced: announced.view(),
             media: media.answers(),
             announced_token,
-            hands: shared.hands.clone(),
+            ip_driver: shared.ip_driver.clone(),
             errands: shared.errands.clone(),
             sessions: shared.sessions.clone(),
             proxy: shared.proxy.clone(),
@@ -158,35 +158,35 @@ pub(super) async fn attend(
             credentials: shared.credentials.clone(),
         },
     };
-    tasks.spawn(supervisor.lasting("the reporter", reporter.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the reporter", reporter.run(stop.clone())));
     // Not supervised, because its failure only loses its findings.
     tasks.spawn(preflight.run(stop.clone()).boxed());
     let listening =
-        listen_to_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
-    tasks.spawn(supervisor.lasting("listening to the other nodes", listening));
-    let keeper = Keeper {
+        ping_peers(shared.raft.clone(), shared.peers.clone(), Arc::clone(&peers_heard), stop.clone());
+    tasks.spawn(supervisor.permanent("listening to the other nodes", listening));
+    let keeper = MembershipReconciler {
         me: shared.me,
         name: shared.name.clone(),
         raft: shared.raft.clone(),
-        brain: shared.brain.clone(),
-        luggage: Luggage { spec: loaded.spec.clone(), recovery },
+        controller_task: shared.controller_task.clone(),
+        bootstrap_input: BootstrapInput { spec: loaded.spec.clone(), recovery },
     };
-    tasks.spawn(supervisor.lasting("the keeper of the membership", keeper.run(stop.clone())));
+    tasks.spawn(supervisor.permanent("the keeper of the membership", keeper.run(stop.clone())));
     let rotating = super::ticket_keys::rotate(shared.raft.clone(), stop.clone());
-    tasks.spawn(supervisor.lasting("the keys of session tickets", rotating));
+    tasks.spawn(supervisor.permanent("the keys of session tickets", rotating));
     if let Some(proxy) = shared.proxy.clone() {
-        let spreading = connections::spreading(&shared, proxy).run::<TokioRuntime>(stop.clone());
-        tasks.spawn(supervisor.lasting("the roll of connections", spreading));
+        let spreading = connections::replicator(&shared, proxy).run::<TokioRuntime>(stop.clone());
+        tasks.spawn(supervisor.permanent("the roll of connections", spreading));
     }
     if let (Some(proxy), Some(probes)) = (shared.proxy.clone(), upstreams.clone()) {
         let passive = super::passive::run(proxy, probes, shared.sessions.clone(), stop.clone());
-        tasks.spawn(supervisor.lasting("the evidence of real traffic", passive));
+        tasks.spawn(supervisor.permanent("the evidence of real traffic", passive));
     }
     let (unguarded, ending) = (CancellationToken::new(), CancellationToken::new());
     if let Some(guard) = shared.guard.clone() {
         // Without a guardian the node holds no address and extends no lease. It gives up its leases before
         // they expire, and can then wait longer.
-        let patience = Patience { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
+        let patience = GuardianTimeouts { fit: timing.lease / 2, alive: GUARDIAN_PATIENCE };
         let (unfit, soon, ending) = (Arc::clone(&draining), Arc::clone(&shared.report_soon), ending.clone());
         let missing = move |missing| {
             if !ending.is_cancelled() {
@@ -194,13 +194,13 @@ pub(super) async fn attend(
                 soon.notify_one();
             }
         };
-        let keeping = guard.keep(data, shared.incarnation, patience, missing, unguarded.clone());
-        tasks.spawn_on(supervisor.passing("the line to the guardian", keeping), &urgent_runtime());
+        let keeping = guard.maintain(data, shared.incarnation, patience, missing, unguarded.clone());
+        tasks.spawn_on(supervisor.transient("the line to the guardian", keeping), &urgent_runtime());
     }
     let readiness = Readiness::default();
     servers::start(&mut tasks, listeners, &loaded, &shared, hub, &readiness, announced.endpoint, &stop)
         .await?;
-    shared.raft.take_part();
+    shared.raft.set_ready();
     if loaded.node.bootstrap {
         bootstrap(&loaded, &shared.raft).await?;
     }
@@ -208,7 +208,7 @@ pub(super) async fn attend(
     let about = format!("node {} of cluster {}", loaded.me.name, loaded.spec.cluster);
     service_manager::ready(&about);
     let (of_node, ready) = (Arc::clone(&shared), readiness.clone());
-    let watcher = Watcher { shared: of_node, readiness: ready, loaded, obstacles, about };
+    let watcher = ReadinessMonitor { shared: of_node, readiness: ready, loaded, obstacles, about };
     tasks.spawn(watcher.run(stop.clone()).boxed());
     tracing::info!("ready");
 
@@ -217,14 +217,14 @@ pub(super) async fn attend(
         () = unguarded.cancelled() => Err(NodeError::NoGuardian),
         reason = shared.raft.stopped() => Err(NodeError::Stopped(reason)),
         task = supervisor.failed() => Err(NodeError::Task(task)),
-        _ = &mut following => Err(NodeError::Stopped(StopReason::Internal("the follower ended".to_owned()))),
+        _ = &mut following => Err(NodeError::Stopped(RaftStopReason::Internal("the follower ended".to_owned()))),
     };
     ending.cancel();
     draining.store(true, Ordering::Relaxed);
     shared.report_soon.notify_one();
     readiness.set(false);
-    service_manager::ending();
-    let end = end(&shared, follow_stop, following);
+    service_manager::stopping();
+    let end = shut_down(&shared, follow_stop, following);
     let within = if matches!(why, Err(NodeError::Task(_))) { BROKEN_END_WITHIN } else { END_WITHIN };
     if tokio::time::timeout(within, end).await.is_err() {
         tracing::warn!("the end of the node took too long; the guardian reports the held addresses");
@@ -236,42 +236,42 @@ pub(super) async fn attend(
 
 /// Starts the tasks for the local Redis server and this host's Redis endpoint.
 fn start_redis(
-    loaded: &Loaded,
-    shared: &Shared,
+    loaded: &HostConfig,
+    shared: &NodeShared,
     tasks: &mut JoinSet<()>,
     stop: &CancellationToken,
-) -> (Option<Permits>, RedisHere) {
+) -> (Option<PermitIssuer>, HostRedisStatus) {
     let supervisor = &shared.supervisor;
     tasks.spawn(
         publish_settings(loaded.node.data.clone(), shared.raft.clone(), shared.quorum.clone()).boxed(),
     );
     if loaded.me.kind.serves() {
-        let keeper = ServerKeeper {
+        let keeper = RedisRoleReconciler {
             me: shared.me,
             raft: shared.raft.clone(),
-            control: Beside::new(loaded.node.clone(), shared.redis.clone()),
+            control: LocalRedisDriver::new(loaded.node.clone(), shared.redis.clone()),
             beside: shared.redis.beside.clone(),
             changed: Arc::clone(&shared.report_soon),
         };
-        tasks.spawn(supervisor.lasting("the Redis beside this node", keeper.run(stop.clone())));
+        tasks.spawn(supervisor.permanent("the Redis beside this node", keeper.run(stop.clone())));
     }
     if loaded.node.redis.is_none() {
         return (None, shared.redis.clone());
     }
-    let permits = Permits::new(Arc::clone(&shared.report_soon));
+    let permits = PermitIssuer::new(Arc::clone(&shared.report_soon));
     let asking = permits.clone().run(
         (shared.me, shared.incarnation),
         shared.raft.clone(),
         shared.peers.clone(),
         stop.clone(),
     );
-    tasks.spawn(supervisor.lasting("permits for the primary Redis", asking));
+    tasks.spawn(supervisor.permanent("permits for the primary Redis", asking));
     let (data, guided, stop) = (loaded.node.data.clone(), permits.clone(), stop.clone());
     let here = shared.redis.clone();
     tasks.spawn(
         async move {
             // Without this link the endpoint stops automatically, and the node keeps running.
-            if let Err(error) = guide(&data, guided, here, stop).await {
+            if let Err(error) = serve_endpoint(&data, guided, here, stop).await {
                 tracing::error!(%error, "Redis endpoint socket could not be opened");
             }
         }
@@ -281,7 +281,7 @@ fn start_redis(
 }
 
 /// Bootstraps a new cluster. Has no effect on a node that has ever been a member.
-async fn bootstrap(loaded: &Loaded, raft: &Raft) -> Result<(), NodeError> {
+async fn bootstrap(loaded: &HostConfig, raft: &Raft) -> Result<(), NodeError> {
     let voters = loaded.spec.nodes.iter().filter(|node| node.kind.votes());
     let members = voters.map(|node| (node.id, node.peer.to_string())).collect();
     match raft.initialize(&members).await {

@@ -5,10 +5,10 @@ use super::Raft;
 use rustls_pki_types::CertificateDer;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
-use twinsite_api::{ApiError, Reason};
+use twinsite_api::{ApiError, ErrorReason};
 use twinsite_host::certificate_status::serial;
 use twinsite_host::identity::caller;
-use twinsite_model::{ClusterName, Holder, NodeId, State};
+use twinsite_model::{ClusterName, NodeId, Principal, State};
 
 /// A gRPC port of a node.
 #[derive(Clone, Copy)]
@@ -19,19 +19,19 @@ pub(super) enum Port {
 
 /// Authorises the callers of one server.
 #[derive(Clone)]
-pub(super) struct Callers {
+pub(super) struct CallerAuthoriser {
     cluster: ClusterName,
     raft: Raft,
 }
 
-impl Callers {
+impl CallerAuthoriser {
     /// Checks callers against the state that this node has applied.
     pub(super) fn new(cluster: ClusterName, raft: Raft) -> Self {
         Self { cluster, raft }
     }
 
     /// Returns the principal of the caller's certificate, if it may call the public API.
-    pub(super) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Holder, ApiError> {
+    pub(super) fn caller(&self, certificates: &[CertificateDer<'_>]) -> Result<Principal, ApiError> {
         not_withdrawn(&self.raft.state(), certificates)?;
         let holder = caller(&self.cluster, certificates)?;
         not_removed(&holder, |node| self.raft.is_retired(node))?;
@@ -68,15 +68,15 @@ fn not_withdrawn(state: &State, certificates: &[CertificateDer<'_>]) -> Result<(
         "certificate {serial} was withdrawn by {}: `twinsite certify`, where the cluster's folder is, makes a new one",
         withdrawal.by
     );
-    Err(ApiError::new(Reason::PermissionDenied, problem))
+    Err(ApiError::new(ErrorReason::PermissionDenied, problem))
 }
 
-fn not_removed(holder: &Holder, is_removed: impl Fn(NodeId) -> bool) -> Result<(), ApiError> {
+fn not_removed(holder: &Principal, is_removed: impl Fn(NodeId) -> bool) -> Result<(), ApiError> {
     match holder {
-        Holder::Node(node) if is_removed(*node) => {
+        Principal::Node(node) if is_removed(*node) => {
             let problem =
                 format!("node {node} was removed from the cluster: its certificate may do nothing any more");
-            Err(ApiError::new(Reason::PermissionDenied, problem))
+            Err(ApiError::new(ErrorReason::PermissionDenied, problem))
         }
         _ => Ok(()),
     }
@@ -86,12 +86,12 @@ fn not_removed(holder: &Holder, is_removed: impl Fn(NodeId) -> bool) -> Result<(
 mod tests {
     use super::*;
     use rustls_pki_types::pem::PemObject;
-    use twinsite_certificates::Authority;
+    use twinsite_certificates::CertificateAuthority;
     use twinsite_model::{PersonName, Role, WallTime, Withdrawal};
 
     #[test]
-    fn a_withdrawn_certificate_is_refused_and_another_of_the_same_person_is_not() {
-        let authority = Authority::new(&ClusterName::new("meet").unwrap()).unwrap();
+    fn withdrawal_affects_only_that_certificate() {
+        let authority = CertificateAuthority::new(&ClusterName::new("meet").unwrap()).unwrap();
         let certificate = || {
             let ada = authority.person(Role::Admin, &PersonName::new("ada").unwrap()).unwrap();
             CertificateDer::from_pem_slice(ada.certificate.as_bytes()).unwrap()
@@ -103,15 +103,15 @@ mod tests {
         state.withdrawn_certificates.insert(serial(&stolen).unwrap(), withdrawal);
         assert_eq!(not_withdrawn(&state, &[new]), Ok(()));
         let refused = not_withdrawn(&state, &[stolen]).unwrap_err();
-        assert_eq!(refused.reason, Reason::PermissionDenied);
+        assert_eq!(refused.reason, ErrorReason::PermissionDenied);
         assert!(refused.message.contains("withdrawn by admin bob"), "{refused}");
     }
 
     #[test]
-    fn a_removed_node_may_do_nothing_over_the_public_api() {
+    fn the_public_api_rejects_a_removed_node() {
         let is_removed = |node| node == NodeId(6);
-        assert_eq!(not_removed(&Holder::Node(NodeId(5)), is_removed), Ok(()));
-        let refused = not_removed(&Holder::Node(NodeId(6)), is_removed).unwrap_err();
+        assert_eq!(not_removed(&Principal::Node(NodeId(5)), is_removed), Ok(()));
+        let refused = not_removed(&Principal::Node(NodeId(6)), is_removed).unwrap_err();
         assert!(refused.message.contains("node 6 was removed"), "{refused}");
     }
 }

@@ -1,8 +1,8 @@
 //! Certificate calls of the public API: lists those in use or withdrawn, and installs a new one on this node.
 
 use super::api::NodeBackend;
-use twinsite_api::{ApiError, Reason, v1};
-use twinsite_host::identity::Credentials;
+use twinsite_api::{ApiError, ErrorReason, v1};
+use twinsite_host::identity::TlsCredentials;
 
 impl NodeBackend {
     /// Lists the certificates that nodes report, and those that were withdrawn.
@@ -13,7 +13,7 @@ impl NodeBackend {
             let certificate = report.certificate?;
             Some(v1::NodeCertificate {
                 node: report.node.0,
-                node_name: super::answers::node_name(&state, report.node),
+                node_name: super::api_convert::node_name(&state, report.node),
                 serial: certificate.serial.to_string(),
                 ends_ms: certificate.ends.0,
                 authority_ends_ms: certificate.authority_ends.0,
@@ -36,13 +36,13 @@ impl NodeBackend {
         files: v1::InstallCertificateRequest,
     ) -> Result<v1::InstallCertificateResponse, ApiError> {
         let v1::InstallCertificateRequest { authority, certificate, key } = files;
-        let new = Credentials::from_pem(authority.into(), certificate.into(), key.into())
-            .map_err(|error| ApiError::new(Reason::InvalidArgument, error.to_string()))?;
+        let new = TlsCredentials::from_pem(authority.into(), certificate.into(), key.into())
+            .map_err(|error| ApiError::new(ErrorReason::InvalidArgument, error.to_string()))?;
         let credentials = self.shared.credentials.clone();
         let installed = tokio::task::spawn_blocking(move || credentials.install(&new)).await;
         let status = installed
-            .map_err(|error| ApiError::new(Reason::Unavailable, error.to_string()))?
-            .map_err(|error| ApiError::new(Reason::Refused, error.to_string()))?;
+            .map_err(|error| ApiError::new(ErrorReason::Unavailable, error.to_string()))?
+            .map_err(|error| ApiError::new(ErrorReason::Refused, error.to_string()))?;
         tracing::info!(by = caller, serial = %status.serial, "certificate installed");
         self.shared.report_soon.notify_one();
         Ok(v1::InstallCertificateResponse { serial: status.serial.to_string(), ends_ms: status.ends.0 })

@@ -2,32 +2,35 @@
 //! successors, and received ones go to the local floating IP driver.
 
 use super::Raft;
-use super::shared::Shared;
-use crate::peer::Peers;
-use twinsite_agents::{ChangedConnections, Connections, Listeners, OpenConnections, Spreading};
-use twinsite_floating_ip::Connection;
+use super::shared::NodeShared;
+use crate::peer::PeerClient;
+use twinsite_agents::{ChangedConnections, ConnectionReplicator, Connections, OpenConnections, SyncTargets};
+use twinsite_floating_ip::ConnectionTuple;
 use twinsite_model::spec::ProviderKind;
 use twinsite_model::{FloatingIpName, NodeId, Token};
-use twinsite_proxy::{Changed, Proxy};
+use twinsite_proxy::{ConnectionChanges, Proxy};
 
 /// Environment variable that disables tickle ACKs when set to `off`, for drills that measure their effect.
 const SWITCH: &str = "TWINSITE_TICKLE_ACKS";
 
 /// Creates the task that replicates this node's connections to its peers.
-pub(super) fn spreading(shared: &Shared, proxy: Proxy) -> Spreading<Served, Heirs, Peers> {
-    Spreading {
+pub(super) fn replicator(
+    shared: &NodeShared,
+    proxy: Proxy,
+) -> ConnectionReplicator<ProxyConnections, Successors, PeerClient> {
+    ConnectionReplicator {
         connections: shared.connections.clone(),
-        source: Served(proxy),
-        listeners: Heirs { me: shared.me, raft: shared.raft.clone() },
+        source: ProxyConnections(proxy),
+        listeners: Successors { me: shared.me, raft: shared.raft.clone() },
         way: shared.peers.clone(),
     }
 }
 
 /// Returns a lookup of the connections that were open at an address under tokens before a given one.
-pub(super) fn earlier(
+pub(super) fn inherited_connections(
     ip: FloatingIpName,
     connections: Connections,
-) -> impl Fn(Token) -> Vec<Connection> + Send + Sync + 'static {
+) -> impl Fn(Token) -> Vec<ConnectionTuple> + Send + Sync + 'static {
     let is_off = std::env::var(SWITCH).is_ok_and(|value| value == "off");
     if is_off {
         tracing::warn!(%ip, "{SWITCH}=off: clients get no tickle ACK when their owner is gone");
@@ -36,14 +39,19 @@ pub(super) fn earlier(
 }
 
 /// Exposes the proxy's open connections.
-pub(super) struct Served(Proxy);
+pub(super) struct ProxyConnections(Proxy);
 
-impl OpenConnections for Served {
+impl OpenConnections for ProxyConnections {
     fn changed(&self) -> Vec<ChangedConnections> {
-        let changed = self.0.changed_connections().into_iter().map(|Changed { ip, token, connections }| {
-            let connection = |((client, port), is_open)| (Connection::new(client, port), is_open);
-            ChangedConnections { ip, token, connections: connections.into_iter().map(connection).collect() }
-        });
+        let changed =
+            self.0.changed_connections().into_iter().map(|ConnectionChanges { ip, token, connections }| {
+                let connection = |((client, port), is_open)| (ConnectionTuple::new(client, port), is_open);
+                ChangedConnections {
+                    ip,
+                    token,
+                    connections: connections.into_iter().map(connection).collect(),
+                }
+            });
         changed.collect()
     }
 
@@ -53,12 +61,12 @@ impl OpenConnections for Served {
 }
 
 /// Lists the other nodes that may hold an address, if its provider supports tickle ACKs.
-pub(super) struct Heirs {
+pub(super) struct Successors {
     me: NodeId,
     raft: Raft,
 }
 
-impl Listeners for Heirs {
+impl SyncTargets for Successors {
     fn of(&self, ip: &FloatingIpName) -> Vec<NodeId> {
         let state = self.raft.state();
         let Some(spec) = &state.spec else { return Vec::new() };

@@ -1,25 +1,25 @@
 //! Runs a drill on this node: parses the scenario, checks the guards and registers the drill with the leader.
 //! The drill then continues even if the caller disconnects.
 
-use super::answers::millis;
-use super::drill_desk::{DrillDesk, ToLeader};
-use super::shared::Shared;
-use crate::peer::{DrillWish, EndedDrill};
+use super::api_convert::millis;
+use super::drill_coordinator::{DrillCoordinator, DrillLeaderClient};
+use super::shared::NodeShared;
+use crate::peer::{DrillStartRequest, EndedDrill};
 use futures_util::FutureExt;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::mpsc;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_api::convert::drill_record_to_pb;
 use twinsite_api::v1::{self, run_drill_response::Message};
-use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, Reason};
+use twinsite_api::{ApiError, Client, ClientOptions, DrillCall, DrillMessages, ErrorReason};
 use twinsite_consensus::TokioRuntime;
 use twinsite_drill::client::DrillApi;
 use twinsite_drill::engine::ClusterApi;
 use twinsite_drill::live::{
-    self, Finished, Guard, HttpProbes, Mandate, NotReady, Phase, Preview, Progress, admissible, prepare,
-    summary,
+    self, DrillContext, Guard, HttpProbes, LiveDrillProgress, LiveDrillResult, Phase, Preview, PreviewError,
+    admissible, prepare, summary,
 };
 use twinsite_drill::scenario::{Scenario, ScenarioError};
 use twinsite_host::identity::server_name;
@@ -38,7 +38,7 @@ const END_MAX: Duration = Duration::from_mins(2);
 const APPLY_MAX: Duration = Duration::from_secs(2);
 
 /// Settings with which a node calls its own cluster's public API.
-pub(super) struct Access {
+pub(super) struct ClusterAccess {
     /// The cluster.
     pub cluster: ClusterName,
     /// The node's certificates.
@@ -49,14 +49,14 @@ pub(super) struct Access {
 
 /// Runs drills. The replicated state allows only one at a time.
 pub(super) struct DrillRunner {
-    shared: Arc<Shared>,
-    access: Access,
+    shared: Arc<NodeShared>,
+    access: ClusterAccess,
     /// The latest drill started here, so that a retried request does not run it twice.
     newest: Mutex<Option<DrillId>>,
 }
 
 /// A validated drill that is ready to start.
-struct Prepared {
+struct PreparedDrill {
     scenario: Scenario,
     spec: ClusterSpec,
     ip: FloatingIpSpec,
@@ -66,7 +66,7 @@ struct Prepared {
 
 impl DrillRunner {
     /// Creates this node's runner.
-    pub(super) fn new(shared: Arc<Shared>, access: Access) -> Self {
+    pub(super) fn new(shared: Arc<NodeShared>, access: ClusterAccess) -> Self {
         Self { shared, access, newest: Mutex::default() }
     }
 
@@ -75,11 +75,11 @@ impl DrillRunner {
         if call.mutation.expected_revision.is_some() {
             let problem =
                 "mutation.expected_revision: a drill begins when its guards hold, at whatever revision";
-            return Err(ApiError::new(Reason::InvalidArgument, problem));
+            return Err(ApiError::new(ErrorReason::InvalidArgument, problem));
         }
         let mut prepared = self.prepare(&call).await?;
         let to_leader = self.to_leader();
-        let wish = DrillWish {
+        let wish = DrillStartRequest {
             name: prepared.scenario.name().to_owned(),
             person: caller.to_owned(),
             runner: self.shared.me,
@@ -91,61 +91,61 @@ impl DrillRunner {
         let (messages, receiver) = mpsc::channel(QUEUE);
         if call.dry_run {
             prepared.preview.guards.push(cluster_allows(&allowed));
-            tell(&messages, Message::Preview(self.preview(&prepared)));
+            try_send(&messages, Message::Preview(self.preview(&prepared)));
             return Ok(receiver);
         }
         allowed?;
-        if let Some(why) = not_begun(&prepared.preview) {
-            return Err(ApiError::new(Reason::RuleForbids, why));
+        if let Some(why) = failed_guards(&prepared.preview) {
+            return Err(ApiError::new(ErrorReason::RuleForbids, why));
         }
         prepared.preview.guards.push(cluster_allows(&Ok(None)));
         let begun = to_leader.begin(&wish, false, BEGIN_MAX).await?;
-        let drill = begun.ok_or_else(|| ApiError::new(Reason::Unavailable, "the leader gave no id"))?;
+        let drill = begun.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the leader gave no id"))?;
         let before = self.newest.lock().unwrap_or_else(PoisonError::into_inner).replace(drill);
         if before == Some(drill) {
             let problem =
                 format!("this request has begun drill {drill}; `twinsite drill history --live` shows it");
-            return Err(ApiError::new(Reason::DrillRunning, problem));
+            return Err(ApiError::new(ErrorReason::DrillRunning, problem));
         }
         let until = TokioRuntime::wall_now().plus(wish.within);
-        tell(&messages, Message::Preview(self.preview(&prepared)));
-        tell(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
+        try_send(&messages, Message::Preview(self.preview(&prepared)));
+        try_send(&messages, Message::Accepted(v1::DrillAccepted { drill: drill.0, until_ms: until.0 }));
         let dial = self.access.dial.clone();
         // A separate task, so that a failing drill cannot stop the node. An unreported drill ends at its deadline.
         drop(tokio::spawn(
-            rehearse(Arc::clone(&self.shared), to_leader, prepared, drill, dial, messages).boxed(),
+            execute_drill(Arc::clone(&self.shared), to_leader, prepared, drill, dial, messages).boxed(),
         ));
         Ok(receiver)
     }
 
-    async fn prepare(&self, call: &DrillCall) -> Result<Prepared, ApiError> {
+    async fn prepare(&self, call: &DrillCall) -> Result<PreparedDrill, ApiError> {
         let invalid = |errors: Vec<ScenarioError>| {
             let lines: Vec<_> = errors.iter().map(ToString::to_string).collect();
-            ApiError::new(Reason::InvalidArgument, lines.join("\n"))
+            ApiError::new(ErrorReason::InvalidArgument, lines.join("\n"))
         };
         let scenario = Scenario::parse(&call.file, &call.scenario).map_err(invalid)?;
         let findings = admissible(&call.file, &call.scenario, &scenario);
         if !findings.is_empty() {
             return Err(invalid(findings));
         }
-        let no_spec = || ApiError::new(Reason::NoSpec, "the cluster has no specification yet");
+        let no_spec = || ApiError::new(ErrorReason::NoSpec, "the cluster has no specification yet");
         let known = self.shared.raft.state().spec.clone().ok_or_else(no_spec)?;
         let client = self.client(&known)?;
         // Use the currently committed specification, because this node's copy may be stale.
         let named = call.ip.clone();
         let first = named.clone().or_else(|| known.floating_ips.first().map(|ip| ip.name.clone()));
         let first = first.ok_or_else(|| unknown_ip("the specification has no floating IP"))?;
-        let spec = DrillApi::of(client.clone(), &known, first).spec().await.map_err(of_cluster)?;
+        let spec = DrillApi::of(client.clone(), &known, first).spec().await.map_err(from_engine_error)?;
         let ip = floating_ip(&spec, named.as_ref())?.clone();
         let api = DrillApi::of(client, &spec, ip.name.clone());
         let preview = prepare(&scenario, &spec, &ip, &api).await.map_err(|error| match error {
-            NotReady::Api(error) => of_cluster(error),
-            NotReady::Cluster(_) => ApiError::new(Reason::DrillBlocked, error.to_string()),
-            NotReady::TooLong(_) | NotReady::Step { .. } => {
-                ApiError::new(Reason::InvalidArgument, format!("{}: {error}", call.file))
+            PreviewError::Api(error) => from_engine_error(error),
+            PreviewError::Cluster(_) => ApiError::new(ErrorReason::DrillBlocked, error.to_string()),
+            PreviewError::TooLong(_) | PreviewError::Step { .. } => {
+                ApiError::new(ErrorReason::InvalidArgument, format!("{}: {error}", call.file))
             }
         })?;
-        Ok(Prepared { scenario, spec, ip, api, preview })
+        Ok(PreparedDrill { scenario, spec, ip, api, preview })
     }
 
     /// Creates an API client for this node's own cluster, with the node's certificate.
@@ -157,15 +157,19 @@ impl DrillRunner {
         Client::new(options)
     }
 
-    fn to_leader(&self) -> ToLeader {
+    fn to_leader(&self) -> DrillLeaderClient {
         let shared = &self.shared;
-        ToLeader {
-            desk: DrillDesk::new(shared.me, shared.brain.clone(), shared.raft.clone()),
+        DrillLeaderClient {
+            request_handler: DrillCoordinator::new(
+                shared.me,
+                shared.controller_task.clone(),
+                shared.raft.clone(),
+            ),
             peers: shared.peers.clone(),
         }
     }
 
-    fn preview(&self, prepared: &Prepared) -> v1::DrillPreview {
+    fn preview(&self, prepared: &PreparedDrill) -> v1::DrillPreview {
         let preview = &prepared.preview;
         v1::DrillPreview {
             name: preview.name.clone(),
@@ -197,23 +201,24 @@ impl DrillRunner {
 }
 
 /// Runs the drill and reports its outcome.
-async fn rehearse(
-    shared: Arc<Shared>,
-    to_leader: ToLeader,
-    prepared: Prepared,
+async fn execute_drill(
+    shared: Arc<NodeShared>,
+    to_leader: DrillLeaderClient,
+    prepared: PreparedDrill,
     drill: DrillId,
     dial: DialMap,
     messages: mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>,
 ) {
-    let Prepared { scenario, spec, ip, api, .. } = prepared;
+    let PreparedDrill { scenario, spec, ip, api, .. } = prepared;
     let port = ip.probe_port().unwrap_or(80);
     let probes = HttpProbes::start(dial.resolve(SocketAddr::new(ip.address, port)));
-    let mandate = Mandate { drill, me: format!("node {}", shared.me), spec, ip };
+    let drill_context = DrillContext { drill, me: format!("node {}", shared.me), spec, ip };
     let listener = messages.clone();
-    let mut listen = move |progress: Progress| tell(&listener, Message::Progress(progress_to_pb(progress)));
-    let finished = live::run(&scenario, &mandate, &api, &probes, &mut listen).await;
+    let mut listen =
+        move |progress: LiveDrillProgress| try_send(&listener, Message::Progress(progress_to_pb(progress)));
+    let finished = live::run(&scenario, &drill_context, &api, &probes, &mut listen).await;
     drop(probes);
-    let Finished { outcome, report } = finished;
+    let LiveDrillResult { outcome, report } = finished;
     tracing::info!(%drill, outcome = outcome.as_str(), broken = %report.broken.join("; "), "drill has ended");
     let ended = match random_request() {
         Ok(request) => EndedDrill { drill, runner: shared.me, outcome, summary: summary(&report), request },
@@ -223,14 +228,14 @@ async fn rehearse(
         tracing::warn!(%drill, %error, "drill outcome could not be recorded");
         return drop(messages.send_timeout(Err(error), END_MAX).await);
     }
-    let record = recorded(&shared, &ended).await;
+    let record = wait_for_record(&shared, &ended).await;
     let message =
         v1::RunDrillResponse { message: Some(Message::Finished(v1::DrillFinished { drill: record })) };
     drop(messages.send_timeout(Ok(message), END_MAX).await);
 }
 
 /// Waits briefly for the drill's record to appear in this node's state.
-async fn recorded(shared: &Shared, ended: &EndedDrill) -> Option<v1::Drill> {
+async fn wait_for_record(shared: &NodeShared, ended: &EndedDrill) -> Option<v1::Drill> {
     let (_, mut changes) = shared.raft.subscribe();
     let known = || {
         let state = shared.raft.state();
@@ -249,11 +254,11 @@ async fn recorded(shared: &Shared, ended: &EndedDrill) -> Option<v1::Drill> {
 }
 
 /// Sends a message to the caller, or drops it if the caller is gone or too slow.
-fn tell(messages: &mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>, message: Message) {
+fn try_send(messages: &mpsc::Sender<Result<v1::RunDrillResponse, ApiError>>, message: Message) {
     drop(messages.try_send(Ok(v1::RunDrillResponse { message: Some(message) })));
 }
 
-fn progress_to_pb(progress: Progress) -> v1::DrillProgress {
+fn progress_to_pb(progress: LiveDrillProgress) -> v1::DrillProgress {
     let phase = match progress.phase {
         Phase::Before => v1::DrillPhase::Before,
         Phase::Steps => v1::DrillPhase::Steps,
@@ -279,7 +284,7 @@ fn cluster_allows(allowed: &Result<Option<DrillId>, ApiError>) -> Guard {
 }
 
 /// Returns why the guards block the drill, if they do.
-fn not_begun(preview: &Preview) -> Option<String> {
+fn failed_guards(preview: &Preview) -> Option<String> {
     let failing: Vec<_> =
         preview.failing().map(|guard| format!("{}: {}", guard.name, guard.detail)).collect();
     (!failing.is_empty()).then(|| format!("the drill was not begun: {}", failing.join("; ")))
@@ -298,25 +303,25 @@ fn floating_ip<'a>(
         (None, several) => {
             let names: Vec<_> = several.iter().map(|ip| ip.name.as_str()).collect();
             let problem = format!("floating_ip: name one of {}", names.join(", "));
-            Err(ApiError::new(Reason::InvalidArgument, problem))
+            Err(ApiError::new(ErrorReason::InvalidArgument, problem))
         }
     }
 }
 
 fn unknown_ip(problem: &str) -> ApiError {
-    ApiError::new(Reason::UnknownFloatingIp, problem)
+    ApiError::new(ErrorReason::UnknownFloatingIp, problem)
 }
 
-fn of_cluster(error: twinsite_drill::engine::ApiError) -> ApiError {
+fn from_engine_error(error: twinsite_drill::engine::ClusterApiError) -> ApiError {
     let reason = match (error.forbidden, error.retryable) {
-        (true, _) => Reason::RuleForbids,
-        (false, true) => Reason::NoQuorum,
-        (false, false) => Reason::Refused,
+        (true, _) => ErrorReason::RuleForbids,
+        (false, true) => ErrorReason::NoQuorum,
+        (false, false) => ErrorReason::Refused,
     };
     ApiError::new(reason, error.message)
 }
 
 fn random_request() -> Result<RequestId, ApiError> {
     let drawn = getrandom::u64().ok().and_then(|number| RequestId::new(format!("drill-{number:016x}")));
-    drawn.ok_or_else(|| ApiError::new(Reason::Unavailable, "the system gives no random numbers"))
+    drawn.ok_or_else(|| ApiError::new(ErrorReason::Unavailable, "the system gives no random numbers"))
 }

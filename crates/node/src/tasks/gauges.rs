@@ -1,19 +1,19 @@
 //! Metrics of this node's view of the cluster. They are read at scrape time, so that they are never stale.
 
-use super::shared::Shared;
+use super::shared::NodeShared;
 use std::fmt::{Display, Write};
 use twinsite_agents::timing;
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::RedisPart;
+use twinsite_controller::RedisRole;
 use twinsite_model::spec::NodeKind;
 use twinsite_model::{State, Verdict};
 use twinsite_sessions::StoreStatus;
 
 /// Renders the gauges in the Prometheus text format.
-pub(super) fn text(shared: &Shared) -> String {
+pub(super) fn text(shared: &NodeShared) -> String {
     let state = shared.raft.state();
     let leads = shared.raft.status().borrow().is_leader;
-    let mut page = Page::default();
+    let mut page = MetricsPage::default();
     if let Some(spec) = &state.spec
         && let Some(me) = spec.node(shared.me)
     {
@@ -32,17 +32,17 @@ pub(super) fn text(shared: &Shared) -> String {
         page.begin("twinsite_node_info");
         page.line("twinsite_node_info", &labels, 1);
     }
-    page.number("twinsite_leads", u64::from(leads));
+    page.gauge("twinsite_leads", u64::from(leads));
     let quorum = shared.quorum.is_known::<TokioRuntime>(&timing(&shared.raft));
-    page.number("twinsite_quorum_known", u64::from(quorum));
+    page.gauge("twinsite_quorum_known", u64::from(quorum));
     let store = matches!(*shared.sessions.store_status().borrow(), StoreStatus::Up { .. });
-    page.number("twinsite_sessions_store_up", u64::from(store));
-    page.number("twinsite_paused", u64::from(state.pause.is_some()));
-    page.number("twinsite_revision", state.revision.0);
+    page.gauge("twinsite_sessions_store_up", u64::from(store));
+    page.gauge("twinsite_paused", u64::from(state.pause.is_some()));
+    page.gauge("twinsite_revision", state.revision.0);
 
     page.begin("twinsite_floating_ip_answers");
-    for (ip, hands) in shared.hands.now().iter() {
-        let answers = hands.observe().attached.is_some();
+    for (ip, ip_driver) in shared.ip_driver.lock().iter() {
+        let answers = ip_driver.observe().attached.is_some();
         page.line("twinsite_floating_ip_answers", &[("ip", ip)], u64::from(answers));
     }
     page.begin("twinsite_floating_ip_owner");
@@ -72,36 +72,36 @@ pub(super) fn text(shared: &Shared) -> String {
 }
 
 /// Adds the metrics of the meeting servers' Redis, if there is one.
-fn redis(shared: &Shared, state: &State, page: &mut Page) {
+fn redis(shared: &NodeShared, state: &State, page: &mut MetricsPage) {
     if let Some(primary) = state.redis.usable()
         && let Some(node) = state.spec.as_ref().and_then(|spec| spec.node(primary.node))
     {
         page.begin("twinsite_redis_primary");
         page.line("twinsite_redis_primary", &[("node", &node.name), ("site", &node.site)], 1);
     }
-    if let Some(server) = shared.redis.beside.now::<TokioRuntime>() {
+    if let Some(server) = shared.redis.beside.latest::<TokioRuntime>() {
         let (leads, replicas) = match server.part {
-            RedisPart::Primary { replicas } => (true, replicas),
-            RedisPart::Replica { .. } => (false, 0),
+            RedisRole::Primary { replicas } => (true, replicas),
+            RedisRole::Replica { .. } => (false, 0),
         };
-        page.number("twinsite_redis_server_leads", u64::from(leads));
-        page.number("twinsite_redis_server_replicas", replicas.into());
-        page.number("twinsite_redis_server_offset_bytes", server.offset);
-        page.number("twinsite_redis_server_keys", server.keys);
+        page.gauge("twinsite_redis_server_leads", u64::from(leads));
+        page.gauge("twinsite_redis_server_replicas", replicas.into());
+        page.gauge("twinsite_redis_server_offset_bytes", server.offset);
+        page.gauge("twinsite_redis_server_keys", server.keys);
         if let Some(silence) = server.silence {
-            page.number("twinsite_redis_server_silence_seconds", silence.as_secs());
+            page.gauge("twinsite_redis_server_silence_seconds", silence.as_secs());
         }
     }
     if let Some(counts) = shared.redis.endpoint() {
-        page.number("twinsite_redis_endpoint_clients", counts.clients);
-        page.number("twinsite_redis_endpoint_waiting", counts.waiting);
-        page.number("twinsite_redis_endpoint_waiting_bytes", counts.waiting_bytes);
-        page.number("twinsite_redis_endpoint_away_seconds", counts.away_ms / 1_000);
-        page.count("twinsite_redis_endpoint_answered_total", counts.answered);
-        page.count("twinsite_redis_endpoint_unanswered_total", counts.unanswered);
-        page.count("twinsite_redis_endpoint_unknown_total", counts.unknown);
-        page.count("twinsite_redis_endpoint_repeated_total", counts.repeated);
-        page.count("twinsite_redis_endpoint_stale_total", counts.stale);
+        page.gauge("twinsite_redis_endpoint_clients", counts.clients);
+        page.gauge("twinsite_redis_endpoint_waiting", counts.waiting);
+        page.gauge("twinsite_redis_endpoint_waiting_bytes", counts.waiting_bytes);
+        page.gauge("twinsite_redis_endpoint_away_seconds", counts.away_ms / 1_000);
+        page.counter("twinsite_redis_endpoint_answered_total", counts.answered);
+        page.counter("twinsite_redis_endpoint_unanswered_total", counts.unanswered);
+        page.counter("twinsite_redis_endpoint_unknown_total", counts.unknown);
+        page.counter("twinsite_redis_endpoint_repeated_total", counts.repeated);
+        page.counter("twinsite_redis_endpoint_stale_total", counts.stale);
     }
 }
 
@@ -109,9 +109,9 @@ fn redis(shared: &Shared, state: &State, page: &mut Page) {
 type Labels<'a> = [(&'a str, &'a dyn Display)];
 
 #[derive(Default)]
-struct Page(String);
+struct MetricsPage(String);
 
-impl Page {
+impl MetricsPage {
     fn begin(&mut self, name: &str) {
         self.0 += &format!("# TYPE {name} gauge\n");
     }
@@ -124,12 +124,12 @@ impl Page {
     }
 
     /// Adds a counter.
-    fn count(&mut self, name: &str, value: u64) {
+    fn counter(&mut self, name: &str, value: u64) {
         self.0 += &format!("# TYPE {name} counter\n");
         self.line(name, &[], value);
     }
 
-    fn number(&mut self, name: &str, value: u64) {
+    fn gauge(&mut self, name: &str, value: u64) {
         self.begin(name);
         self.line(name, &[], value);
     }

@@ -28,62 +28,68 @@ const OF_ALL_MAX: usize = 512;
 pub(super) fn incoming(
     listener: TcpListener,
     at: &'static str,
-) -> impl Stream<Item = io::Result<Guest>> + Send {
-    unfold((listener, Places::default(), None::<Instant>), move |(listener, places, mut warned)| async move {
-        loop {
-            match listener.accept().await {
-                Ok((stream, from)) => {
-                    let Some(place) = places.take(from.ip()) else {
-                        metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
-                        continue; // dropping the stream closes it
-                    };
-                    stream.set_nodelay(true).ok(); // only an optimisation
-                    return Some((Ok(Guest { stream, _place: place }), (listener, places, warned)));
-                }
-                Err(error) => {
-                    metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
-                    if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
-                        warned = Some(Instant::now());
-                        tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
+) -> impl Stream<Item = io::Result<AdmittedConnection>> + Send {
+    unfold(
+        (listener, ConnectionLimiter::default(), None::<Instant>),
+        move |(listener, places, mut warned)| async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, from)) => {
+                        let Some(place) = places.try_acquire(from.ip()) else {
+                            metrics::counter!("twinsite_guests_refused_total", "at" => at).increment(1);
+                            continue; // dropping the stream closes it
+                        };
+                        stream.set_nodelay(true).ok(); // only an optimisation
+                        return Some((
+                            Ok(AdmittedConnection { stream, _place: place }),
+                            (listener, places, warned),
+                        ));
                     }
-                    tokio::time::sleep(PAUSE).await;
+                    Err(error) => {
+                        metrics::counter!("twinsite_accept_failures_total", "at" => at).increment(1);
+                        if warned.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                            warned = Some(Instant::now());
+                            tracing::warn!(%error, at, "cannot accept; if too many files are open, raise LimitNOFILE");
+                        }
+                        tokio::time::sleep(PAUSE).await;
+                    }
                 }
             }
-        }
-    })
+        },
+    )
 }
 
 /// Counts and limits the connections of each source address.
 #[derive(Debug, Clone, Default)]
-struct Places(Arc<Mutex<HashMap<IpAddr, usize>>>);
+struct ConnectionLimiter(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-impl Places {
-    fn taken(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
+impl ConnectionLimiter {
+    fn counts(&self) -> MutexGuard<'_, HashMap<IpAddr, usize>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn take(&self, of: IpAddr) -> Option<Place> {
-        let mut taken = self.taken();
+    fn try_acquire(&self, of: IpAddr) -> Option<ConnectionSlot> {
+        let mut taken = self.counts();
         let all: usize = taken.values().sum();
         let own = taken.get(&of).copied().unwrap_or_default();
         if own >= OF_ONE_MAX || all >= OF_ALL_MAX {
             return None;
         }
         taken.insert(of, own + 1);
-        Some(Place { places: self.clone(), of })
+        Some(ConnectionSlot { places: self.clone(), of })
     }
 }
 
 /// One connection's slot, released on drop.
 #[derive(Debug)]
-struct Place {
-    places: Places,
+struct ConnectionSlot {
+    places: ConnectionLimiter,
     of: IpAddr,
 }
 
-impl Drop for Place {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        let mut taken = self.places.taken();
+        let mut taken = self.places.counts();
         if let Some(own) = taken.get_mut(&self.of) {
             *own -= 1;
             if *own == 0 {
@@ -95,12 +101,12 @@ impl Drop for Place {
 
 /// A connection that holds a slot.
 #[derive(Debug)]
-pub(super) struct Guest {
+pub(super) struct AdmittedConnection {
     stream: TcpStream,
-    _place: Place,
+    _place: ConnectionSlot,
 }
 
-impl Connected for Guest {
+impl Connected for AdmittedConnection {
     type ConnectInfo = TcpConnectInfo;
 
     fn connect_info(&self) -> TcpConnectInfo {
@@ -108,7 +114,7 @@ impl Connected for Guest {
     }
 }
 
-impl AsyncRead for Guest {
+impl AsyncRead for AdmittedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -118,7 +124,7 @@ impl AsyncRead for Guest {
     }
 }
 
-impl AsyncWrite for Guest {
+impl AsyncWrite for AdmittedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
@@ -149,19 +155,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_address_cannot_take_the_places_of_all() {
-        let places = Places::default();
+    fn one_address_cannot_take_all_slots() {
+        let places = ConnectionLimiter::default();
         let address = |last: u8| IpAddr::from([10, 0, 0, last]);
-        let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.take(address(1)).unwrap()).collect();
-        assert!(places.take(address(1)).is_none());
-        held.push(places.take(address(2)).unwrap());
+        let mut held: Vec<_> = (0..OF_ONE_MAX).map(|_| places.try_acquire(address(1)).unwrap()).collect();
+        assert!(places.try_acquire(address(1)).is_none());
+        held.push(places.try_acquire(address(2)).unwrap());
         held.remove(0);
-        held.push(places.take(address(1)).unwrap());
+        held.push(places.try_acquire(address(1)).unwrap());
         for other in 3..=200 {
-            held.extend((0..OF_ONE_MAX).map_while(|_| places.take(address(other))));
+            held.extend((0..OF_ONE_MAX).map_while(|_| places.try_acquire(address(other))));
         }
         assert_eq!(held.len(), OF_ALL_MAX);
         held.clear();
-        assert!(places.taken().is_empty(), "who has gone takes no memory");
+        assert!(places.counts().is_empty(), "who has gone takes no memory");
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_controller::MediaView;
 use twinsite_controller::report::REPORT_MEDIA_MAX;
-use twinsite_floating_ip::{Forwarded, ForwardingError, forward_media, packets_are_not_forwarded};
+use twinsite_floating_ip::{ForwardedAddress, ForwardingError, forward_media, packets_are_not_forwarded};
 use twinsite_health::{MediaAnswer, MediaAnswers, MediaProbes, MediaTarget};
 use twinsite_model::spec::{FloatingIpSpec, MediaPlan, NodeSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, SiteName, State, UpstreamName};
@@ -25,28 +25,28 @@ const REJOIN_SOON: Duration = Duration::from_secs(2);
 
 /// Handle for this node's media forwarding and probes.
 #[derive(Clone)]
-pub(super) struct Media {
+pub(super) struct MediaForwarder {
     /// This node's site, if the node may hold addresses.
     site: Option<SiteName>,
-    wanted: Arc<Mutex<Wanted>>,
+    wanted: Arc<Mutex<DesiredMediaRules>>,
     again: Arc<Notify>,
     probes: Arc<MediaProbes>,
 }
 
 #[derive(Default)]
-struct Wanted {
-    rules: Vec<Forwarded>,
+struct DesiredMediaRules {
+    rules: Vec<ForwardedAddress>,
     /// Whether our rules may exist, including leftovers of an earlier incarnation.
     may_be_there: bool,
     /// The last error, kept so that it is logged only once.
     trouble: Option<String>,
 }
 
-impl Media {
+impl MediaForwarder {
     /// Creates the handle without any rules. A node that never holds an address only probes.
     pub(super) fn new(me: &NodeSpec, probes: MediaProbes) -> Self {
         let site = me.kind.may_own().then(|| me.site.clone());
-        let wanted = Wanted { may_be_there: site.is_some(), ..Wanted::default() };
+        let wanted = DesiredMediaRules { may_be_there: site.is_some(), ..DesiredMediaRules::default() };
         Self { site, wanted: Arc::new(Mutex::new(wanted)), again: Arc::default(), probes: Arc::new(probes) }
     }
 
@@ -58,7 +58,7 @@ impl Media {
         };
         let rules = on_network().filter(may_hold).map(|ip| {
             let routes = spec.media_routes(ip.address);
-            Forwarded { address: ip.address, routes }
+            ForwardedAddress { address: ip.address, routes }
         });
         let rules = rules.filter(|forwarded| !forwarded.routes.is_empty()).collect();
         self.wanted.lock().unwrap_or_else(PoisonError::into_inner).rules = rules;
@@ -85,7 +85,7 @@ impl Media {
     }
 
     /// Reconciles this host's rules until cancelled.
-    pub(super) async fn keep(self, stop: CancellationToken) {
+    pub(super) async fn run(self, stop: CancellationToken) {
         if self.site.is_none() {
             return stop.cancelled().await;
         }
@@ -114,7 +114,7 @@ impl Media {
     }
 }
 
-impl Wanted {
+impl DesiredMediaRules {
     fn reconcile(&mut self) {
         if self.rules.is_empty() && !self.may_be_there {
             return;
@@ -178,19 +178,19 @@ pub(super) fn announced_gauge(upstream: &UpstreamName, address: IpAddr) -> metri
 /// Reconnects rooms whose instance announces a new address, because participants keep the old address while
 /// they stay connected.
 #[derive(Debug, Default)]
-pub(super) struct Rejoining(BTreeMap<UpstreamName, IpAddr>);
+pub(super) struct RoomReconnector(BTreeMap<UpstreamName, IpAddr>);
 
-impl Rejoining {
+impl RoomReconnector {
     /// Records the current announcements as the baseline. Earlier changes need no action.
     pub(super) fn begin(&mut self, state: &State) {
         self.0.clear();
         for (upstream, record) in &state.announced {
-            self.note(upstream, record.address);
+            self.record(upstream, record.address);
         }
     }
 
     /// Records an instance's announced address. Returns the previous address if it differs.
-    fn note(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
+    fn record(&mut self, upstream: &UpstreamName, address: IpAddr) -> Option<IpAddr> {
         let before = self.0.insert(upstream.clone(), address).filter(|before| *before != address);
         if let Some(before) = before {
             announced_gauge(upstream, before).set(0.0);
@@ -202,7 +202,7 @@ impl Rejoining {
     /// Whether the instance's participants must reconnect. They need not if they use the site's own address,
     /// which keeps working.
     fn is_stale(&mut self, state: &State, upstream: &UpstreamName, address: IpAddr) -> bool {
-        let Some(before) = self.note(upstream, address) else { return false };
+        let Some(before) = self.record(upstream, address) else { return false };
         let spec = state.spec.as_ref();
         let site = spec.and_then(|spec| spec.site(&spec.upstream(upstream)?.site));
         site.is_some_and(|site| site.announced_ip != Some(before))
@@ -244,13 +244,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_was_told_an_address_that_has_moved_away_comes_again() {
+    fn only_clients_of_a_moved_address_reconnect() {
         let spec = include_str!("../../../../deploy/example/cluster.toml");
         let spec = twinsite_model::spec::from_toml(spec).unwrap();
         let upstream = spec.upstreams[0].name.clone();
         let (own, floating) = (spec.sites[0].announced_ip.unwrap(), spec.floating_ips[0].address);
         let state = State { spec: Some(Arc::new(spec)), ..State::default() };
-        let mut rejoining = Rejoining::default();
+        let mut rejoining = RoomReconnector::default();
         let mut after = |address: IpAddr| rejoining.is_stale(&state, &upstream, address);
         assert!(!after(own), "the first that is known");
         assert!(!after(floating), "the site's own address goes on working");
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_lost_is_reported_and_what_nobody_tends_is_not() {
+    fn lost_media_is_reported_but_unattended_ports_are_not() {
         let (ip, other): (FloatingIpName, FloatingIpName) =
             ("public".parse().unwrap(), "other".parse().unwrap());
         let name = |name: &str| UpstreamName::new(name).unwrap();

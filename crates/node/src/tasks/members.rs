@@ -4,7 +4,7 @@ use super::api::NodeBackend;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use twinsite_api::{ApiError, Mutation, Reason};
+use twinsite_api::{ApiError, ErrorReason, Mutation};
 use twinsite_controller::OperatorAction;
 use twinsite_model::{NodeId, Revision};
 
@@ -34,7 +34,11 @@ enum Obstacle {
 }
 
 /// Checks a removal against the current voters and those in contact with the leader, including the leader itself.
-fn judge(voters: &BTreeSet<NodeId>, heard: &BTreeSet<NodeId>, node: NodeId) -> Result<(), Obstacle> {
+fn check_quorum_after_removal(
+    voters: &BTreeSet<NodeId>,
+    heard: &BTreeSet<NodeId>,
+    node: NodeId,
+) -> Result<(), Obstacle> {
     if !voters.contains(&node) {
         return Ok(()); // the node has no vote
     }
@@ -57,7 +61,7 @@ impl NodeBackend {
         mutation: Mutation,
         node: NodeId,
     ) -> Result<(Revision, bool), ApiError> {
-        self.leads()?;
+        self.require_leader()?;
         let began = Instant::now();
         let state = self.shared.raft.state();
         let revision = if state.retired_nodes.contains(&node) {
@@ -66,8 +70,8 @@ impl NodeBackend {
             self.may_remove(node, began + JUDGE_WITHIN).await?;
             if node == self.shared.me {
                 // The next leader removes this node, so that no election is needed.
-                twinsite_agents::hand_leadership_over(self.shared.me, &self.shared.raft).await;
-                self.leads()?;
+                twinsite_agents::transfer_leadership(self.shared.me, &self.shared.raft).await;
+                self.require_leader()?;
             }
             self.change(caller, mutation, OperatorAction::RetireNode(node)).await?
         };
@@ -76,8 +80,8 @@ impl NodeBackend {
 
     async fn may_remove(&self, node: NodeId, until: Instant) -> Result<(), ApiError> {
         loop {
-            let Err(obstacle) = self.judge_removal(node).await else { return Ok(()) };
-            self.leads()?;
+            let Err(obstacle) = self.check_removal(node).await else { return Ok(()) };
+            self.require_leader()?;
             if Instant::now() + LOOK_EVERY >= until {
                 return Err(self.cannot_remove(node, &obstacle));
             }
@@ -85,7 +89,7 @@ impl NodeBackend {
         }
     }
 
-    async fn judge_removal(&self, node: NodeId) -> Result<(), Obstacle> {
+    async fn check_removal(&self, node: NodeId) -> Result<(), Obstacle> {
         let (voters, is_changing) = {
             let status = self.shared.raft.status();
             let status = status.borrow();
@@ -98,21 +102,21 @@ impl NodeBackend {
         }
         // `None`: leadership is being handed over.
         let heard = self.heard().await.ok_or(Obstacle::Changing)?;
-        judge(&voters, &heard, node)
+        check_quorum_after_removal(&voters, &heard, node)
     }
 
     fn cannot_remove(&self, node: NodeId, obstacle: &Obstacle) -> ApiError {
         let state = self.shared.raft.state();
-        let name = |node: &NodeId| super::answers::node_name(&state, *node);
+        let name = |node: &NodeId| super::api_convert::node_name(&state, *node);
         let names = |nodes: &[NodeId]| nodes.iter().map(name).collect::<Vec<_>>().join(", ");
         let node = name(&node);
         match obstacle {
             Obstacle::Changing => ApiError::new(
-                Reason::Busy,
+                ErrorReason::Busy,
                 "an earlier change of the members is not done yet; try again in a moment",
             ),
             Obstacle::LastVoter => ApiError::new(
-                Reason::Refused,
+                ErrorReason::Refused,
                 format!("{node} cannot be removed: it is the last node with a vote"),
             ),
             Obstacle::NoQuorum { heard, silent, needed } => {
@@ -123,7 +127,7 @@ impl NodeBackend {
                      are needed, and heard are: {heard}. Not heard: {}; bring them back, or remove them first",
                     names(silent)
                 );
-                ApiError::new(Reason::Refused, problem)
+                ApiError::new(ErrorReason::Refused, problem)
             }
         }
     }
@@ -156,26 +160,26 @@ mod tests {
     }
 
     #[test]
-    fn a_removal_leaves_a_quorum_of_voters_that_are_heard() {
+    fn a_removal_leaves_a_reachable_quorum() {
         let heard = nodes([3, 4, 5]); // 1 and 2 are off
-        let refused = judge(&nodes(1..=5), &heard, NodeId(4));
+        let refused = check_quorum_after_removal(&nodes(1..=5), &heard, NodeId(4));
         let expected = Obstacle::NoQuorum {
             heard: vec![NodeId(3), NodeId(5)],
             silent: vec![NodeId(1), NodeId(2)],
             needed: 3,
         };
         assert_eq!(refused, Err(expected));
-        assert_eq!(judge(&nodes(1..=5), &heard, NodeId(1)), Ok(()));
-        assert_eq!(judge(&nodes(2..=5), &heard, NodeId(2)), Ok(()));
-        assert_eq!(judge(&nodes(3..=5), &heard, NodeId(4)), Ok(()));
+        assert_eq!(check_quorum_after_removal(&nodes(1..=5), &heard, NodeId(1)), Ok(()));
+        assert_eq!(check_quorum_after_removal(&nodes(2..=5), &heard, NodeId(2)), Ok(()));
+        assert_eq!(check_quorum_after_removal(&nodes(3..=5), &heard, NodeId(4)), Ok(()));
     }
 
     #[test]
-    fn a_node_without_a_vote_can_always_go_and_the_last_voter_never() {
-        assert_eq!(judge(&nodes(1..=3), &nodes([1]), NodeId(9)), Ok(()));
-        assert_eq!(judge(&nodes([1]), &nodes([1]), NodeId(1)), Err(Obstacle::LastVoter));
-        assert_eq!(judge(&nodes([1, 2]), &nodes([1]), NodeId(2)), Ok(()));
-        assert!(judge(&nodes([1, 2]), &nodes([1]), NodeId(1)).is_err());
+    fn a_learner_is_removable_but_the_last_voter_is_not() {
+        assert_eq!(check_quorum_after_removal(&nodes(1..=3), &nodes([1]), NodeId(9)), Ok(()));
+        assert_eq!(check_quorum_after_removal(&nodes([1]), &nodes([1]), NodeId(1)), Err(Obstacle::LastVoter));
+        assert_eq!(check_quorum_after_removal(&nodes([1, 2]), &nodes([1]), NodeId(2)), Ok(()));
+        assert!(check_quorum_after_removal(&nodes([1, 2]), &nodes([1]), NodeId(1)).is_err());
     }
 
     /// Allowed removals, in any order, always leave a reachable quorum of the remaining voters.
@@ -189,7 +193,9 @@ mod tests {
                     assert_eq!(voters.len(), 5, "{heard:?}: the quorum was lost at {voters:?}");
                     continue; // no removal can commit without a quorum
                 }
-                for node in voters.iter().filter(|node| judge(&voters, &heard, **node).is_ok()) {
+                for node in
+                    voters.iter().filter(|node| check_quorum_after_removal(&voters, &heard, **node).is_ok())
+                {
                     open.push(voters.iter().copied().filter(|voter| voter != node).collect());
                 }
             }

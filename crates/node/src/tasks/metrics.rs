@@ -2,7 +2,7 @@
 
 use super::gauges;
 use super::readiness::Readiness;
-use super::shared::Shared;
+use super::shared::NodeShared;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use http::{Request, Response, StatusCode};
@@ -43,7 +43,7 @@ pub(super) fn install() -> Option<PrometheusHandle> {
 pub(super) async fn serve(
     listener: TcpListener,
     handle: PrometheusHandle,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     readiness: Readiness,
     stop: CancellationToken,
 ) -> io::Result<()> {
@@ -68,7 +68,7 @@ pub(super) async fn serve(
         let (handle, shared, readiness) = (handle.clone(), Arc::clone(&shared), readiness.clone());
         tokio::spawn(
             async move {
-                converse(stream, handle, shared, readiness).await;
+                serve_connection(stream, handle, shared, readiness).await;
                 drop(place);
             }
             .boxed(),
@@ -76,9 +76,14 @@ pub(super) async fn serve(
     }
 }
 
-async fn converse(stream: TcpStream, handle: PrometheusHandle, shared: Arc<Shared>, readiness: Readiness) {
+async fn serve_connection(
+    stream: TcpStream,
+    handle: PrometheusHandle,
+    shared: Arc<NodeShared>,
+    readiness: Readiness,
+) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let response = answer(request.uri().path(), &handle, &shared, &readiness);
+        let response = respond(request.uri().path(), &handle, &shared, &readiness);
         async move { Ok::<_, Infallible>(response) }
     });
     let connection = http1::Builder::new()
@@ -102,10 +107,10 @@ fn descriptors() -> String {
     text
 }
 
-fn answer(
+fn respond(
     path: &str,
     handle: &PrometheusHandle,
-    shared: &Shared,
+    shared: &NodeShared,
     readiness: &Readiness,
 ) -> Response<Full<Bytes>> {
     let (status, body) = match path {

@@ -1,21 +1,23 @@
 //! Builds this node's report from its probes, the read-back announcements, and the addresses that it holds and serves.
 
-use super::announcing::SeenAnnounced;
+use super::announcing::AnnouncementView;
 use super::media;
-use super::preflight::Obstacles;
-use super::readiness::nothing_to_serve;
-use super::redis::RedisHere;
+use super::preflight::PreflightFailures;
+use super::readiness::unable_to_serve;
+use super::redis::HostRedisStatus;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{AllHands, Changed, Errands, Machine, Observations, Permits};
+use twinsite_agents::{
+    FloatingIpHandles, NodeRuntime, ObservationChange, PermitIssuer, ProbeSource, ProviderStatusMap,
+};
 use twinsite_consensus::TokioRuntime;
 use twinsite_controller::report::REPORT_ROOMS_MAX;
 use twinsite_controller::{
     AnnouncedView, FloatingIpView, LoadView, NodeReport, OutsideView, ProviderView, StoreView, UpstreamView,
 };
-use twinsite_health::{MediaAnswers, Opinion, OutsideAnswer};
+use twinsite_health::{ExternalProbeResult, HealthStatus, MediaAnswers};
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::spec::SessionStoreKind;
 use twinsite_model::{FloatingIpName, Format, Incarnation, NodeId, Revision, State, Token, UpstreamName};
@@ -23,44 +25,44 @@ use twinsite_proxy::Proxy;
 use twinsite_sessions::{Sessions, StoreStatus};
 
 /// The sources of this node's observations.
-pub(super) struct Sources {
+pub(super) struct ObservationSources {
     /// This node.
     pub me: NodeId,
     /// This node's incarnation.
     pub incarnation: Incarnation,
     /// Health of the upstreams as probed from this node.
-    pub upstreams: watch::Receiver<Arc<BTreeMap<UpstreamName, Opinion>>>,
+    pub upstreams: watch::Receiver<Arc<BTreeMap<UpstreamName, HealthStatus>>>,
     /// Results of the external probes of floating IPs.
-    pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, OutsideAnswer>>>,
+    pub outside: watch::Receiver<Arc<BTreeMap<FloatingIpName, ExternalProbeResult>>>,
     /// The addresses that instances announce.
-    pub announced: SeenAnnounced,
+    pub announced: AnnouncementView,
     /// Results of the media probes.
     pub media: watch::Receiver<MediaAnswers>,
     /// The token under which the announcement was last derived.
     pub announced_token: Arc<Mutex<Token>>,
     /// The floating IPs that this node may hold.
-    pub hands: AllHands,
+    pub ip_driver: FloatingIpHandles,
     /// Status of the providers of routed addresses.
-    pub errands: Errands,
+    pub errands: ProviderStatusMap,
     /// Room placements.
     pub sessions: Sessions,
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
     /// Obstacles that keep this node from serving its addresses.
-    pub obstacles: watch::Receiver<Arc<Obstacles>>,
+    pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
     /// The nodes that answer pings.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether this node is being shut down.
     pub draining: Arc<AtomicBool>,
     /// The permit issuer for this host's Redis endpoint, if it has one, and the local Redis status.
-    pub redis: (Option<Permits>, RedisHere),
+    pub redis: (Option<PermitIssuer>, HostRedisStatus),
     /// Notified of changes that need an immediate report.
     pub changed: Arc<Notify>,
     /// Certificates in use.
     pub credentials: LiveCredentials,
 }
 
-impl Observations for Sources {
+impl ProbeSource for ObservationSources {
     fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport {
         let embedded =
             state.spec.as_ref().is_none_or(|spec| spec.sessions.store == SessionStoreKind::Embedded);
@@ -99,27 +101,27 @@ impl Observations for Sources {
         }
     }
 
-    async fn changed(&mut self) -> Changed {
+    async fn changed(&mut self) -> ObservationChange {
         tokio::select! {
-            Ok(()) = self.upstreams.changed() => Changed::Opinions,
-            () = self.changed.notified() => Changed::Rest,
-            Ok(()) = self.outside.changed() => Changed::Rest,
-            () = self.announced.changed() => Changed::Rest,
-            Ok(()) = self.media.changed() => Changed::Rest,
-            Ok(()) = self.obstacles.changed() => Changed::Rest,
+            Ok(()) = self.upstreams.changed() => ObservationChange::Opinions,
+            () = self.changed.notified() => ObservationChange::Rest,
+            Ok(()) = self.outside.changed() => ObservationChange::Rest,
+            () = self.announced.changed() => ObservationChange::Rest,
+            Ok(()) = self.media.changed() => ObservationChange::Rest,
+            Ok(()) = self.obstacles.changed() => ObservationChange::Rest,
         }
     }
 }
 
 /// Converts a probe result to the form that is reported.
-pub(super) fn outside_view(answer: OutsideAnswer) -> OutsideView {
+pub(super) fn outside_view(answer: ExternalProbeResult) -> OutsideView {
     match answer {
-        OutsideAnswer::Answered { node, token, .. } => OutsideView::Answered { node, token },
-        OutsideAnswer::Silent { port, detail } => OutsideView::Silent { port, detail },
+        ExternalProbeResult::Answered { node, token, .. } => OutsideView::Answered { node, token },
+        ExternalProbeResult::Silent { port, detail } => OutsideView::Silent { port, detail },
     }
 }
 
-impl Sources {
+impl ObservationSources {
     fn not_ready(&self, state: &State) -> Option<String> {
         let proxy = self.proxy.as_ref()?;
         if self.upstreams.borrow().is_empty() {
@@ -127,7 +129,7 @@ impl Sources {
         }
         let ready =
             if state.format < Format::AVAILABILITY { self.ready_for_all(state, proxy) } else { Ok(()) };
-        ready.err().or_else(|| nothing_to_serve(state, self.me, &self.obstacles.borrow()))
+        ready.err().or_else(|| unable_to_serve(state, self.me, &self.obstacles.borrow()))
     }
 
     /// Checks readiness for all addresses together, because an older leader has no per-address reasons.
@@ -139,23 +141,23 @@ impl Sources {
         if !ips.any(|ip| !ip.tls_ports.is_empty()) {
             return Ok(());
         }
-        let why = proxy.certificates().nobody_because(TokioRuntime::wall_now());
+        let why = proxy.certificates().unusable_reason(TokioRuntime::wall_now());
         why.map_or(Ok(()), |why| Err(format!("it has no certificate: {why}")))
     }
 
     /// Returns why traffic that a provider routes here would be lost.
     fn unserved(&self, state: &State) -> Option<String> {
         let spec = state.spec.as_ref()?;
-        let hands = self.hands.now();
+        let ip_driver = self.ip_driver.lock();
         let mut routed =
-            hands.iter().filter(|(ip, _)| spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()));
-        routed.find_map(|(ip, hands)| Some(format!("{ip}: {}", hands.observe().error?)))
+            ip_driver.iter().filter(|(ip, _)| spec.floating_ip(ip).is_some_and(|ip| ip.provider.is_routed()));
+        routed.find_map(|(ip, ip_driver)| Some(format!("{ip}: {}", ip_driver.observe().error?)))
     }
 
     fn store(&self) -> StoreView {
         let status = *self.sessions.store_status().borrow();
         match status {
-            StoreStatus::Up { role: twinsite_sessions::Role::Embedded, .. } => StoreView::Embedded,
+            StoreStatus::Up { role: twinsite_sessions::StoreRole::Embedded, .. } => StoreView::Embedded,
             StoreStatus::Up { .. } => StoreView::Reachable,
             StoreStatus::Down { why, .. } => StoreView::Unreachable { detail: why.to_string() },
         }
@@ -179,11 +181,11 @@ impl Sources {
                 state.spec.as_ref().map_or_else(|| answer.clone(), |spec| answer.for_cluster(&spec.cluster));
             views.entry(ip.clone()).or_default().outside = Some(outside_view(ours));
         }
-        for (ip, hands) in self.hands.now().iter() {
+        for (ip, ip_driver) in self.ip_driver.lock().iter() {
             let view = views.entry(ip.clone()).or_default();
-            let seen = hands.observe();
+            let seen = ip_driver.observe();
             (view.held, view.stranger) = (seen.attached, seen.stranger);
-            view.drained = hands.drained();
+            view.drained = ip_driver.drained();
             view.last_clients = self.proxy.as_ref().map(|proxy| proxy.last_clients(ip)).unwrap_or_default();
         }
         for (ip, said) in self.errands.each::<TokioRuntime>() {

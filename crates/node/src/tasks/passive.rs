@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::broadcast::error::RecvError;
 use tokio_util::sync::CancellationToken;
-use twinsite_health::{Opinions, UpstreamProbes};
+use twinsite_health::{HealthStatuses, UpstreamProbes};
 use twinsite_model::{RoomKey, UpstreamName};
 use twinsite_proxy::{Proxy, Reachability};
 use twinsite_sessions::{NodeConnections, PinEvent, Sessions};
@@ -37,19 +37,19 @@ pub(super) async fn run(
                 Err(RecvError::Lagged(_)) => {} // the regular probes will detect the failures
                 Err(RecvError::Closed) => return,
             },
-            _ = live.tick() => tell(&proxy, &sessions),
+            _ = live.tick() => report_live_rooms(&proxy, &sessions),
             _ = reviews.tick() => review(&proxy, &opinions.borrow()),
             event = rooms.next() => match event {
                 Some(PinEvent::Changed { room, upstream }) => proxy.room_moved(room, &upstream),
                 Some(PinEvent::Removed { .. }) => {}
-                Some(PinEvent::Resync) => gather(&proxy, &sessions),
+                Some(PinEvent::Resync) => move_misplaced_tunnels(&proxy, &sessions),
                 None => return,
             },
         }
     }
 }
 
-fn review(proxy: &Proxy, opinions: &Opinions) {
+fn review(proxy: &Proxy, opinions: &HealthStatuses) {
     proxy.review_upstreams(|upstream| {
         // A long interval between successful probes does not count as silence.
         let opinion = opinions.get(upstream).filter(|opinion| opinion.responded_at < opinion.probed_at)?;
@@ -58,15 +58,17 @@ fn review(proxy: &Proxy, opinions: &Opinions) {
 }
 
 /// Moves every misplaced tunnel to its room's upstream.
-fn gather(proxy: &Proxy, sessions: &Sessions) {
-    for (room, place) in strayed(proxy.live_rooms(), |room| sessions.answer(room).map(|pin| pin.upstream)) {
+fn move_misplaced_tunnels(proxy: &Proxy, sessions: &Sessions) {
+    for (room, place) in
+        misplaced_rooms(proxy.live_rooms(), |room| sessions.answer(room).map(|pin| pin.upstream))
+    {
         proxy.room_moved(room, &place);
     }
 }
 
 /// Returns the rooms that have a tunnel to the wrong upstream, each with its correct upstream. Checks only
 /// rooms with tunnels, because a node remembers many more.
-fn strayed(
+fn misplaced_rooms(
     tunnels: Vec<(RoomKey, UpstreamName)>,
     place: impl Fn(RoomKey) -> Option<UpstreamName>,
 ) -> BTreeMap<RoomKey, UpstreamName> {
@@ -74,7 +76,7 @@ fn strayed(
     tunnels.into_iter().filter_map(stray).collect()
 }
 
-fn tell(proxy: &Proxy, sessions: &Sessions) {
+fn report_live_rooms(proxy: &Proxy, sessions: &Sessions) {
     let rooms = proxy.live_rooms();
     let mut counts: BTreeMap<_, u32> = BTreeMap::new();
     for (room, _) in &rooms {
@@ -89,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_rooms_with_a_tunnel_elsewhere_are_gathered() {
+    fn only_rooms_with_a_misplaced_tunnel_are_selected() {
         let name = |text: &str| UpstreamName::new(text).unwrap();
         let (here, strayed_one, unknown) = (RoomKey([1; 16]), RoomKey([2; 16]), RoomKey([3; 16]));
         let tunnels = vec![
@@ -104,6 +106,6 @@ mod tests {
             room if room == strayed_one => Some(name("two")),
             _ => None,
         };
-        assert_eq!(strayed(tunnels, place), BTreeMap::from([(strayed_one, name("two"))]));
+        assert_eq!(misplaced_rooms(tunnels, place), BTreeMap::from([(strayed_one, name("two"))]));
     }
 }

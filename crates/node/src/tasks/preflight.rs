@@ -2,16 +2,16 @@
 //! query the kernel; they bind no port and send no packet. So they can run continuously, and the leader has
 //! the result before a failover.
 
-use super::shared::Shared;
+use super::shared::NodeShared;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
-use twinsite_floating_ip::{Listener, Listeners, Program, obstacle};
+use twinsite_floating_ip::{HostListener, HostListeners, Program, obstacle};
 use twinsite_host::config::NodeConfig;
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
 use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
@@ -20,21 +20,24 @@ use twinsite_model::{ClusterSpec, FloatingIpName, NodeId};
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
 /// For each address that this node could not serve, one line with the reason and the remedy.
-pub(super) type Obstacles = BTreeMap<FloatingIpName, String>;
+pub(super) type PreflightFailures = BTreeMap<FloatingIpName, String>;
 
 /// Runs the checks of one node.
 pub(super) struct Preflight {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     config: NodeConfig,
-    found: watch::Sender<Arc<Obstacles>>,
-    programs: Programs,
+    found: watch::Sender<Arc<PreflightFailures>>,
+    programs: ProgramCache,
 }
 
 impl Preflight {
     /// Creates the checks for this node, and a receiver for their findings.
-    pub(super) fn new(shared: Arc<Shared>, config: NodeConfig) -> (Self, watch::Receiver<Arc<Obstacles>>) {
+    pub(super) fn new(
+        shared: Arc<NodeShared>,
+        config: NodeConfig,
+    ) -> (Self, watch::Receiver<Arc<PreflightFailures>>) {
         let (found, receiver) = watch::channel(Arc::default());
-        (Self { shared, config, found, programs: Programs::default() }, receiver)
+        (Self { shared, config, found, programs: ProgramCache::default() }, receiver)
     }
 
     /// Repeats the checks until cancelled.
@@ -42,7 +45,7 @@ impl Preflight {
         loop {
             // An interface query may block in the kernel for a long time. It must not delay other tasks.
             let looked = tokio::task::spawn_blocking(move || {
-                let found = self.look();
+                let found = self.check_all();
                 (self, found)
             });
             let Ok((this, found)) = looked.await else { return };
@@ -62,28 +65,29 @@ impl Preflight {
         }
     }
 
-    fn look(&mut self) -> Obstacles {
+    fn check_all(&mut self) -> PreflightFailures {
         let state = self.shared.raft.state();
-        let Some(spec) = &state.spec else { return Obstacles::new() };
-        let listeners = Listeners::read().unwrap_or_else(|error| {
+        let Some(spec) = &state.spec else { return PreflightFailures::new() };
+        let listeners = HostListeners::read().unwrap_or_else(|error| {
             tracing::debug!(%error, "listening sockets could not be read");
-            Listeners::default()
+            HostListeners::default()
         });
-        let mut found = Obstacles::new();
-        for ip in own(spec, self.shared.me) {
+        let mut found = PreflightFailures::new();
+        for ip in eligible_ips(spec, self.shared.me) {
             if let Some(why) = self.obstacle(ip, &listeners) {
                 found.insert(ip.name.clone(), why);
             }
         }
-        self.programs.forget_unasked();
+        self.programs.evict_unused();
         found
     }
 
-    fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &Listeners) -> Option<String> {
-        let seen = self.shared.hands.of(&ip.name).map(|hands| hands.observe()).unwrap_or_default();
+    fn obstacle(&mut self, ip: &FloatingIpSpec, listeners: &HostListeners) -> Option<String> {
+        let seen =
+            self.shared.ip_driver.of(&ip.name).map(|ip_driver| ip_driver.observe()).unwrap_or_default();
         let mut reasons = Vec::new();
         if let Some(proxy) = self.shared.proxy.as_ref().filter(|_| !ip.tls_ports.is_empty()) {
-            let why = proxy.certificates().nobody_because(TokioRuntime::wall_now());
+            let why = proxy.certificates().unusable_reason(TokioRuntime::wall_now());
             reasons.extend(why.map(|why| format!("it has no certificate for clients: {why}")));
         }
         if seen.attached.is_none() {
@@ -99,15 +103,15 @@ impl Preflight {
 }
 
 /// Returns the addresses that a node may own.
-pub(super) fn own(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
+pub(super) fn eligible_ips(spec: &ClusterSpec, node: NodeId) -> impl Iterator<Item = &FloatingIpSpec> {
     spec.floating_ips.iter().filter(move |ip| spec.candidates(ip).any(|candidate| candidate.id == node))
 }
 
 /// Returns one line with the remedy for each port of an address on which another program listens.
 pub fn taken_ports(
     ip: &FloatingIpSpec,
-    listeners: &Listeners,
-    mut program_of: impl FnMut(&Listener) -> Option<Program>,
+    listeners: &HostListeners,
+    mut program_of: impl FnMut(&HostListener) -> Option<Program>,
 ) -> Vec<String> {
     let taken = |port: &u16| {
         let address = SocketAddr::new(ip.address, *port);
@@ -150,13 +154,13 @@ fn taken_port(at: SocketAddr, program: Option<&Program>) -> String {
 
 /// Caches the program behind each socket, because a lookup scans all processes.
 #[derive(Default)]
-struct Programs {
+struct ProgramCache {
     known: BTreeMap<u32, Option<Program>>,
     asked: BTreeMap<u32, Option<Program>>,
 }
 
-impl Programs {
-    fn of(&mut self, listener: &Listener) -> Option<Program> {
+impl ProgramCache {
+    fn of(&mut self, listener: &HostListener) -> Option<Program> {
         let socket = listener.socket();
         let known = self.asked.get(&socket).or_else(|| self.known.get(&socket)).cloned();
         let program = known.unwrap_or_else(|| listener.program());
@@ -165,7 +169,7 @@ impl Programs {
     }
 
     /// Ends a round. Sockets that were not looked up are closed, or no longer block a port.
-    fn forget_unasked(&mut self) {
+    fn evict_unused(&mut self) {
         self.known = std::mem::take(&mut self.asked);
     }
 }
@@ -183,11 +187,11 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_another_program_has_is_named_with_the_program() {
+    fn a_taken_port_is_reported_with_its_program() {
         let other = TcpListener::bind("0.0.0.0:0").unwrap();
         let at = SocketAddr::new("127.44.8.1".parse().unwrap(), other.local_addr().unwrap().port());
-        let listeners = Listeners::read().unwrap();
-        let nginx = |_: &Listener| Some(Program { id: 7, name: "nginx".to_owned() });
+        let listeners = HostListeners::read().unwrap();
+        let nginx = |_: &HostListener| Some(Program { id: 7, name: "nginx".to_owned() });
         for provider in [ProviderKind::Netlink, ProviderKind::Loopback] {
             let said = taken_ports(&address(provider, at), &listeners, nginx);
             assert!(said.len() == 1 && said[0].contains("`nginx` listens at 0.0.0.0:"), "{said:?}");
@@ -196,15 +200,16 @@ mod tests {
         assert!(hidden[0].contains("`ss -ltnp"), "{hidden:?}");
         drop(other);
         assert!(
-            taken_ports(&address(ProviderKind::Netlink, at), &Listeners::read().unwrap(), nginx).is_empty()
+            taken_ports(&address(ProviderKind::Netlink, at), &HostListeners::read().unwrap(), nginx)
+                .is_empty()
         );
     }
 
     #[test]
-    fn a_listener_of_a_node_at_the_very_address_is_in_nobodys_way() {
+    fn a_node_listening_on_the_same_address_is_no_conflict() {
         let held = TcpListener::bind("127.44.8.2:0").unwrap();
         let ip = address(ProviderKind::Netlink, held.local_addr().unwrap());
-        let listeners = Listeners::read().unwrap();
+        let listeners = HostListeners::read().unwrap();
         let named = |name: &str| {
             let program = Program { id: 7, name: name.to_owned() };
             taken_ports(&ip, &listeners, |_| Some(program.clone()))

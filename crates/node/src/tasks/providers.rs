@@ -1,8 +1,8 @@
 //! This host's access to the providers of routed addresses. The specification supplies the addresses and
 //! servers, and `node.toml` the credentials. The tasks run for the node's whole lifetime.
 
-use super::customers::Customers;
-use super::shared::Shared;
+use super::provider_clients::ProviderClients;
+use super::shared::NodeShared;
 use futures_util::FutureExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,11 +10,11 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Runner;
-use twinsite_floating_ip::Work;
-use twinsite_floating_ip::routed::{Destination, RoutedApi, RoutedError, Routing, Server};
+use twinsite_agents::ProviderCallRunner;
+use twinsite_floating_ip::ProviderFuture;
+use twinsite_floating_ip::routed::{NodeServer, RouteTargets, RoutedApi, RoutedError, Routing};
 use twinsite_model::spec::{FloatingIpSpec, ProviderKind};
-use twinsite_model::{BootTime, ClusterSpec, Errand, FloatingIpName};
+use twinsite_model::{BootTime, ClusterSpec, FloatingIpName, ProviderCall};
 
 /// Interval for checking credentials, permissions and destinations. An expired key would otherwise go
 /// unnoticed until a failover.
@@ -23,59 +23,64 @@ const EXAMINE_EVERY: Duration = Duration::from_mins(1);
 const EXAMINE_WITHIN: Duration = Duration::from_secs(30);
 
 /// Returns an address with the servers that it may be routed to.
-pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> Destination {
+pub fn destination(spec: &ClusterSpec, ip: &FloatingIpSpec) -> RouteTargets {
     let servers = spec.nodes.iter().filter_map(|node| {
-        Some(Server {
+        Some(NodeServer {
             node: node.id,
             name: node.name.clone(),
             server: node.server.clone()?,
             is_candidate: spec.candidates(ip).any(|candidate| candidate.id == node.id),
         })
     });
-    Destination { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
+    RouteTargets { ip: ip.name.clone(), address: ip.address, block: ip.block, servers: servers.collect() }
 }
 
 /// The provider call runners of this node: one per address, for the whole incarnation.
 #[derive(Default)]
-pub(super) struct Runners {
-    customers: Customers,
-    ways: BTreeMap<FloatingIpName, Arc<Way>>,
+pub(super) struct ProviderCallRunners {
+    provider_clients: ProviderClients,
+    ways: BTreeMap<FloatingIpName, Arc<SwappableRoutedApi>>,
 }
 
-impl Runners {
+impl ProviderCallRunners {
     /// Creates an empty set.
-    pub(super) fn new(customers: Customers) -> Self {
-        Self { customers, ways: BTreeMap::new() }
+    pub(super) fn new(provider_clients: ProviderClients) -> Self {
+        Self { provider_clients, ways: BTreeMap::new() }
     }
 
     /// Starts and updates the runners to match the specification.
-    pub(super) fn follow(&mut self, spec: &ClusterSpec, shared: &Shared, stop: &CancellationToken) {
+    pub(super) fn follow(&mut self, spec: &ClusterSpec, shared: &NodeShared, stop: &CancellationToken) {
         for (name, way) in &self.ways {
             if spec.floating_ip(name).is_none_or(|ip| !ip.provider.is_routed()) {
-                way.lead(None, |_| None);
+                way.retarget(None, |_| None);
                 shared.errands.forget(name);
             }
         }
         for ip in spec.floating_ips.iter().filter(|ip| ip.provider.is_routed()) {
             let goes = Some((ip.provider, destination(spec, ip)));
-            let make = |(provider, to)| self.customers.way(provider, to);
+            let make = |(provider, to)| self.provider_clients.routing_api(provider, to);
             if let Some(way) = self.ways.get(&ip.name) {
-                way.lead(goes, make);
+                way.retarget(goes, make);
                 continue;
             }
-            let way = Arc::new(Way::default());
-            way.lead(goes, make);
+            let way = Arc::new(SwappableRoutedApi::default());
+            way.retarget(goes, make);
             if way.api().is_none() {
                 continue; // no credentials, and they do not change until a restart
             }
-            begin(ip.name.clone(), &way, shared, stop);
+            spawn_tasks(ip.name.clone(), &way, shared, stop);
             self.ways.insert(ip.name.clone(), way);
         }
     }
 }
 
-fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &CancellationToken) {
-    let runner = Runner {
+fn spawn_tasks(
+    ip: FloatingIpName,
+    way: &Arc<SwappableRoutedApi>,
+    shared: &NodeShared,
+    stop: &CancellationToken,
+) {
+    let runner = ProviderCallRunner {
         ip: ip.clone(),
         me: shared.me,
         incarnation: shared.incarnation,
@@ -85,18 +90,19 @@ fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &Cancellatio
         errands: shared.errands.clone(),
         changed: Arc::clone(&shared.report_soon),
     };
-    tokio::spawn(shared.supervisor.lasting("errands at a provider", runner.run(stop.clone())).boxed());
+    tokio::spawn(shared.supervisor.permanent("errands at a provider", runner.run(stop.clone())).boxed());
     let (way, errands, soon) = (Arc::clone(way), shared.errands.clone(), Arc::clone(&shared.report_soon));
     let stop = stop.clone();
     let examining = async move {
         loop {
             if let Some(api) = way.api() {
                 let late = || vec!["the provider does not answer what it is asked".to_owned()];
-                let findings = timeout(EXAMINE_WITHIN, api.examine()).await.unwrap_or_else(|_| late());
+                let findings =
+                    timeout(EXAMINE_WITHIN, api.preflight_check()).await.unwrap_or_else(|_| late());
                 for finding in &findings {
                     tracing::warn!(%ip, "provider preflight failed: {finding}");
                 }
-                if errands.found(&ip, findings) {
+                if errands.set_findings(&ip, findings) {
                     soon.notify_one();
                 }
             }
@@ -107,29 +113,29 @@ fn begin(ip: FloatingIpName, way: &Arc<Way>, shared: &Shared, stop: &Cancellatio
             }
         }
     };
-    tokio::spawn(shared.supervisor.lasting("the examination of a provider", examining).boxed());
+    tokio::spawn(shared.supervisor.permanent("the examination of a provider", examining).boxed());
 }
 
 /// The current provider API of one address. The API is swapped under a single runner, because two runners
 /// would send the same call twice.
 #[derive(Default)]
-struct Way {
-    leads: Mutex<Leads>,
+struct SwappableRoutedApi {
+    leads: Mutex<ProviderBinding>,
     changed: Notify,
 }
 
 #[derive(Default)]
-struct Leads {
-    to: Option<(ProviderKind, Destination)>,
+struct ProviderBinding {
+    to: Option<(ProviderKind, RouteTargets)>,
     api: Option<Arc<dyn RoutedApi>>,
 }
 
-impl Way {
+impl SwappableRoutedApi {
     /// Sets the provider and destination. If they are unchanged, the client and its pending calls are kept.
-    fn lead(
+    fn retarget(
         &self,
-        to: Option<(ProviderKind, Destination)>,
-        make: impl FnOnce((ProviderKind, Destination)) -> Option<Arc<dyn RoutedApi>>,
+        to: Option<(ProviderKind, RouteTargets)>,
+        make: impl FnOnce((ProviderKind, RouteTargets)) -> Option<Arc<dyn RoutedApi>>,
     ) {
         let mut leads = self.leads.lock().unwrap_or_else(PoisonError::into_inner);
         if leads.to != to {
@@ -144,27 +150,31 @@ impl Way {
     }
 }
 
-fn nowhere() -> RoutedError {
+fn no_provider_error() -> RoutedError {
     RoutedError::Refused("no provider routes this address any more".to_owned())
 }
 
-impl RoutedApi for Way {
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
-        Box::pin(async move { self.api().ok_or_else(nowhere)?.routing().await })
+impl RoutedApi for SwappableRoutedApi {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.routing().await })
     }
 
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
-        Box::pin(async move { self.api().ok_or_else(nowhere)?.route(errand, until).await })
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(async move { self.api().ok_or_else(no_provider_error)?.route(errand, until).await })
     }
 
-    fn pause(&self, awaited: bool) -> Duration {
-        self.api().map_or(EXAMINE_EVERY, |api| api.pause(awaited))
+    fn poll_interval(&self, awaited: bool) -> Duration {
+        self.api().map_or(EXAMINE_EVERY, |api| api.poll_interval(awaited))
     }
 
-    fn examine(&self) -> Work<'_, Vec<String>> {
+    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
         Box::pin(async move {
             match self.api() {
-                Some(api) => api.examine().await,
+                Some(api) => api.preflight_check().await,
                 None => Vec::new(),
             }
         })
@@ -195,25 +205,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_way_is_made_anew_only_where_it_leads_elsewhere() {
+    async fn the_client_is_replaced_only_when_its_destination_changes() {
         let spec = spec();
         let config = "[exec]\nprogram = \"/nothing/here\"\n";
-        let customers = Customers::new(&toml::from_str(config).unwrap()).unwrap();
-        let way = Way::default();
+        let provider_clients = ProviderClients::new(&toml::from_str(config).unwrap()).unwrap();
+        let way = SwappableRoutedApi::default();
         assert!(way.api().is_none() && way.routing().await.is_err());
         let to = || Some((ProviderKind::Exec, destination(&spec, &spec.floating_ips[0])));
-        let make = |(provider, to)| customers.way(provider, to);
-        way.lead(to(), make);
+        let make = |(provider, to)| provider_clients.routing_api(provider, to);
+        way.retarget(to(), make);
         let first = way.api().unwrap();
-        way.lead(to(), make);
+        way.retarget(to(), make);
         assert!(Arc::ptr_eq(&first, &way.api().unwrap()), "what it knows is kept");
         let mut other = to();
         other.as_mut().unwrap().1.servers.pop();
-        way.lead(other, make);
+        way.retarget(other, make);
         assert!(!Arc::ptr_eq(&first, &way.api().unwrap()));
-        way.lead(None, make);
+        way.retarget(None, make);
         assert!(way.api().is_none());
-        let without = Customers::default();
-        assert!(without.way(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0])).is_none());
+        let without = ProviderClients::default();
+        assert!(without.routing_api(ProviderKind::Ovh, destination(&spec, &spec.floating_ips[0])).is_none());
     }
 }

@@ -1,10 +1,10 @@
 //! Readiness of a node: whether it runs, takes part and could serve, and if not, why. `/ready`, systemd and the journal
 //! report the same status.
 
-use super::contact;
-use super::preflight::{Obstacles, own};
+use super::peer_diagnosis;
+use super::preflight::{PreflightFailures, eligible_ips};
 use super::removed::{REMOVED, is_removed};
-use super::shared::Shared;
+use super::shared::NodeShared;
 use arc_swap::ArcSwapOption;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::timing;
 use twinsite_consensus::TokioRuntime;
-use twinsite_host::config::Loaded;
+use twinsite_host::config::HostConfig;
 use twinsite_host::service_manager;
 use twinsite_model::{NodeId, State};
 
@@ -59,45 +59,45 @@ impl Readiness {
         self.0.problem.load().as_ref().map_or(Ok(()), |problem| Err(problem.to_string()))
     }
 
-    fn find(&self, problem: Option<String>) {
+    fn set_problem(&self, problem: Option<String>) {
         self.0.problem.store(problem.map(Arc::new));
     }
 }
 
 /// Updates the readiness of a running node.
-pub(super) struct Watcher {
+pub(super) struct ReadinessMonitor {
     /// State shared by the node's tasks.
-    pub shared: Arc<Shared>,
+    pub shared: Arc<NodeShared>,
     /// Receives the result.
     pub readiness: Readiness,
     /// This host's local configuration.
-    pub loaded: Loaded,
+    pub loaded: HostConfig,
     /// Obstacles that keep this node from serving its addresses.
-    pub obstacles: watch::Receiver<Arc<Obstacles>>,
+    pub obstacles: watch::Receiver<Arc<PreflightFailures>>,
     /// Short description of the node, for systemd.
     pub about: String,
 }
 
-impl Watcher {
+impl ReadinessMonitor {
     /// Repeats the check until cancelled. The task only informs, so the node keeps running without it.
     pub(super) async fn run(self, stop: CancellationToken) {
-        let mut report = Report::default();
-        let mut doubt = Doubt::new(Instant::now());
+        let mut report = ReadinessLog::default();
+        let mut doubt = DiagnosisSchedule::new(Instant::now());
         let mut isolated = None;
         loop {
             let now = Instant::now();
-            if doubt.asks(self.is_in_touch(), now) {
-                isolated = contact::problem(&self.shared, &self.loaded).await;
-                doubt.answered(isolated.is_none(), Instant::now());
+            if doubt.is_due(self.is_in_touch(), now) {
+                isolated = peer_diagnosis::problem(&self.shared, &self.loaded).await;
+                doubt.record_result(isolated.is_none(), Instant::now());
             }
             let state = self.shared.raft.state();
-            let unable = || nothing_to_serve(&state, self.shared.me, &self.obstacles.borrow());
+            let unable = || unable_to_serve(&state, self.shared.me, &self.obstacles.borrow());
             let removed = is_removed(&self.shared).then(|| REMOVED.to_owned());
             let recorded = state.nodes.get(&self.shared.me).map(|life| life.incarnation);
             let restored = (recorded > Some(self.shared.incarnation)).then(|| RESTORED.to_owned());
             let problem = removed.or_else(|| isolated.clone()).or(restored).or_else(unable);
-            self.readiness.find(problem.clone());
-            report.tell(&self.about, problem, now);
+            self.readiness.set_problem(problem.clone());
+            report.publish(&self.about, problem, now);
             tokio::select! {
                 biased;
                 () = stop.cancelled() => return,
@@ -121,17 +121,17 @@ impl Watcher {
 /// contact. The start-up check detects an emptied disk: such a node receives all messages, but its own are
 /// refused.
 #[derive(Debug)]
-struct Doubt {
+struct DiagnosisSchedule {
     since: Option<Instant>,
     asked_at: Option<Instant>,
 }
 
-impl Doubt {
+impl DiagnosisSchedule {
     const fn new(start: Instant) -> Self {
         Self { since: Some(start), asked_at: None }
     }
 
-    fn asks(&mut self, in_touch: bool, now: Instant) -> bool {
+    fn is_due(&mut self, in_touch: bool, now: Instant) -> bool {
         if !in_touch {
             self.since.get_or_insert(now);
         }
@@ -140,7 +140,7 @@ impl Doubt {
     }
 
     /// Records a check's result. `accepted` means that it found no problem.
-    fn answered(&mut self, accepted: bool, now: Instant) {
+    fn record_result(&mut self, accepted: bool, now: Instant) {
         if accepted {
             self.since = None;
         }
@@ -149,10 +149,10 @@ impl Doubt {
 }
 
 /// Returns why a node could serve none of the addresses that it may own. `None` if it could serve one, or may own none.
-pub(super) fn nothing_to_serve(state: &State, me: NodeId, obstacles: &Obstacles) -> Option<String> {
+pub(super) fn unable_to_serve(state: &State, me: NodeId, obstacles: &PreflightFailures) -> Option<String> {
     let spec = state.spec.as_ref()?;
     let mut first = None;
-    for ip in own(spec, me) {
+    for ip in eligible_ips(spec, me) {
         let why = obstacles.get(&ip.name)?;
         first.get_or_insert_with(|| format!("{} could not be served here: {why}", ip.name));
     }
@@ -161,15 +161,15 @@ pub(super) fn nothing_to_serve(state: &State, me: NodeId, obstacles: &Obstacles)
 
 /// Status last reported to systemd and the journal.
 #[derive(Default)]
-struct Report {
+struct ReadinessLog {
     told: Option<String>,
     logged_at: Option<Instant>,
     /// Whether the newest line in the journal reports that the node is not ready.
     is_open: bool,
 }
 
-impl Report {
-    fn tell(&mut self, about: &str, problem: Option<String>, now: Instant) {
+impl ReadinessLog {
+    fn publish(&mut self, about: &str, problem: Option<String>, now: Instant) {
         match &problem {
             Some(why) if self.logged_at.is_none_or(|at| now - at >= LOG_EVERY) => {
                 (self.logged_at, self.is_open) = (Some(now), true);
@@ -195,32 +195,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_ready_while_it_runs_and_nothing_is_wrong() {
+    fn a_running_node_without_problems_is_ready() {
         let readiness = Readiness::default();
         assert_eq!(readiness.get(), Err(String::new()));
         readiness.set(true);
         assert_eq!(readiness.get(), Ok(()));
-        readiness.clone().find(Some("its clock is wrong".to_owned()));
+        readiness.clone().set_problem(Some("its clock is wrong".to_owned()));
         assert_eq!(readiness.get(), Err("its clock is wrong".to_owned()));
-        readiness.find(None);
+        readiness.set_problem(None);
         assert_eq!(readiness.get(), Ok(()));
     }
 
     #[test]
-    fn the_others_are_asked_after_the_start_and_when_out_of_touch() {
+    fn peers_are_probed_after_start_and_on_lost_contact() {
         let start = Instant::now();
-        let mut doubt = Doubt::new(start);
-        assert!(!doubt.asks(true, start), "the others may be starting, too");
+        let mut doubt = DiagnosisSchedule::new(start);
+        assert!(!doubt.is_due(true, start), "the others may be starting, too");
         let soon = start + ALONE_MAX;
-        assert!(doubt.asks(true, soon));
-        doubt.answered(false, soon);
-        assert!(!doubt.asks(true, soon));
-        assert!(doubt.asks(true, soon + ASK_EVERY), "until they accept this node");
-        doubt.answered(true, soon + ASK_EVERY);
+        assert!(doubt.is_due(true, soon));
+        doubt.record_result(false, soon);
+        assert!(!doubt.is_due(true, soon));
+        assert!(doubt.is_due(true, soon + ASK_EVERY), "until they accept this node");
+        doubt.record_result(true, soon + ASK_EVERY);
         let later = start + Duration::from_hours(1);
-        assert!(!doubt.asks(true, later));
-        assert!(!doubt.asks(false, later));
-        assert!(doubt.asks(false, later + ALONE_MAX));
+        assert!(!doubt.is_due(true, later));
+        assert!(!doubt.is_due(false, later));
+        assert!(doubt.is_due(false, later + ALONE_MAX));
     }
 
     #[test]
@@ -234,25 +234,25 @@ mod tests {
         let me = spec.candidates(&spec.floating_ips[0]).next().unwrap().id;
         let state = State { spec: Some(Arc::new(spec)), ..State::default() };
         let why = "port 80 is taken".to_owned();
-        let mut obstacles = Obstacles::from([(names[0].clone(), why.clone())]);
-        assert_eq!(nothing_to_serve(&state, me, &obstacles), None);
+        let mut obstacles = PreflightFailures::from([(names[0].clone(), why.clone())]);
+        assert_eq!(unable_to_serve(&state, me, &obstacles), None);
         obstacles.insert(names[1].clone(), why);
-        assert!(nothing_to_serve(&state, me, &obstacles).is_some_and(|said| said.contains("port 80")));
-        assert_eq!(nothing_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
+        assert!(unable_to_serve(&state, me, &obstacles).is_some_and(|said| said.contains("port 80")));
+        assert_eq!(unable_to_serve(&state, NodeId(99), &obstacles), None, "it may own none");
     }
 
     #[test]
-    fn the_journal_is_told_once_a_minute_at_most() {
-        let (mut report, begin) = (Report::default(), Instant::now());
+    fn the_warning_is_logged_at_most_once_a_minute() {
+        let (mut report, begin) = (ReadinessLog::default(), Instant::now());
         let problem = || Some("its clock is wrong".to_owned());
-        report.tell("gra-1", problem(), begin);
-        report.tell("gra-1", problem(), begin + LOG_EVERY / 2);
+        report.publish("gra-1", problem(), begin);
+        report.publish("gra-1", problem(), begin + LOG_EVERY / 2);
         assert_eq!(report.logged_at, Some(begin));
-        report.tell("gra-1", problem(), begin + LOG_EVERY);
+        report.publish("gra-1", problem(), begin + LOG_EVERY);
         assert_eq!(report.logged_at, Some(begin + LOG_EVERY));
-        report.tell("gra-1", None, begin + LOG_EVERY);
+        report.publish("gra-1", None, begin + LOG_EVERY);
         assert_eq!((&report.told, report.is_open), (&None, false));
-        report.tell("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
+        report.publish("gra-1", problem(), begin + LOG_EVERY * 3 / 2);
         assert!(!report.is_open, "it goes to and fro, and the journal has a line already");
     }
 }

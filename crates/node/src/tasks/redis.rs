@@ -1,7 +1,7 @@
 //! This host's part of the managed Redis: the local server, and the connection to the endpoint.
 
 use super::Raft;
-use crate::redis_guide::{Guide, LINE_BYTES_MAX, Said, TOLD_EVERY, socket};
+use crate::redis_protocol::{LINE_BYTES_MAX, RedisEndpointMessage, RedisRouteMessage, TOLD_EVERY, socket};
 use futures_util::FutureExt;
 use std::io;
 use std::net::SocketAddr;
@@ -12,14 +12,18 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{Order, Permits, QuorumWatch, RedisControl, Seen, ServerBeside, timing};
+use twinsite_agents::{
+    LocalRedisStatus, PermitIssuer, QuorumWatch, RedisControl, RedisObservation, RedisRoleChange, timing,
+};
 use twinsite_consensus::TokioRuntime;
-use twinsite_controller::{RedisPart, RedisServerView, RedisView};
+use twinsite_controller::{RedisRole, RedisServerView, RedisView};
 use twinsite_host::config::NodeConfig;
 use twinsite_host::redis_settings::EndpointSettings;
-use twinsite_model::RedisLife;
-use twinsite_redis_endpoint::Counts;
-use twinsite_sessions::{Credentials, Inspected, RedisAdmin, RedisServer, SecretSource, Why};
+use twinsite_model::RedisIncarnation;
+use twinsite_redis_endpoint::RedisEndpointStats;
+use twinsite_sessions::{
+    RedisAdmin, RedisCredentials, RedisServer, RedisServerInfo, SecretSource, StoreDownReason,
+};
 
 /// Time between two comparisons of the specification with the endpoint's settings.
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(250);
@@ -29,42 +33,42 @@ const PASSWORD_VARIABLE: &str = "TWINSITE_REDIS_PASSWORD";
 
 /// Status of this host's Redis server and endpoint, for reports and metrics. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(super) struct RedisHere {
+pub(super) struct HostRedisStatus {
     /// Status of the local server.
-    pub beside: ServerBeside,
+    pub beside: LocalRedisStatus,
     /// The endpoint's latest counters, with their arrival time.
-    endpoint: Arc<Mutex<Option<(Instant, Counts)>>>,
+    endpoint: Arc<Mutex<Option<(Instant, RedisEndpointStats)>>>,
     /// Failure of the last completed inspection of the server.
-    error: Arc<Mutex<Option<Why>>>,
+    error: Arc<Mutex<Option<StoreDownReason>>>,
 }
 
-impl RedisHere {
+impl HostRedisStatus {
     /// Returns the Redis part of the report to the leader.
-    pub(super) fn view(&self, permits: Option<&Permits>) -> RedisView {
+    pub(super) fn view(&self, permits: Option<&PermitIssuer>) -> RedisView {
         RedisView {
-            endpoint: permits.map(Permits::view).unwrap_or_default(),
-            server: self.beside.now::<TokioRuntime>(),
+            endpoint: permits.map(PermitIssuer::view).unwrap_or_default(),
+            server: self.beside.latest::<TokioRuntime>(),
             server_error: self.error.lock().unwrap_or_else(PoisonError::into_inner).map(failure),
             endpoint_waits: self.endpoint().is_some_and(|counts| counts.away_ms > 0),
         }
     }
 
-    fn note(&self, counts: Counts) {
+    fn record_counts(&self, counts: RedisEndpointStats) {
         let now = Some((Instant::now(), counts));
         *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner) = now;
     }
 
     /// Returns the endpoint's counters; `None` if there is no endpoint or its counters are stale.
-    pub(super) fn endpoint(&self) -> Option<Counts> {
+    pub(super) fn endpoint(&self) -> Option<RedisEndpointStats> {
         let known = *self.endpoint.lock().unwrap_or_else(PoisonError::into_inner);
         known.filter(|(at, _)| at.elapsed() < 5 * TOLD_EVERY).map(|(_, counts)| counts)
     }
 }
 
 /// Returns this host's Redis credentials.
-pub fn credentials(node: &NodeConfig) -> Credentials {
+pub fn credentials(node: &NodeConfig) -> RedisCredentials {
     let own = &node.sessions;
-    Credentials {
+    RedisCredentials {
         username: SecretSource::file_or_environment(own.username_file.as_deref(), "TWINSITE_REDIS_USERNAME"),
         password: SecretSource::file_or_environment(own.password_file.as_deref(), PASSWORD_VARIABLE),
     }
@@ -83,11 +87,15 @@ pub fn managed(node: &NodeConfig, at: SocketAddr) -> Option<RedisServer> {
 }
 
 /// Describes a failure of a managed server, with its remedy.
-pub fn failure(why: Why) -> String {
+pub fn failure(why: StoreDownReason) -> String {
     let remedy = match why {
-        Why::Authentication => "put its password into credentials/redis.password, and restart twinsite-node",
-        Why::Refused => "start it (`systemctl start redis-server@twinsite`), and check its `bind` and `port`",
-        Why::Loading => "wait until it has finished",
+        StoreDownReason::Authentication => {
+            "put its password into credentials/redis.password, and restart twinsite-node"
+        }
+        StoreDownReason::Refused => {
+            "start it (`systemctl start redis-server@twinsite`), and check its `bind` and `port`"
+        }
+        StoreDownReason::Loading => "wait until it has finished",
         _ => "see `journalctl -u redis-server@twinsite` on its host",
     };
     format!("{why}; {remedy}")
@@ -116,14 +124,14 @@ pub(super) async fn publish_settings(data: PathBuf, raft: Raft, quorum: QuorumWa
 }
 
 /// Inspects and controls the local Redis server.
-pub(super) struct Beside {
+pub(super) struct LocalRedisDriver {
     config: NodeConfig,
-    here: RedisHere,
+    here: HostRedisStatus,
     admin: Mutex<Option<(SocketAddr, Arc<RedisAdmin>)>>,
 }
 
-impl Beside {
-    pub(super) fn new(config: NodeConfig, here: RedisHere) -> Self {
+impl LocalRedisDriver {
+    pub(super) fn new(config: NodeConfig, here: HostRedisStatus) -> Self {
         Self { config, here, admin: Mutex::default() }
     }
 
@@ -139,30 +147,42 @@ impl Beside {
     }
 }
 
-impl RedisControl for Beside {
-    async fn look(&self, at: SocketAddr) -> Option<Seen> {
+impl RedisControl for LocalRedisDriver {
+    async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
         let seen = self.admin(at)?.inspect().await;
-        let error = seen.as_ref().map_or_else(|why| Some(*why), |seen| seen.partial.then_some(Why::Loading));
+        let error = seen
+            .as_ref()
+            .map_or_else(|why| Some(*why), |seen| seen.partial.then_some(StoreDownReason::Loading));
         let before =
             std::mem::replace(&mut *self.here.error.lock().unwrap_or_else(PoisonError::into_inner), error);
         if let Some(why) = error.filter(|_| error != before) {
             tracing::warn!(%at, why = %failure(why), "this node cannot use its local Redis");
         }
-        let Inspected {
-            life, leads, replicas, follows, linked, silence, offset, keys, paired, partial, ..
+        let RedisServerInfo {
+            life,
+            leads,
+            replicas,
+            follows,
+            linked,
+            silence,
+            offset,
+            keys,
+            paired,
+            partial,
+            ..
         } = seen.ok()?;
-        let part = if leads { RedisPart::Primary { replicas } } else { RedisPart::Replica { linked } };
-        let (life, age) = (RedisLife(life), Duration::ZERO);
+        let part = if leads { RedisRole::Primary { replicas } } else { RedisRole::Replica { linked } };
+        let (life, age) = (RedisIncarnation(life), Duration::ZERO);
         let server = RedisServerView { life, part, offset, keys, age, silence };
-        (!partial).then_some(Seen { server, follows, paired })
+        (!partial).then_some(RedisObservation { server, follows, paired })
     }
 
-    async fn order(&self, at: SocketAddr, order: Order) {
+    async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
         let Some(admin) = self.admin(at) else { return };
         let done = match order {
-            Order::Lead { paired } => admin.lead(paired).await,
-            Order::Follow(other) => admin.follow(other).await,
-            Order::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
+            RedisRoleChange::Lead { paired } => admin.lead(paired).await,
+            RedisRoleChange::Follow(other) => admin.follow(other).await,
+            RedisRoleChange::HandOver(other) => admin.hand_over(other).await.inspect(|()| {
                 if let Some(replica) = managed(&self.config, other) {
                     tokio::spawn(RedisAdmin::new(replica, other).request_acknowledgement().boxed());
                 }
@@ -175,10 +195,10 @@ impl RedisControl for Beside {
 }
 
 /// Sends route updates to this host's endpoint until cancelled.
-pub(super) async fn guide(
+pub(super) async fn serve_endpoint(
     data: &Path,
-    permits: Permits,
-    here: RedisHere,
+    permits: PermitIssuer,
+    here: HostRedisStatus,
     stop: CancellationToken,
 ) -> io::Result<()> {
     let path = socket(data);
@@ -201,7 +221,7 @@ pub(super) async fn guide(
         tokio::spawn(
             async move {
                 tracing::info!("Redis endpoint connected");
-                let end = stop.run_until_cancelled(converse(stream, permits, &here)).await;
+                let end = stop.run_until_cancelled(serve_connection(stream, permits, &here)).await;
                 tracing::info!(?end, "Redis endpoint is gone");
             }
             .boxed(),
@@ -209,16 +229,20 @@ pub(super) async fn guide(
     }
 }
 
-async fn converse(stream: UnixStream, permits: Permits, here: &RedisHere) -> io::Result<()> {
+async fn serve_connection(
+    stream: UnixStream,
+    permits: PermitIssuer,
+    here: &HostRedisStatus,
+) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
-    let mut guidance = permits.guidance();
+    let mut route_update = permits.subscribe();
     let telling = async {
         loop {
-            let guide = Guide::from(&*guidance.borrow_and_update());
+            let guide = RedisRouteMessage::from(&*route_update.borrow_and_update());
             let mut line = serde_json::to_vec(&guide)?;
             line.push(b'\n');
             write.write_all(&line).await?;
-            if guidance.changed().await.is_err() {
+            if route_update.changed().await.is_err() {
                 return Ok(());
             }
         }
@@ -230,12 +254,12 @@ async fn converse(stream: UnixStream, permits: Permits, here: &RedisHere) -> io:
             if (&mut read).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? == 0 {
                 return Ok(());
             }
-            let said: Said = serde_json::from_slice(&line)?;
+            let said: RedisEndpointMessage = serde_json::from_slice(&line)?;
             if let Some(upto) = said.upto {
-                permits.obeyed(upto.into());
+                permits.confirm_stopped(upto.into());
             }
             if let Some(counts) = said.counts {
-                here.note(counts);
+                here.record_counts(counts);
             }
         }
     };

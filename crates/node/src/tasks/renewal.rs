@@ -1,13 +1,15 @@
 //! Renewed certificates for the connections to other nodes.
 
-use crate::peer::Peers;
+use crate::peer::PeerClient;
 use arc_swap::ArcSwap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::Supervisor;
 use twinsite_consensus::grpc::{GrpcTransport, TlsError};
-use twinsite_consensus::{Destination, Lane, SnapshotTransfer, Transport, TransportError, pb};
+use twinsite_consensus::{
+    RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport, TransportError, pb,
+};
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::ClusterName;
 use twinsite_model::dial::DialMap;
@@ -33,8 +35,8 @@ impl RenewableTransport {
 impl Transport for RenewableTransport {
     async fn exchange(
         &self,
-        to: &Destination,
-        lane: Lane,
+        to: &RaftDestination,
+        lane: RaftTrafficClass,
         message: pb::ExchangeRequest,
         ttl: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
@@ -43,7 +45,7 @@ impl Transport for RenewableTransport {
 
     async fn install_snapshot(
         &self,
-        to: &Destination,
+        to: &RaftDestination,
         snapshot: SnapshotTransfer,
         ttl: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
@@ -54,21 +56,21 @@ impl Transport for RenewableTransport {
 /// Starts the tasks that watch for new certificate files and switch to them.
 pub(super) fn start(
     credentials: &LiveCredentials,
-    peers: &Peers,
+    peers: &PeerClient,
     transport: RenewableTransport,
     supervisor: &Supervisor,
     stop: &CancellationToken,
 ) {
     let following = follow(credentials.clone(), peers.clone(), Some(transport), stop.clone());
-    tokio::spawn(supervisor.lasting("connections with the renewed certificate", following));
+    tokio::spawn(supervisor.permanent("connections with the renewed certificate", following));
     let looking = credentials.clone().follow_files(stop.clone());
-    tokio::spawn(supervisor.lasting("certificate files", looking));
+    tokio::spawn(supervisor.permanent("certificate files", looking));
 }
 
 /// Replaces all peer connections whenever the certificate changes.
 pub async fn follow(
     credentials: LiveCredentials,
-    peers: Peers,
+    peers: PeerClient,
     transport: Option<RenewableTransport>,
     stop: CancellationToken,
 ) {

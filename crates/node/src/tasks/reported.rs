@@ -1,10 +1,10 @@
 //! Converts the nodes' reports to public API types.
 
-use super::answers;
+use super::api_convert;
 use std::collections::{BTreeMap, BTreeSet};
 use twinsite_api::v1;
 use twinsite_controller::{
-    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisPart, RedisServerView,
+    MediaView, NodeReport, OutsideView, ProbeEvidence, ProviderView, RedisRole, RedisServerView,
 };
 use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 
@@ -12,18 +12,18 @@ use twinsite_model::{FloatingIpName, NodeId, State, UpstreamName};
 pub(super) fn redis_servers(state: &State, reports: &[NodeReport]) -> Vec<v1::RedisServer> {
     let seen = reports.iter().filter_map(|report| Some((report.node, report.redis.server?)));
     let seen: Vec<_> = seen.filter(|(node, _)| is_managed(state, *node)).collect();
-    let leads = |part| matches!(part, RedisPart::Primary { .. });
+    let leads = |part| matches!(part, RedisRole::Primary { .. });
     let ahead = seen.iter().find(|(_, server)| leads(server.part)).map(|(_, server)| server.offset);
     let server = |(node, server): &(NodeId, RedisServerView)| v1::RedisServer {
         node: node.0,
-        node_name: answers::node_name(state, *node),
+        node_name: api_convert::node_name(state, *node),
         primary: leads(server.part),
         linked: match server.part {
-            RedisPart::Primary { replicas } => replicas > 0,
-            RedisPart::Replica { linked } => linked,
+            RedisRole::Primary { replicas } => replicas > 0,
+            RedisRole::Replica { linked } => linked,
         },
         behind_bytes: ahead.filter(|_| !leads(server.part)).map(|ahead| ahead.saturating_sub(server.offset)),
-        silence_ms: server.silence.map(answers::millis),
+        silence_ms: server.silence.map(api_convert::millis),
         keys: server.keys,
     };
     seen.iter().map(server).collect()
@@ -55,7 +55,7 @@ pub(super) fn refresh_upstreams(
     for upstream in upstreams {
         let Ok(name) = UpstreamName::new(upstream.name.as_str()) else { continue };
         if let Some(ProbeEvidence { lines, age }) = evidence.remove(&name) {
-            (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(answers::millis(age)));
+            (upstream.evidence, upstream.evidence_age_ms) = (lines, Some(api_convert::millis(age)));
         }
         // An instance without `/announced` reports only to the node of its own host.
         let text = reports.iter().filter_map(|report| report.unannounced.get(&name)).max();
@@ -76,7 +76,7 @@ fn media(state: &State, report: &NodeReport, media: &MediaView) -> v1::MediaProb
     let lost = lost
         .map(|(upstream, detail)| v1::LostMedia { upstream: upstream.to_string(), detail: detail.clone() });
     v1::MediaProbe {
-        asked_by: answers::node_name(state, report.node),
+        asked_by: api_convert::node_name(state, report.node),
         reached: media.reached,
         lost: lost.collect(),
     }
@@ -88,16 +88,16 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
     let truth = |ip: &FloatingIpName| {
         let views = || reports.iter().filter_map(move |report| Some((report, report.floating_ips.get(ip)?)));
         let held_by = views().filter_map(|(report, view)| {
-            let node_name = answers::node_name(state, report.node);
+            let node_name = api_convert::node_name(state, report.node);
             Some(v1::Holder { node: report.node.0, node_name, token: Some(pb(view.held?)) })
         });
         let outside = views().filter_map(|(report, view)| {
-            let asked_by = answers::node_name(state, report.node);
+            let asked_by = api_convert::node_name(state, report.node);
             Some(match view.outside.as_ref()? {
                 OutsideView::Answered { node, token } => v1::OutsideProbe {
                     asked_by,
                     node: Some(node.0),
-                    node_name: answers::node_name(state, *node),
+                    node_name: api_convert::node_name(state, *node),
                     token: Some(pb(*token)),
                     silent: String::new(),
                 },
@@ -113,9 +113,9 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
             };
             let node = view.routing.as_ref().and_then(|seen| seen.to);
             Some(v1::ProviderSight {
-                asked_by: answers::node_name(state, report.node),
+                asked_by: api_convert::node_name(state, report.node),
                 node: node.map(|node| node.0),
-                node_name: node.map(|node| answers::node_name(state, node)).unwrap_or_default(),
+                node_name: node.map(|node| api_convert::node_name(state, node)).unwrap_or_default(),
                 answered: view.routing.is_some(),
                 busy: view.routing.as_ref().is_some_and(|seen| seen.busy),
                 trouble,
@@ -131,7 +131,7 @@ pub(super) fn truths(state: &State, reports: &[NodeReport]) -> Vec<v1::FloatingI
                 .map_or_else(String::new, |hardware| hardware.to_string()),
             unable: views()
                 .filter_map(|(report, view)| {
-                    let node_name = answers::node_name(state, report.node);
+                    let node_name = api_convert::node_name(state, report.node);
                     Some(v1::UnableNode { node: report.node.0, node_name, why: view.unable.clone()? })
                 })
                 .collect(),

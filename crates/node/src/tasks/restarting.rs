@@ -11,8 +11,8 @@ use tokio::net::TcpStream;
 use tokio::process::Command;
 use tokio::time::{Instant, interval, sleep, timeout};
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Machine;
-use twinsite_announce::{Endpoint, Instance, next_to_restart};
+use twinsite_agents::NodeRuntime;
+use twinsite_announce::{AnnounceEndpoint, Instance, next_to_restart};
 use twinsite_consensus::TokioRuntime;
 use twinsite_host::config::{CommandLine, InstanceConfig};
 use twinsite_model::dial::DialMap;
@@ -32,7 +32,7 @@ const RESTART_WITHIN: Duration = Duration::from_mins(1);
 const AFTER_FAILURE: Duration = Duration::from_mins(1);
 
 /// A local instance with its restart command.
-struct Restarted {
+struct RestartableInstance {
     upstream: UpstreamName,
     command: CommandLine,
     /// File with the address that the instance was last started with.
@@ -40,18 +40,18 @@ struct Restarted {
 }
 
 /// Restarts this node's instances.
-pub(super) struct Restarting {
+pub(super) struct InstanceRestarter {
     me: NodeId,
     raft: Raft,
     sessions: Sessions,
-    endpoint: Endpoint,
+    endpoint: AnnounceEndpoint,
     dial: DialMap,
-    instances: Vec<Restarted>,
+    instances: Vec<RestartableInstance>,
 }
 
 /// Why an instance was not restarted.
 #[derive(Debug, thiserror::Error)]
-enum NotRestarted {
+enum InstanceRestartError {
     #[error("`{program}`: {source}")]
     Start { program: String, source: io::Error },
     #[error("`{program}` ended with {status}: {said}")]
@@ -64,13 +64,13 @@ enum NotRestarted {
     Note { path: PathBuf, source: io::Error },
 }
 
-impl Restarting {
+impl InstanceRestarter {
     /// Creates the restarter for the instances that have a restart command.
     pub(super) fn new(
         me: NodeId,
         raft: Raft,
         sessions: Sessions,
-        endpoint: Endpoint,
+        endpoint: AnnounceEndpoint,
         dial: DialMap,
         instances: &[InstanceConfig],
     ) -> Self {
@@ -78,7 +78,7 @@ impl Restarting {
             let mut started = instance.announced_file.clone().into_os_string();
             started.push(".started");
             let (upstream, command) = (instance.upstream.clone(), instance.restart.clone()?);
-            Some(Restarted { upstream, command, started: started.into() })
+            Some(RestartableInstance { upstream, command, started: started.into() })
         });
         Self { me, raft, sessions, endpoint, dial, instances: instances.collect() }
     }
@@ -92,7 +92,7 @@ impl Restarting {
         let mut turn: Option<(UpstreamName, Instant)> = None;
         let mut passed_over = BTreeSet::new();
         while stop.run_until_cancelled(looks.tick()).await.is_some() {
-            let wrong = self.wrong();
+            let wrong = self.outdated_instances();
             let next = self.next(&self.raft.state(), &wrong, &passed_over);
             if turn.as_ref().map(|(upstream, _)| upstream) != next.as_ref() {
                 turn = next.map(|upstream| (upstream, Instant::now()));
@@ -126,19 +126,19 @@ impl Restarting {
 
     /// Returns the local instances that were started with an outdated address, each with the correct one.
     /// Also reports each instance's address to the endpoint, because the instance cannot.
-    fn wrong(&self) -> BTreeMap<UpstreamName, String> {
+    fn outdated_instances(&self) -> BTreeMap<UpstreamName, String> {
         let mut wrong = BTreeMap::new();
         for instance in &self.instances {
             let Some(wanted) = self.endpoint.published(&instance.upstream) else { continue };
             let started = fs::read_to_string(&instance.started).ok().map(|text| text.trim().to_owned());
             // Assume that an instance never restarted from here started with the current address.
             let started = started.filter(|started| !started.is_empty()).unwrap_or_else(|| {
-                if let Err(error) = note(&instance.started, &wanted) {
+                if let Err(error) = record_start_address(&instance.started, &wanted) {
                     tracing::warn!(upstream = %instance.upstream, %error, "instance start address not recorded");
                 }
                 wanted.clone()
             });
-            self.endpoint.tell(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
+            self.endpoint.record_report(&instance.upstream, started.clone(), 10 * LOOK_EVERY);
             if started != wanted {
                 wrong.insert(instance.upstream.clone(), wanted);
             }
@@ -174,29 +174,36 @@ impl Restarting {
         next_to_restart(&instances.collect::<Vec<_>>()).cloned()
     }
 
-    async fn restart(&self, instance: &Restarted, address: &str) -> Result<(), NotRestarted> {
+    async fn restart(
+        &self,
+        instance: &RestartableInstance,
+        address: &str,
+    ) -> Result<(), InstanceRestartError> {
         let CommandLine { program, arguments } = &instance.command;
         let mut command = Command::new(program);
         command.args(arguments).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let failed = |source| NotRestarted::Start { program: program.clone(), source };
+        let failed = |source| InstanceRestartError::Start { program: program.clone(), source };
         let mut child = command.kill_on_drop(true).spawn().map_err(failed)?;
         let ended = timeout(RESTART_WITHIN, child.wait()).await;
-        let status = ended.map_err(|_| NotRestarted::Late { program: program.clone() })?.map_err(failed)?;
+        let status =
+            ended.map_err(|_| InstanceRestartError::Late { program: program.clone() })?.map_err(failed)?;
         if !status.success() {
             // A child process may keep standard error open, so read only the available data.
             let mut said = vec![0; 200];
             let read = async { child.stderr.as_mut()?.read(&mut said).await.ok() };
             let length = timeout(LOOK_EVERY, read).await.ok().flatten().unwrap_or_default();
             let said = String::from_utf8_lossy(&said[..length]).lines().next().unwrap_or_default().to_owned();
-            return Err(NotRestarted::Failed { program: program.clone(), status, said });
+            return Err(InstanceRestartError::Failed { program: program.clone(), status, said });
         }
-        timeout(RESTART_WITHIN, self.answers(&instance.upstream)).await.map_err(|_| NotRestarted::Silent)?;
-        note(&instance.started, address)
-            .map_err(|source| NotRestarted::Note { path: instance.started.clone(), source })
+        timeout(RESTART_WITHIN, self.wait_until_listening(&instance.upstream))
+            .await
+            .map_err(|_| InstanceRestartError::Silent)?;
+        record_start_address(&instance.started, address)
+            .map_err(|source| InstanceRestartError::Note { path: instance.started.clone(), source })
     }
 
     /// Completes when the instance accepts connections.
-    async fn answers(&self, upstream: &UpstreamName) {
+    async fn wait_until_listening(&self, upstream: &UpstreamName) {
         loop {
             sleep(LOOK_EVERY / 2).await;
             let state = self.raft.state();
@@ -212,6 +219,6 @@ impl Restarting {
     }
 }
 
-fn note(path: &Path, started: &str) -> io::Result<()> {
+fn record_start_address(path: &Path, started: &str) -> io::Result<()> {
     fs::write(path, format!("{started}\n"))
 }

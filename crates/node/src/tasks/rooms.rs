@@ -2,7 +2,7 @@
 
 use super::Raft;
 use crate::error::NodeError;
-use crate::peer::Peers;
+use crate::peer::PeerClient;
 use futures_util::FutureExt;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,15 +10,15 @@ use std::pin::Pin as Pinned;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use twinsite_agents::{Machine, Peers as _};
+use twinsite_agents::{NodeRuntime, PeerRpc as _};
 use twinsite_consensus::TokioRuntime;
-use twinsite_host::config::Loaded;
+use twinsite_host::config::HostConfig;
 use twinsite_model::spec::SessionStoreKind;
-use twinsite_model::{Applied, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName};
-use twinsite_proxy::{RoomRefused, Rooms};
+use twinsite_model::{ApplyResult, Command, NodeId, NodeName, Proposal, RoomKey, State, UpstreamName};
+use twinsite_proxy::{RoomDirectory, RoomPlacementError};
 use twinsite_sessions::{
-    BoxFuture, EmbeddedStore, Gossip, PeersAnswer, Pin, ProposeFailed, Proposer, RedisConfig, RedisStore,
-    Refused, Sessions, Spread, Store,
+    BoxFuture, EmbeddedStore, Gossip, PeerGossip, PeersAnswer, PinProposalError, PinStore, PlacementError,
+    Proposer, RedisConfig, RedisStore, RoomPin, Sessions,
 };
 
 /// Maximum messages in flight to one peer, enough for all pins of a full cache. Excess messages are dropped;
@@ -28,7 +28,11 @@ const SPREADING_MAX: usize = 512;
 const SPREAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Creates the store that the specification names.
-pub(super) fn store(loaded: &Loaded, raft: &Raft, peers: &Peers) -> Result<Arc<dyn Store>, NodeError> {
+pub(super) fn store(
+    loaded: &HostConfig,
+    raft: &Raft,
+    peers: &PeerClient,
+) -> Result<Arc<dyn PinStore>, NodeError> {
     let spec = &loaded.spec;
     if spec.sessions.store == SessionStoreKind::Embedded {
         let proposer = LogProposer {
@@ -54,13 +58,13 @@ struct LogProposer {
     me: NodeId,
     name: NodeName,
     raft: Raft,
-    peers: Peers,
+    peers: PeerClient,
 }
 
 impl Proposer for LogProposer {
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeFailed>> {
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move {
-            let leader = self.raft.status().borrow().leader.ok_or(ProposeFailed::NoLeader)?;
+            let leader = self.raft.status().borrow().leader.ok_or(PinProposalError::NoLeader)?;
             let proposal = Proposal {
                 at: TokioRuntime::wall_now(),
                 by: format!("node {}", self.name),
@@ -69,10 +73,10 @@ impl Proposer for LogProposer {
                 command,
             };
             if leader == self.me {
-                return self.raft.propose(&proposal).await.map_err(|_| ProposeFailed::NoLeader);
+                return self.raft.propose(&proposal).await.map_err(|_| PinProposalError::NoLeader);
             }
             let asked = self.peers.propose_session(leader, &proposal, SPREAD_TIMEOUT).await;
-            asked.map_err(|_| ProposeFailed::NoLeader)
+            asked.map_err(|_| PinProposalError::NoLeader)
         })
     }
 
@@ -82,21 +86,21 @@ impl Proposer for LogProposer {
 }
 
 /// Exchanges room placements with the other nodes.
-pub(super) struct PeerSpread {
-    peers: Peers,
+pub(super) struct GrpcPeerGossip {
+    peers: PeerClient,
     /// One limit per node, so that a silent node cannot starve the others.
     room_for: Mutex<BTreeMap<NodeId, Arc<Semaphore>>>,
 }
 
-impl PeerSpread {
+impl GrpcPeerGossip {
     /// Creates the gossip on top of this peer client.
-    pub(super) fn new(peers: Peers) -> Self {
+    pub(super) fn new(peers: PeerClient) -> Self {
         Self { peers, room_for: Mutex::default() }
     }
 }
 
 /// Acquires an in-flight slot for each of these nodes. Skips the nodes that have none left.
-fn places(
+fn acquire_slots(
     room_for: &mut BTreeMap<NodeId, Arc<Semaphore>>,
     nodes: &[NodeId],
 ) -> Vec<(NodeId, OwnedSemaphorePermit)> {
@@ -110,7 +114,7 @@ fn places(
 
 /// Returns the highest-ranking pin, and whether every peer responded. Each call has its own timeout.
 async fn gather_answers<E>(
-    mut answers: FuturesUnordered<impl Future<Output = Result<Option<Pin>, E>>>,
+    mut answers: FuturesUnordered<impl Future<Output = Result<Option<RoomPin>, E>>>,
 ) -> PeersAnswer {
     let mut all = PeersAnswer { pin: None, complete: true };
     while let Some(answer) = answers.next().await {
@@ -123,15 +127,15 @@ async fn gather_answers<E>(
     all
 }
 
-impl Spread for PeerSpread {
+impl PeerGossip for GrpcPeerGossip {
     fn broadcast(&self, gossip: Gossip) {
         let gossip = Arc::new(gossip);
         let mut room_for = self.room_for.lock().unwrap_or_else(PoisonError::into_inner);
-        for (node, place) in places(&mut room_for, &self.peers.others()) {
+        for (node, place) in acquire_slots(&mut room_for, &self.peers.others()) {
             let (peers, gossip) = (self.peers.clone(), Arc::clone(&gossip));
             tokio::spawn(
                 async move {
-                    drop(peers.spread(node, &gossip, SPREAD_TIMEOUT).await); // resent while the room is in use
+                    drop(peers.send_gossip(node, &gossip, SPREAD_TIMEOUT).await); // resent while the room is in use
                     drop(place);
                 }
                 .boxed(),
@@ -139,9 +143,9 @@ impl Spread for PeerSpread {
         }
     }
 
-    fn ask_peers(&self, room: RoomKey, within: Duration) -> BoxFuture<'_, PeersAnswer> {
+    fn ask_peers(&self, room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         Box::pin(async move {
-            let asked = self.peers.others().into_iter().map(|node| self.peers.ask(node, room, within));
+            let asked = self.peers.others().into_iter().map(|node| self.peers.query_pin(node, room, timeout));
             gather_answers(asked.collect()).await
         })
     }
@@ -150,14 +154,14 @@ impl Spread for PeerSpread {
 /// Room lookups for the proxy.
 pub(super) struct ProxyRooms {
     pub sessions: Sessions,
-    pub peers: Peers,
+    pub peers: PeerClient,
     /// The nodes that answer pings. A request does not wait for the others.
     pub heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Runtime of the peer connections. A proxy core may be busy, or may stop.
     pub runtime: tokio::runtime::Handle,
 }
 
-impl Rooms for ProxyRooms {
+impl RoomDirectory for ProxyRooms {
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
         self.sessions.remembered(room)
     }
@@ -186,12 +190,12 @@ impl Rooms for ProxyRooms {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
-    ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomRefused>> + Send + 'a>> {
+    ) -> Pinned<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>> {
         Box::pin(async move {
             let placed = self.sessions.place(room, proposal, replace).await;
             placed.map(|placed| placed.upstream).map_err(|refused| match refused {
-                Refused::QuorumUnknown => RoomRefused::QuorumUnknown,
-                Refused::TooManyNewRooms => RoomRefused::TooManyNew,
+                PlacementError::QuorumUnknown => RoomPlacementError::QuorumUnknown,
+                PlacementError::TooManyNewRooms => RoomPlacementError::TooManyNew,
             })
         })
     }
@@ -204,8 +208,8 @@ mod tests {
     use std::task::{Context, Poll, Waker};
     use twinsite_model::Token;
 
-    fn pin_at(upstream: &str, version: u64) -> Pin {
-        Pin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, 1) }
+    fn pin_at(upstream: &str, version: u64) -> RoomPin {
+        RoomPin { upstream: UpstreamName::new(upstream).unwrap(), version, token: Token::new(1, 1) }
     }
 
     fn now<T>(future: impl Future<Output = T>) -> T {
@@ -216,8 +220,8 @@ mod tests {
     }
 
     #[test]
-    fn the_best_answer_counts_though_a_node_is_silent_and_the_silence_is_told() {
-        type Answer = Result<Option<Pin>, &'static str>;
+    fn a_silent_peer_makes_the_best_answer_incomplete() {
+        type Answer = Result<Option<RoomPin>, &'static str>;
         let gathered =
             |answers: Vec<Answer>| now(gather_answers(answers.into_iter().map(std::future::ready).collect()));
         let best =
@@ -229,16 +233,19 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_takes_no_place_from_the_others() {
+    fn a_silent_node_takes_no_slots_from_the_others() {
         let (silent, healthy) = (NodeId(1), NodeId(2));
         let mut room_for = BTreeMap::new();
         let mut held = Vec::new();
         for _ in 0..=SPREADING_MAX {
-            let reached = places(&mut room_for, &[silent, healthy]);
+            let reached = acquire_slots(&mut room_for, &[silent, healthy]);
             assert!(reached.iter().any(|(node, _)| *node == healthy));
             held.extend(reached.into_iter().filter(|(node, _)| *node == silent));
         }
         assert_eq!(held.len(), SPREADING_MAX, "bounded for each");
-        assert!(places(&mut room_for, &[healthy]).len() == 1 && room_for.len() == 1, "who left is forgotten");
+        assert!(
+            acquire_slots(&mut room_for, &[healthy]).len() == 1 && room_for.len() == 1,
+            "who left is forgotten"
+        );
     }
 }

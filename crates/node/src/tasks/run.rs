@@ -1,26 +1,29 @@
 //! Starts a node: data directory, guardian, consensus and proxy.
 
-use super::assembly::{GUARDIAN_PATIENCE, attend};
-use super::customers::Customers;
-use super::redis::RedisHere;
-use super::rooms::{self, PeerSpread, ProxyRooms};
-use super::servers::Listeners;
-use super::shared::Shared;
-use super::{hands, life, renewal, urgent};
+use super::assembly::{GUARDIAN_PATIENCE, run_until_stopped};
+use super::provider_clients::ProviderClients;
+use super::redis::HostRedisStatus;
+use super::rooms::{self, GrpcPeerGossip, ProxyRooms};
+use super::servers::NodeListeners;
+use super::shared::NodeShared;
+use super::{floating_ip_deps, incarnation, renewal, urgent};
 use crate::error::NodeError;
-use crate::exit::{ended_by_signal, exit_with_stdin};
+use crate::exit::{cancel_on_signal, exit_with_stdin};
 use futures_util::FutureExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{AllHands, Brain, Connections, Errands, QuorumWatch, RecoveryNote, Supervisor};
+use twinsite_agents::{
+    Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, RecoveryNote,
+    Supervisor,
+};
 use twinsite_announce::forget_tokens;
 use twinsite_consensus::{DiskError, RedbDisk};
-use twinsite_host::config::{self, Loaded};
-use twinsite_host::identity::Credentials;
+use twinsite_host::checksum_file::ChecksumFileError;
+use twinsite_host::config::{self, HostConfig};
+use twinsite_host::identity::TlsCredentials;
 use twinsite_host::live_credentials::{self, LiveCredentials};
-use twinsite_host::sealed_file::SealedError;
 use twinsite_host::telemetry::LogFormat;
 use twinsite_host::{recovery_note, service_manager, telemetry};
 use twinsite_model::{Generation, Incarnation};
@@ -35,16 +38,16 @@ pub fn run(config_file: &Path, log: LogFormat) -> Result<(), NodeError> {
     let loaded = config::load(config_file)?;
     let credentials = live_credentials::load(&loaded)?;
     telemetry::start(log);
-    count_descriptors(&loaded);
+    raise_descriptor_limit(&loaded);
     let (urgent, ordinary) = urgent::start_runtimes()?;
-    let result = ordinary.block_on(live(loaded, credentials));
+    let result = ordinary.block_on(run_node(loaded, credentials));
     ordinary.shutdown_timeout(RUNTIME_END_TIMEOUT);
     urgent.shutdown_timeout(RUNTIME_END_TIMEOUT);
     result
 }
 
 /// Raises the descriptor limit to its maximum, and logs how many clients it allows.
-fn count_descriptors(loaded: &Loaded) {
+fn raise_descriptor_limit(loaded: &HostConfig) {
     let descriptors = Descriptors::raise();
     if !loaded.me.kind.serves() {
         return;
@@ -58,14 +61,14 @@ fn count_descriptors(loaded: &Loaded) {
 }
 
 /// Runs a node from start-up to shutdown.
-async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError> {
-    let ended = ended_by_signal()?;
-    tokio::spawn(service_manager::show_life().boxed());
+async fn run_node(loaded: HostConfig, credentials: TlsCredentials) -> Result<(), NodeError> {
+    let ended = cancel_on_signal()?;
+    tokio::spawn(service_manager::send_watchdog_pings().boxed());
     let data = loaded.node.data.clone();
     std::fs::create_dir_all(&data).map_err(|source| NodeError::Data { path: data.clone(), source })?;
-    let customers = Customers::new(&loaded.node.provider)?;
-    let listeners = Listeners::bind(&loaded).await?;
-    let recovery = left_by_recovery(&data)?.or_else(|| founded_anew(loaded.node.first_generation));
+    let provider_clients = ProviderClients::new(&loaded.node.provider)?;
+    let listeners = NodeListeners::bind(&loaded).await?;
+    let recovery = read_recovery_note(&data)?.or_else(|| restore_note(loaded.node.first_generation));
     if !data.join(RedbDisk::FILE).exists() {
         let files = loaded.node.instances.iter().map(|instance| instance.announced_file.as_path());
         if let Err(error) = forget_tokens(files) {
@@ -73,7 +76,7 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError>
         }
     }
     // Count the incarnation before creating the database, so that a database without a counter indicates data loss.
-    let incarnation = begin_life(&data)?;
+    let incarnation = begin_incarnation(&data)?;
     let disk = urgent::open_disk(&loaded).await?;
     tracing::info!(
         node = %loaded.me.name, cluster = %loaded.spec.cluster, %incarnation,
@@ -88,24 +91,24 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError>
         guard = urgent::find_guardian(&loaded, incarnation, GUARDIAN_PATIENCE) => guard?,
         () = ended.cancelled() => return Ok(()),
     };
-    hands::make_ready(&loaded)?;
+    floating_ip_deps::prepare_host(&loaded)?;
     let credentials = LiveCredentials::new(&loaded, credentials);
     let (raft, transport) = urgent::prepare_consensus(&loaded, &credentials, disk).await?;
     let supervisor = Supervisor::new(stop.clone());
-    let peers = crate::peer::Peers::new(
+    let peers = crate::peer::PeerClient::new(
         loaded.me.id,
         &loaded.spec,
         credentials.now().peer_tls()?,
         loaded.node.dial.clone(),
     );
     renewal::start(&credentials, &peers, transport, &supervisor, &stop);
-    let brain = Brain::start(loaded.me.id, raft.clone(), &supervisor, stop.clone());
+    let controller_task = ControllerHandle::start(loaded.me.id, raft.clone(), &supervisor, stop.clone());
     let quorum = QuorumWatch::default();
     let store = rooms::store(&loaded, &raft, &peers)?;
     let mut options = SessionsOptions::new(loaded.me.id);
     options.room_ttl = loaded.spec.sessions.room_ttl.0;
     options.store_timeout = loaded.spec.sessions.placement_timeout.0;
-    let spread = Arc::new(PeerSpread::new(peers.clone()));
+    let spread = Arc::new(GrpcPeerGossip::new(peers.clone()));
     let sessions = Sessions::start(options, store, spread, quorum.view());
     let peers_heard = Arc::default();
     let rooms = ProxyRooms {
@@ -115,56 +118,56 @@ async fn live(loaded: Loaded, credentials: Credentials) -> Result<(), NodeError>
         runtime: tokio::runtime::Handle::current(),
     };
     let proxy = start_proxy(&loaded, incarnation, rooms)?;
-    let shared = Arc::new(Shared {
+    let shared = Arc::new(NodeShared {
         me: loaded.me.id,
         name: loaded.me.name.clone(),
         incarnation,
         raft,
-        brain,
+        controller_task,
         peers,
         sessions,
         connections: Connections::default(),
         proxy,
         guard,
-        hands: AllHands::default(),
-        customers,
-        errands: Errands::default(),
+        ip_driver: FloatingIpHandles::default(),
+        provider_clients,
+        errands: ProviderStatusMap::default(),
         closing: CancellationToken::new(),
         report_soon: Arc::default(),
-        redis: RedisHere::default(),
+        redis: HostRedisStatus::default(),
         peers_heard,
         quorum,
         supervisor,
         credentials,
     });
-    attend(loaded, recovery, shared, listeners, ended, stop).await
+    run_until_stopped(loaded, recovery, shared, listeners, ended, stop).await
 }
 
-fn begin_life(data: &Path) -> Result<Incarnation, NodeError> {
+fn begin_incarnation(data: &Path) -> Result<Incarnation, NodeError> {
     let used = data.join(RedbDisk::FILE).exists();
-    life::begin(data, used).map_err(|error| match error {
-        SealedError::Io(source) => NodeError::Data { path: data.to_owned(), source },
-        SealedError::Damaged(what) => {
+    incarnation::begin(data, used).map_err(|error| match error {
+        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        ChecksumFileError::Damaged(what) => {
             NodeError::Disk(DiskError::Damaged { path: data.display().to_string(), what })
         }
     })
 }
 
-fn left_by_recovery(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
+fn read_recovery_note(data: &Path) -> Result<Option<RecoveryNote>, NodeError> {
     recovery_note::read(data).map_err(|error| match error {
-        SealedError::Io(source) => NodeError::Data { path: data.to_owned(), source },
-        SealedError::Damaged(what) => NodeError::DamagedNote { path: data.to_owned(), what },
+        ChecksumFileError::Io(source) => NodeError::Data { path: data.to_owned(), source },
+        ChecksumFileError::Damaged(what) => NodeError::DamagedNote { path: data.to_owned(), what },
     })
 }
 
 /// Returns a recovery note for a restored cluster, so that it records its generation as a recovered one does.
 /// The note has no effect once that is recorded.
-fn founded_anew(generation: Generation) -> Option<RecoveryNote> {
+fn restore_note(generation: Generation) -> Option<RecoveryNote> {
     (generation > Generation(1)).then(|| RecoveryNote { generation, lost: Vec::new(), attested: false })
 }
 
 fn start_proxy(
-    loaded: &Loaded,
+    loaded: &HostConfig,
     incarnation: Incarnation,
     rooms: ProxyRooms,
 ) -> Result<Option<Proxy>, NodeError> {

@@ -1,15 +1,15 @@
 //! A node's listeners other than the proxy's: for peers, the public API, Prometheus and local meeting instances.
 
 use super::api::NodeBackend;
-use super::callers::{Callers, Port};
-use super::drill_runner::Access;
-use super::handshakes::secured;
+use super::callers::{CallerAuthoriser, Port};
+use super::drill_runner::ClusterAccess;
 use super::incoming::incoming;
 use super::readiness::Readiness;
-use super::shared::Shared;
-use super::{DrillDesk, metrics};
+use super::shared::NodeShared;
+use super::tls_acceptor::secured;
+use super::{DrillCoordinator, metrics};
 use crate::error::NodeError;
-use crate::peer::{self, Local};
+use crate::peer::{self, PeerServerDeps};
 use metrics_exporter_prometheus::PrometheusHandle;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tonic::service::InterceptorLayer;
 use tonic::transport::Server;
-use twinsite_agents::{Desk, urgent_runtime};
-use twinsite_announce::Endpoint;
+use twinsite_agents::{PeerRequestHandler, urgent_runtime};
+use twinsite_announce::AnnounceEndpoint;
 use twinsite_api::WatchHub;
 use twinsite_consensus::grpc::{PeerCheck, service};
-use twinsite_host::config::Loaded;
+use twinsite_host::config::HostConfig;
 
 /// Keep-alive interval and timeout.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
@@ -31,16 +31,16 @@ const KEEP_ALIVE: Duration = Duration::from_secs(2);
 const CONCURRENCY_MAX: usize = 256;
 
 /// The node's listening sockets. They are bound first, so that an address in use is detected immediately.
-pub(super) struct Listeners {
+pub(super) struct NodeListeners {
     peer: TcpListener,
     api: TcpListener,
     metrics: Option<(TcpListener, PrometheusHandle)>,
     announce: Option<TcpListener>,
 }
 
-impl Listeners {
+impl NodeListeners {
     /// Binds the addresses.
-    pub(super) async fn bind(loaded: &Loaded) -> Result<Self, NodeError> {
+    pub(super) async fn bind(loaded: &HostConfig) -> Result<Self, NodeError> {
         let peer = bind("node.peer", loaded.me.peer).await?;
         let api = bind("node.api", loaded.me.api).await?;
         let metrics = match &loaded.node.metrics {
@@ -67,44 +67,45 @@ async fn bind(key: &'static str, address: SocketAddr) -> Result<TcpListener, Nod
 #[allow(clippy::too_many_arguments)] // all parts of a node are connected here
 pub(super) async fn start(
     tasks: &mut JoinSet<()>,
-    listeners: Listeners,
-    loaded: &Loaded,
-    shared: &Arc<Shared>,
+    listeners: NodeListeners,
+    loaded: &HostConfig,
+    shared: &Arc<NodeShared>,
     hub: WatchHub,
     readiness: &Readiness,
-    announced: Endpoint,
+    announced: AnnounceEndpoint,
     stop: &CancellationToken,
 ) -> Result<(), NodeError> {
     let cluster = loaded.spec.cluster.clone();
     let supervisor = &shared.supervisor;
-    let local = Local {
+    let local = PeerServerDeps {
         cluster: cluster.clone(),
-        desk: Desk {
+        request_handler: PeerRequestHandler {
             me: shared.me,
             peers: shared.peers.clone(),
-            brain: shared.brain.clone(),
+            controller_task: shared.controller_task.clone(),
             raft: shared.raft.clone(),
         },
         sessions: shared.sessions.clone(),
         proxy: shared.proxy.clone(),
         connections: shared.connections.clone(),
-        drills: DrillDesk::new(shared.me, shared.brain.clone(), shared.raft.clone()),
+        drills: DrillCoordinator::new(shared.me, shared.controller_task.clone(), shared.raft.clone()),
     };
-    let callers = Callers::new(cluster.clone(), shared.raft.clone());
+    let callers = CallerAuthoriser::new(cluster.clone(), shared.raft.clone());
     let peers = server()
         .layer(InterceptorLayer::new(callers.clone().interceptor(Port::Peer)))
         .add_service(service(shared.raft.inbound(), PeerCheck::Certificate(cluster.clone())))
         .add_service(peer::serve(local));
     let accepted = secured(incoming(listeners.peer, "peer"), &shared.credentials)?;
     let stopped = stop.clone().cancelled_owned();
-    let serving = supervisor.lasting("the peers' server", async move {
+    let serving = supervisor.permanent("the peers' server", async move {
         if let Err(error) = peers.serve_with_incoming_shutdown(accepted, stopped).await {
             tracing::error!(%error, "peer server failed");
         }
     });
     tasks.spawn_on(serving, &urgent_runtime());
 
-    let access = Access { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
+    let access =
+        ClusterAccess { cluster, credentials: shared.credentials.clone(), dial: loaded.node.dial.clone() };
     let backend = Arc::new(NodeBackend::new(Arc::clone(shared), access));
     let known = callers.clone();
     let routes =
@@ -126,7 +127,7 @@ pub(super) async fn start(
         .add_service(reflection);
     let accepted = secured(incoming(listeners.api, "api"), &shared.credentials)?;
     let stopped = stop.clone().cancelled_owned();
-    tasks.spawn(supervisor.lasting("the API server", async move {
+    tasks.spawn(supervisor.permanent("the API server", async move {
         if let Err(error) = api.serve_with_incoming_shutdown(accepted, stopped).await {
             tracing::error!(%error, "API server failed");
         }
@@ -134,11 +135,11 @@ pub(super) async fn start(
 
     if let Some(listener) = listeners.announce {
         let answering = announced.serve(listener, stop.clone());
-        tasks.spawn(supervisor.lasting("the endpoint of meeting instances", answering));
+        tasks.spawn(supervisor.permanent("the endpoint of meeting instances", answering));
     }
     if let Some((listener, handle)) = listeners.metrics {
         let (shared, readiness, stop) = (Arc::clone(shared), readiness.clone(), stop.clone());
-        tasks.spawn(supervisor.lasting("the metrics listener", async move {
+        tasks.spawn(supervisor.permanent("the metrics listener", async move {
             if let Err(error) = metrics::serve(listener, handle, shared, readiness, stop).await {
                 tracing::error!(%error, "metrics listener failed");
             }

@@ -1,21 +1,23 @@
 //! State that the tasks of a node share.
 
 use super::Raft;
-use super::customers::Customers;
-use super::guard::Guard;
-use super::redis::RedisHere;
+use super::guardian_handle::GuardianHandle;
+use super::provider_clients::ProviderClients;
+use super::redis::HostRedisStatus;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{AllHands, Brain, Connections, Errands, QuorumWatch, Supervisor};
+use twinsite_agents::{
+    Connections, ControllerHandle, FloatingIpHandles, ProviderStatusMap, QuorumWatch, Supervisor,
+};
 use twinsite_host::live_credentials::LiveCredentials;
 use twinsite_model::{Incarnation, NodeId, NodeName};
 use twinsite_proxy::Proxy;
 use twinsite_sessions::Sessions;
 
 /// State shared by the tasks of a node.
-pub(super) struct Shared {
+pub(super) struct NodeShared {
     /// This node.
     pub me: NodeId,
     /// This node's name.
@@ -25,9 +27,9 @@ pub(super) struct Shared {
     /// The consensus.
     pub raft: Raft,
     /// The controller.
-    pub brain: Brain,
+    pub controller_task: ControllerHandle,
     /// The other nodes.
-    pub peers: crate::peer::Peers,
+    pub peers: crate::peer::PeerClient,
     /// Room placements.
     pub sessions: Sessions,
     /// The connections of floating IPs, here and on the other nodes.
@@ -35,19 +37,19 @@ pub(super) struct Shared {
     /// The data plane; a witness has none.
     pub proxy: Option<Proxy>,
     /// Connection to the guardian; a node that may not own addresses needs none.
-    pub guard: Option<Guard>,
+    pub guard: Option<GuardianHandle>,
     /// The floating IPs that this node may hold.
-    pub hands: AllHands,
+    pub ip_driver: FloatingIpHandles,
     /// API clients of the providers for which this host has credentials.
-    pub customers: Customers,
+    pub provider_clients: ProviderClients,
     /// Status of those providers.
-    pub errands: Errands,
+    pub errands: ProviderStatusMap,
     /// Cancelled when routed addresses must stop accepting new connections.
     pub closing: CancellationToken,
     /// Notified of changes that need an immediate report.
     pub report_soon: Arc<Notify>,
     /// Status of this host's Redis server and endpoint.
-    pub redis: RedisHere,
+    pub redis: HostRedisStatus,
     /// The other nodes that answer this one.
     pub peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
     /// Whether a quorum is known to exist.

@@ -1,17 +1,17 @@
 //! Graceful shutdown of a node.
 
-use super::shared::Shared;
+use super::shared::NodeShared;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::{hand_leadership_over, wait_for_redis_handover};
-use twinsite_proxy::Closing;
+use twinsite_agents::{transfer_leadership, wait_for_redis_handover};
+use twinsite_proxy::CloseMode;
 
 /// Grace period for requests in flight at shutdown.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// Shuts down in order: leadership, floating IPs, requests, the log.
-pub(super) async fn end(
-    shared: &Shared,
+pub(super) async fn shut_down(
+    shared: &NodeShared,
     follow_stop: CancellationToken,
     following: tokio::task::JoinHandle<()>,
 ) {
@@ -19,7 +19,7 @@ pub(super) async fn end(
     if let Some(proxy) = &shared.proxy {
         proxy.set_draining(true);
     }
-    hand_leadership_over(shared.me, &shared.raft).await;
+    transfer_leadership(shared.me, &shared.raft).await;
     follow_stop.cancel();
     if !following.is_finished() {
         drop(following.await);
@@ -28,7 +28,7 @@ pub(super) async fn end(
         // Traffic that a provider routes here still arrives, and was served until now.
         shared.closing.cancel();
         for (ip, _) in proxy.served() {
-            proxy.close_floating(&ip, Closing::Planned, GRACE).await;
+            proxy.close_floating(&ip, CloseMode::Planned, GRACE).await;
         }
         proxy.shutdown(GRACE).await;
     }

@@ -4,7 +4,7 @@
 use super::Raft;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::TokioRuntime;
 use twinsite_model::{Command, Format, Proposal, State, TicketSecret, WallTime, ticket_keys};
 

@@ -1,9 +1,9 @@
 //! Voters that this node reaches: whether they can form a quorum, and which are missing.
 
-use super::answers::node_name;
-use super::shared::Shared;
+use super::api_convert::node_name;
+use super::shared::NodeShared;
 use std::collections::BTreeSet;
-use twinsite_api::{ApiError, Reason};
+use twinsite_api::{ApiError, ErrorReason};
 use twinsite_consensus::RaftStatus;
 use twinsite_model::NodeId;
 
@@ -34,12 +34,15 @@ impl Voters {
     }
 
     /// Returns the error for a request that needs a quorum. It names the missing voters.
-    pub(super) fn no_quorum(&self, shared: &Shared) -> ApiError {
+    pub(super) fn no_quorum(&self, shared: &NodeShared) -> ApiError {
         let state = shared.raft.state();
-        ApiError::new(Reason::NoQuorum, self.in_words(shared.name.as_str(), &|node| node_name(&state, node)))
+        ApiError::new(
+            ErrorReason::NoQuorum,
+            self.describe(shared.name.as_str(), &|node| node_name(&state, node)),
+        )
     }
 
-    fn in_words(&self, me: &str, name: &dyn Fn(NodeId) -> String) -> String {
+    fn describe(&self, me: &str, name: &dyn Fn(NodeId) -> String) -> String {
         let missing: Vec<_> = self.all.difference(&self.heard).map(|node| name(*node)).collect();
         if self.all.is_empty() {
             return format!("no quorum: {me} is no member of the cluster yet");
@@ -79,8 +82,8 @@ mod tests {
     }
 
     #[test]
-    fn those_that_are_missing_are_named() {
-        let said = voters(&[1, 2, 3], &[1]).in_words("gra-1", &|node| format!("node-{node}"));
+    fn missing_voters_are_named() {
+        let said = voters(&[1, 2, 3], &[1]).describe("gra-1", &|node| format!("node-{node}"));
         assert!(said.contains("gra-1 does not hear node-2, node-3, and 2 of 3 voters"), "{said}");
     }
 }

@@ -3,12 +3,12 @@
 
 use super::refusal::Refusal;
 use super::signature::signature;
-use crate::call::{Answer, Call, Scene};
-use crate::clock::Moment;
+use crate::call::{ApiRequest, ApiResponse, CallContext};
+use crate::clock::ScaledInstant;
 use crate::config::{ConsumerKey, ServiceAccount};
+use crate::faults::ApiFault;
 use crate::permission::grants;
-use crate::secret::{Secret, random_name};
-use crate::trouble::Trouble;
+use crate::secret::{SimulatorSecret, random_name};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use http::{Method, StatusCode};
@@ -24,20 +24,20 @@ const TOKENS_MAX: usize = 2_000;
 pub(super) struct Key {
     pub(super) number: usize,
     pub(super) said: ConsumerKey,
-    pub(super) made: Moment,
+    pub(super) made: ScaledInstant,
     /// Validation token of a key that was requested over the API and is not yet approved by a person.
     pub(super) awaits: Option<String>,
-    pub(super) expires: Option<Moment>,
+    pub(super) expires: Option<ScaledInstant>,
 }
 
 struct Token {
     secret: String,
     account: String,
-    ends: Moment,
+    ends: ScaledInstant,
 }
 
 /// All valid credentials.
-pub(crate) struct Access {
+pub(crate) struct OvhAuthenticator {
     pub(super) keys: Vec<Key>,
     accounts: Vec<ServiceAccount>,
     tokens: Vec<Token>,
@@ -45,23 +45,23 @@ pub(crate) struct Access {
 }
 
 /// The permissions that a call requires: IAM actions for accounts, and the path below the API base for consumer keys.
-pub(super) struct Need<'a> {
+pub(super) struct RequiredPermissions<'a> {
     pub(super) path: &'a str,
     pub(super) actions: &'a [&'static str],
 }
 
-impl Access {
+impl OvhAuthenticator {
     pub(crate) fn new(keys: &[ConsumerKey], accounts: &[ServiceAccount]) -> Self {
         let mut access =
             Self { keys: Vec::new(), accounts: accounts.to_vec(), tokens: Vec::new(), numbers: 0 };
         for key in keys {
-            access.add(key.clone(), None, Moment::default());
+            access.add(key.clone(), None, ScaledInstant::default());
         }
         access
     }
 
     /// Adds a consumer key. Returns `false` if the limit is reached.
-    pub(super) fn add(&mut self, said: ConsumerKey, awaits: Option<String>, now: Moment) -> bool {
+    pub(super) fn add(&mut self, said: ConsumerKey, awaits: Option<String>, now: ScaledInstant) -> bool {
         if self.keys.len() >= KEYS_MAX {
             return false;
         }
@@ -72,7 +72,7 @@ impl Access {
     }
 
     /// Returns the secret of a known application.
-    pub(super) fn application(&self, key: &str) -> Option<&Secret> {
+    pub(super) fn application(&self, key: &str) -> Option<&SimulatorSecret> {
         self.keys
             .iter()
             .find(|known| known.said.application_key == key)
@@ -80,7 +80,7 @@ impl Access {
     }
 
     /// The consumer key that a call names.
-    pub(super) fn named(&self, call: &Call) -> Option<&Key> {
+    pub(super) fn named(&self, call: &ApiRequest) -> Option<&Key> {
         let consumer = call.header("x-ovh-consumer")?;
         self.keys.iter().find(|key| key.said.consumer_key.reveal() == consumer)
     }
@@ -88,31 +88,45 @@ impl Access {
     /// Authenticates and authorises a call. Returns the consumer key if the call used one.
     pub(super) fn check(
         &self,
-        call: &Call,
-        need: &Need<'_>,
-        scene: &Scene<'_>,
+        call: &ApiRequest,
+        need: &RequiredPermissions<'_>,
+        call_context: &CallContext<'_>,
     ) -> Result<Option<&Key>, Refusal> {
         match call.header("authorization").and_then(|value| value.strip_prefix("Bearer ")) {
-            Some(token) => self.check_token(token, need, scene).map(|()| None),
-            None => self.check_signed(call, need, scene).map(Some),
+            Some(token) => self.check_token(token, need, call_context).map(|()| None),
+            None => self.check_signed(call, need, call_context).map(Some),
         }
     }
 
-    fn check_token(&self, token: &str, need: &Need<'_>, scene: &Scene<'_>) -> Result<(), Refusal> {
+    fn check_token(
+        &self,
+        token: &str,
+        need: &RequiredPermissions<'_>,
+        call_context: &CallContext<'_>,
+    ) -> Result<(), Refusal> {
         let token =
             self.tokens.iter().find(|known| known.secret == token).ok_or(Refusal::InvalidCredential)?;
         let account = self.accounts.iter().find(|account| account.client_id == token.account);
         let account = account.ok_or(Refusal::InvalidCredential)?;
-        if scene.now >= token.ends || is_expired(&account.client_id, scene) {
+        if call_context.now >= token.ends || is_expired(&account.client_id, call_context) {
             return Err(Refusal::InvalidCredential);
         }
         let may = |action: &str| account.actions.iter().any(|pattern| grants(pattern, action));
-        let lacking: Vec<_> =
-            need.actions.iter().copied().filter(|action| !may(action) || is_revoked(action, scene)).collect();
+        let lacking: Vec<_> = need
+            .actions
+            .iter()
+            .copied()
+            .filter(|action| !may(action) || is_revoked(action, call_context))
+            .collect();
         if lacking.is_empty() { Ok(()) } else { Err(Refusal::NotGrantedByIam(lacking)) }
     }
 
-    fn check_signed(&self, call: &Call, need: &Need<'_>, scene: &Scene<'_>) -> Result<&Key, Refusal> {
+    fn check_signed(
+        &self,
+        call: &ApiRequest,
+        need: &RequiredPermissions<'_>,
+        call_context: &CallContext<'_>,
+    ) -> Result<&Key, Refusal> {
         let application = call.header("x-ovh-application").ok_or(Refusal::Anonymous)?;
         self.application(application).ok_or(Refusal::InvalidKey)?;
         let consumer = call.header("x-ovh-consumer").ok_or(Refusal::Anonymous)?;
@@ -120,11 +134,11 @@ impl Access {
             key.said.application_key == application && key.said.consumer_key.reveal() == consumer
         };
         let key = self.keys.iter().find(is_key).ok_or(Refusal::NotCredential)?;
-        let has_ended = key.expires.is_some_and(|expires| scene.now >= expires);
-        if key.awaits.is_some() || has_ended || is_expired(application, scene) {
+        let has_ended = key.expires.is_some_and(|expires| call_context.now >= expires);
+        if key.awaits.is_some() || has_ended || is_expired(application, call_context) {
             return Err(Refusal::InvalidCredential);
         }
-        check_signature(key, call, scene)?;
+        check_signature(key, call, call_context)?;
         if !key.said.allowed_ips.is_empty()
             && !key.said.allowed_ips.iter().any(|cidr| cidr.contains(call.from))
         {
@@ -132,15 +146,15 @@ impl Access {
         }
         let asked = format!("{} {}", call.method, need.path);
         let is_granted = key.said.rules.iter().any(|rule| grants(rule, &asked));
-        let is_granted = is_granted && !need.actions.iter().any(|action| is_revoked(action, scene));
+        let is_granted = is_granted && !need.actions.iter().any(|action| is_revoked(action, call_context));
         if is_granted { Ok(key) } else { Err(Refusal::NotGranted) }
     }
 
     /// `POST /auth/oauth2/token`.
-    pub(super) fn token(&mut self, call: &Call, scene: &Scene<'_>) -> Answer {
+    pub(super) fn token(&mut self, call: &ApiRequest, call_context: &CallContext<'_>) -> ApiResponse {
         let refuse = |status, error: &str, why: &str| {
             let body = json!({ "error": error, "error_description": why });
-            Answer { error: Some(error.to_owned()), ..Answer::json(status, &body) }
+            ApiResponse { error: Some(error.to_owned()), ..ApiResponse::json(status, &body) }
         };
         let bad = |error, why| refuse(StatusCode::BAD_REQUEST, error, why);
         if call.method != Method::POST {
@@ -166,41 +180,41 @@ impl Access {
             let mut accounts = self.accounts.iter();
             accounts.find(|account| account.client_id == id && account.client_secret.reveal() == secret)
         });
-        let Some(account) = known.filter(|account| !is_expired(&account.client_id, scene)) else {
+        let Some(account) = known.filter(|account| !is_expired(&account.client_id, call_context)) else {
             return refuse(StatusCode::UNAUTHORIZED, "invalid_client", "client authentication failed");
         };
         let Ok(secret) = random_name() else {
             return refuse(StatusCode::INTERNAL_SERVER_ERROR, "server_error", "no randomness");
         };
-        let lasts = scene.config.ovh.token_lasts.0;
-        let token = Token { secret, account: account.client_id.clone(), ends: scene.now.after(lasts) };
+        let lasts = call_context.config.ovh.token_lasts.0;
+        let token = Token { secret, account: account.client_id.clone(), ends: call_context.now.after(lasts) };
         let answer = json!({
             "access_token": token.secret,
             "token_type": "Bearer",
-            "expires_in": scene.clock.truly(lasts).as_secs(),
+            "expires_in": call_context.clock.real_duration(lasts).as_secs(),
             "scope": "all",
         });
         if self.tokens.len() >= TOKENS_MAX {
             self.tokens.remove(0);
         }
         self.tokens.push(token);
-        Answer::json(StatusCode::OK, &answer)
+        ApiResponse::json(StatusCode::OK, &answer)
     }
 }
 
 /// A name and a password, as `Authorization: Basic` gives them (RFC 7617).
-pub(crate) fn basic(call: &Call) -> Option<(String, String)> {
+pub(crate) fn basic(call: &ApiRequest) -> Option<(String, String)> {
     let encoded = call.header("authorization")?.strip_prefix("Basic ")?;
     let decoded = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
     let (name, password) = decoded.split_once(':')?;
     Some((name.to_owned(), password.to_owned()))
 }
 
-fn check_signature(key: &Key, call: &Call, scene: &Scene<'_>) -> Result<(), Refusal> {
+fn check_signature(key: &Key, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<(), Refusal> {
     let timestamp = call.header("x-ovh-timestamp").and_then(|value| value.parse::<i64>().ok());
     let timestamp = timestamp.ok_or(Refusal::QueryTimeOut)?;
-    let tolerance = scene.config.ovh.clock_tolerance.0.as_secs();
-    if timestamp.abs_diff(time(scene)) > tolerance {
+    let tolerance = call_context.config.ovh.clock_tolerance.0.as_secs();
+    if timestamp.abs_diff(time(call_context)) > tolerance {
         return Err(Refusal::QueryTimeOut);
     }
     let (secret, consumer) = (&key.said.application_secret, &key.said.consumer_key);
@@ -213,26 +227,26 @@ fn check_signature(key: &Key, call: &Call, scene: &Scene<'_>) -> Result<(), Refu
 }
 
 /// The provider's time of day, in seconds since 1970.
-pub(super) fn time(scene: &Scene<'_>) -> i64 {
+pub(super) fn time(call_context: &CallContext<'_>) -> i64 {
     let true_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let seconds = |duration: Option<twinsite_model::spec::HumanDuration>| {
         i64::try_from(duration.map_or(0, |duration| duration.0.as_secs())).unwrap_or(i64::MAX)
     };
-    let wrong = scene.schedule.now(scene.now).find_map(|trouble| match trouble {
-        Trouble::Clock { ahead, behind } => Some(seconds(*ahead).saturating_sub(seconds(*behind))),
+    let wrong = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+        ApiFault::Clock { ahead, behind } => Some(seconds(*ahead).saturating_sub(seconds(*behind))),
         _ => None,
     });
     i64::try_from(true_time).unwrap_or(i64::MAX).saturating_add(wrong.unwrap_or(0))
 }
 
-fn is_expired(name: &str, scene: &Scene<'_>) -> bool {
-    scene.schedule.now(scene.now).any(|trouble| match trouble {
-        Trouble::ExpiredKey { key } => key.as_ref().is_none_or(|key| key == name),
+fn is_expired(name: &str, call_context: &CallContext<'_>) -> bool {
+    call_context.schedule.now(call_context.now).any(|trouble| match trouble {
+        ApiFault::ExpiredKey { key } => key.as_ref().is_none_or(|key| key == name),
         _ => false,
     })
 }
 
-fn is_revoked(needed: &str, scene: &Scene<'_>) -> bool {
-    let mut troubles = scene.schedule.now(scene.now);
-    troubles.any(|trouble| matches!(trouble, Trouble::RevokedPermission { action } if action == needed))
+fn is_revoked(needed: &str, call_context: &CallContext<'_>) -> bool {
+    let mut troubles = call_context.schedule.now(call_context.now);
+    troubles.any(|trouble| matches!(trouble, ApiFault::RevokedPermission { action } if action == needed))
 }

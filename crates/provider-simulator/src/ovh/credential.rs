@@ -1,10 +1,10 @@
 //! Consumer keys that a client requests and a person approves in a browser.
 
-use super::access::{Access, Need};
+use super::access::{OvhAuthenticator, RequiredPermissions};
 use super::{Refusal, body, parameter, parameters};
-use crate::call::{Answer, Call, Scene};
+use crate::call::{ApiRequest, ApiResponse, CallContext};
 use crate::config::ConsumerKey;
-use crate::secret::{Secret, random_name};
+use crate::secret::{SimulatorSecret, random_name};
 use http::{Method, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,7 +26,11 @@ struct Rule {
 }
 
 /// `POST /auth/credential`: needs the application key, and no signature.
-pub(super) fn ask(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Result<Value, Refusal> {
+pub(super) fn ask(
+    access: &mut OvhAuthenticator,
+    call: &ApiRequest,
+    call_context: &CallContext<'_>,
+) -> Result<Value, Refusal> {
     parameters(call, &[])?;
     let application = call.header("x-ovh-application").ok_or(Refusal::Anonymous)?;
     let secret = access.application(application).ok_or(Refusal::InvalidKey)?.clone();
@@ -48,7 +52,7 @@ pub(super) fn ask(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Result
             several.ok_or(Refusal::InvalidParameter("allowedIPs", "ipBlock[]"))?
         }
     };
-    let (Ok(consumer_key), Ok(word)) = (Secret::make(), random_name()) else {
+    let (Ok(consumer_key), Ok(word)) = (SimulatorSecret::make(), random_name()) else {
         return Err(Refusal::Simulated(500));
     };
     let answer = json!({
@@ -64,38 +68,54 @@ pub(super) fn ask(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Result
         allowed_ips: allowed,
         expires_after: None,
     };
-    if access.add(key, Some(word), scene.now) { Ok(answer) } else { Err(Refusal::TooMany(Duration::ZERO)) }
+    if access.add(key, Some(word), call_context.now) {
+        Ok(answer)
+    } else {
+        Err(Refusal::TooMany(Duration::ZERO))
+    }
 }
 
 /// Serves the approval page. Opening it approves the key for a day, or without expiry if `duration=unlimited` is given.
-pub(super) fn accept(access: &mut Access, call: &Call, scene: &Scene<'_>) -> Answer {
+pub(super) fn accept(
+    access: &mut OvhAuthenticator,
+    call: &ApiRequest,
+    call_context: &CallContext<'_>,
+) -> ApiResponse {
     if call.method != Method::GET {
-        return Answer::html(StatusCode::METHOD_NOT_ALLOWED, "Open this page in a browser");
+        return ApiResponse::html(StatusCode::METHOD_NOT_ALLOWED, "Open this page in a browser");
     }
     let word = parameter(call, "credentialToken");
     let key = access.keys.iter_mut().find(|key| key.awaits.is_some() && key.awaits.as_deref() == word);
     let Some(key) = key else {
-        return Answer::html(StatusCode::NOT_FOUND, "No key waits for this");
+        return ApiResponse::html(StatusCode::NOT_FOUND, "No key waits for this");
     };
     key.awaits = None;
     if parameter(call, "duration") == Some("unlimited") {
-        return Answer::html(StatusCode::OK, "The key is valid without end");
+        return ApiResponse::html(StatusCode::OK, "The key is valid without end");
     }
-    key.expires = Some(scene.now.after(LASTS));
+    key.expires = Some(call_context.now.after(LASTS));
     key.said.expires_after = Some(HumanDuration(LASTS));
-    Answer::html(StatusCode::OK, "The key is valid for 24 hours; with &amp;duration=unlimited it had no end")
+    ApiResponse::html(
+        StatusCode::OK,
+        "The key is valid for 24 hours; with &amp;duration=unlimited it had no end",
+    )
 }
 
 /// `GET /auth/currentCredential`: describes the key that signed the call.
-pub(super) fn current(access: &Access, call: &Call, path: &str, scene: &Scene<'_>) -> Result<Value, Refusal> {
+pub(super) fn current(
+    access: &OvhAuthenticator,
+    call: &ApiRequest,
+    path: &str,
+    call_context: &CallContext<'_>,
+) -> Result<Value, Refusal> {
     parameters(call, &[])?;
     // Every key may query itself.
-    let key = match access.check(call, &Need { path, actions: &[] }, scene) {
+    let key = match access.check(call, &RequiredPermissions { path, actions: &[] }, call_context) {
         Err(Refusal::NotGranted) => access.named(call),
         checked => checked?,
     };
     let key = key.ok_or(Refusal::Forbidden)?;
-    let date = |moment| super::date(moment, scene.clock);
+    let date = |moment| super::date(moment, call_context.clock);
     let rule = |rule: &String| {
         let (method, path) = rule.split_once(' ').unwrap_or_default();
         json!({ "method": method, "path": path })
@@ -106,13 +126,13 @@ pub(super) fn current(access: &Access, call: &Call, path: &str, scene: &Scene<'_
         "status": "validated",
         "creation": date(key.made),
         "expiration": key.expires.map(date),
-        "lastUse": date(scene.now),
+        "lastUse": date(call_context.now),
         "ovhSupport": false,
         "allowedIPs": (!key.said.allowed_ips.is_empty()).then_some(&key.said.allowed_ips),
         "rules": key.said.rules.iter().map(rule).collect::<Vec<_>>(),
     }))
 }
 
-fn origin(call: &Call) -> &str {
+fn origin(call: &ApiRequest) -> &str {
     call.url.strip_suffix(call.path.as_str()).unwrap_or_default()
 }

@@ -5,17 +5,17 @@ mod credential;
 mod refusal;
 mod signature;
 
-pub(crate) use access::{Access, basic};
+pub(crate) use access::{OvhAuthenticator, basic};
 pub(crate) use refusal::Refusal;
 
-use crate::block::Block;
-use crate::call::{Answer, Call, Scene, pieces};
-use crate::clock::{Clock, Moment};
-use crate::config::{Config, WhenBusy};
+use crate::block::AddressBlock;
+use crate::call::{ApiRequest, ApiResponse, CallContext, path_segments};
+use crate::clock::{Clock, ScaledInstant};
+use crate::config::{BusyPolicy, Config};
+use crate::faults::ApiFault;
 use crate::permission::{ASK_SERVER, MOVE, MOVE_TO_SERVER, PARK, READ, READ_DESTINATIONS, READ_TASKS};
-use crate::trouble::Trouble;
-use crate::world::{NotTaken, Status, Task, TaskId};
-use access::Need;
+use crate::world::{MoveRejection, Status, Task, TaskId};
+use access::RequiredPermissions;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use twinsite_model::spec::ServerName;
@@ -39,71 +39,80 @@ const STATES: [&str; 7] = ["cancelled", "customerError", "doing", "done", "init"
 const REGIONS_TOGETHER: [&str; 3] = ["eu-west-gra", "eu-west-rbx", "eu-west-sbg"];
 
 /// Answers a call.
-pub(crate) fn answer(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Answer {
+pub(crate) fn answer(
+    access: &mut OvhAuthenticator,
+    call: &ApiRequest,
+    call_context: &mut CallContext<'_>,
+) -> ApiResponse {
     if call.path == TOKEN_PATH {
-        return access.token(call, scene);
+        return access.token(call, call_context);
     }
     if call.path == credential::PAGE {
-        return credential::accept(access, call, scene);
+        return credential::accept(access, call, call_context);
     }
-    match answered(access, call, scene) {
-        Ok(value) => Answer::json(StatusCode::OK, &value),
+    match dispatch(access, call, call_context) {
+        Ok(value) => ApiResponse::json(StatusCode::OK, &value),
         Err(refusal) => refusal.answer(),
     }
 }
 
-fn answered(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Result<Value, Refusal> {
+fn dispatch(
+    access: &mut OvhAuthenticator,
+    call: &ApiRequest,
+    call_context: &mut CallContext<'_>,
+) -> Result<Value, Refusal> {
     let path = BASES.iter().find_map(|base| call.path.strip_prefix(base)).ok_or(Refusal::NoUrl)?;
-    let pieces = pieces(path);
+    let pieces = path_segments(path);
     let pieces: Vec<&str> = pieces.iter().map(String::as_str).collect();
     let (get, post) = (call.method == Method::GET, call.method == Method::POST);
-    rate(call, scene)?;
+    rate(call, call_context)?;
     let path = format!("/{path}");
-    let allow =
-        |scene: &Scene<'_>, actions| access.check(call, &Need { path: &path, actions }, scene).map(drop);
+    let allow = |call_context: &CallContext<'_>, actions| {
+        access.check(call, &RequiredPermissions { path: &path, actions }, call_context).map(drop)
+    };
     match pieces[..] {
-        ["auth", "time"] if get => Ok(access::time(scene).into()),
-        ["auth", "credential"] if post => credential::ask(access, call, scene),
-        ["auth", "currentCredential"] if get => credential::current(access, call, &path, scene),
+        ["auth", "time"] if get => Ok(access::time(call_context).into()),
+        ["auth", "credential"] if post => credential::ask(access, call, call_context),
+        ["auth", "currentCredential"] if get => credential::current(access, call, &path, call_context),
         ["ip", ip] if get => {
-            allow(scene, &[READ])?;
+            allow(call_context, &[READ])?;
             parameters(call, &[])?;
-            Ok(describe(block(ip, scene)?, scene))
+            Ok(describe(block(ip, call_context)?, call_context))
         }
         ["ip", ip, "move"] if get => {
-            allow(scene, &[READ_DESTINATIONS])?;
+            allow(call_context, &[READ_DESTINATIONS])?;
             parameters(call, &[])?;
-            Ok(destinations(block(ip, scene)?, scene.config))
+            Ok(destinations(block(ip, call_context)?, call_context.config))
         }
         ["ip", ip, "move"] if post => {
-            allow(scene, &[MOVE, MOVE_TO_SERVER])?;
-            let block = block(ip, scene)?;
-            let to = destination(block, &body(call, &["to", "nexthop"])?, scene.config)?;
-            begin(block, Some(to), scene)
+            allow(call_context, &[MOVE, MOVE_TO_SERVER])?;
+            let block = block(ip, call_context)?;
+            let to = destination(block, &body(call, &["to", "nexthop"])?, call_context.config)?;
+            begin(block, Some(to), call_context)
         }
         ["ip", ip, "park"] if post => {
-            allow(scene, &[PARK])?;
+            allow(call_context, &[PARK])?;
             body(call, &[])?;
-            begin(block(ip, scene)?, None, scene)
+            begin(block(ip, call_context)?, None, call_context)
         }
         ["ip", ip, "task"] if get => {
-            allow(scene, &[READ_TASKS])?;
-            list(block(ip, scene)?, call, scene)
+            allow(call_context, &[READ_TASKS])?;
+            list(block(ip, call_context)?, call, call_context)
         }
         ["ip", ip, "task", id] if get => {
-            allow(scene, &[READ_TASKS])?;
-            let block = block(ip, scene)?;
+            allow(call_context, &[READ_TASKS])?;
+            let block = block(ip, call_context)?;
             let id = id.parse().map_err(|_| Refusal::InvalidParameter("taskId", "long"))?;
-            let task = scene.world.task(TaskId(id)).filter(|task| task.block == block);
-            task.map(|task| task_json(task, scene.clock)).ok_or(Refusal::NoTask)
+            let task = call_context.world.task(TaskId(id)).filter(|task| task.block == block);
+            task.map(|task| task_json(task, call_context.clock)).ok_or(Refusal::NoTask)
         }
         ["dedicated", "server", name, "ipCanBeMovedTo"] if get => {
-            allow(scene, &[ASK_SERVER])?;
+            allow(call_context, &[ASK_SERVER])?;
             parameters(call, &["ip"])?;
-            let server = scene.config.servers.iter().find(|server| server.name.as_str() == name);
+            let server = call_context.config.servers.iter().find(|server| server.name.as_str() == name);
             let server = server.ok_or(Refusal::NoService)?;
             let ip = parameter(call, "ip").ok_or(Refusal::MissingParameter("ip"))?;
-            let can_go = can_go(block(ip, scene)?, &server.name, scene.config);
+            let can_go = can_go(block(ip, call_context)?, &server.name, call_context.config);
             if can_go { Ok(Value::Null) } else { Err(Refusal::IllegalDestination) }
         }
         ["auth", "time" | "credential" | "currentCredential"]
@@ -116,40 +125,40 @@ fn answered(access: &mut Access, call: &Call, scene: &mut Scene<'_>) -> Result<V
 }
 
 /// Applies a rate limit only while that fault is injected, because OVH publishes no limit.
-fn rate(call: &Call, scene: &mut Scene<'_>) -> Result<(), Refusal> {
-    let limit = scene.schedule.now(scene.now).find_map(|trouble| match trouble {
-        Trouble::RateLimit { most, per } => Some((*most, per.0)),
+fn rate(call: &ApiRequest, call_context: &mut CallContext<'_>) -> Result<(), Refusal> {
+    let limit = call_context.schedule.now(call_context.now).find_map(|trouble| match trouble {
+        ApiFault::RateLimit { most, per } => Some((*most, per.0)),
         _ => None,
     });
     let Some((most, per)) = limit else { return Ok(()) };
     // The limit is per credential, as OVH staff describe it.
     let caller =
         call.header("x-ovh-application").or_else(|| call.header("authorization")).unwrap_or_default();
-    let counted = scene.limits.count(caller, most, per, scene.now);
-    counted.map_err(|wait| Refusal::TooMany(scene.clock.truly(wait)))
+    let counted = call_context.limits.count(caller, most, per, call_context.now);
+    counted.map_err(|wait| Refusal::TooMany(call_context.clock.real_duration(wait)))
 }
 
 /// Looks up a block by name. Only a single address may omit the prefix length.
-fn block(text: &str, scene: &Scene<'_>) -> Result<Block, Refusal> {
+fn block(text: &str, call_context: &CallContext<'_>) -> Result<AddressBlock, Refusal> {
     let block = text.parse().map_err(|_| Refusal::InvalidParameter("ip", "ipBlock"))?;
-    scene.world.blocks().find(|known| *known == block).ok_or(Refusal::NoService)
+    call_context.world.blocks().find(|known| *known == block).ok_or(Refusal::NoService)
 }
 
 /// Rejects query parameters that are not in `known`.
-fn parameters(call: &Call, known: &[&str]) -> Result<(), Refusal> {
+fn parameters(call: &ApiRequest, known: &[&str]) -> Result<(), Refusal> {
     match call.query.iter().find(|(key, _)| !known.contains(&key.as_str())) {
         Some((key, _)) => Err(Refusal::UnknownParameter(key.clone())),
         None => Ok(()),
     }
 }
 
-fn parameter<'a>(call: &'a Call, name: &str) -> Option<&'a str> {
+fn parameter<'a>(call: &'a ApiRequest, name: &str) -> Option<&'a str> {
     call.query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
 /// Parses the body as a JSON object and rejects fields that are not in `known`. A call without parameters may
 /// omit the body.
-fn body(call: &Call, known: &[&str]) -> Result<Map<String, Value>, Refusal> {
+fn body(call: &ApiRequest, known: &[&str]) -> Result<Map<String, Value>, Refusal> {
     if call.body.is_empty() && known.is_empty() {
         return Ok(Map::new());
     }
@@ -169,24 +178,24 @@ fn region<'a>(name: &ServerName, config: &'a Config) -> &'a str {
 }
 
 /// The region of a block is the one in which it was ordered.
-fn home(block: Block, config: &Config) -> &str {
+fn home(block: AddressBlock, config: &Config) -> &str {
     let address = config.addresses.iter().find(|address| address.block == block);
     address.map_or("", |address| region(&address.routed_to, config))
 }
 
-fn can_go(block: Block, to: &ServerName, config: &Config) -> bool {
+fn can_go(block: AddressBlock, to: &ServerName, config: &Config) -> bool {
     let (home, there) = (home(block, config), region(to, config));
     home == there || (REGIONS_TOGETHER.contains(&home) && REGIONS_TOGETHER.contains(&there))
 }
 
-fn describe(block: Block, scene: &Scene<'_>) -> Value {
-    let home = home(block, scene.config);
+fn describe(block: AddressBlock, call_context: &CallContext<'_>) -> Value {
+    let home = home(block, call_context.config);
     let regions = if REGIONS_TOGETHER.contains(&home) { REGIONS_TOGETHER.to_vec() } else { vec![home] };
     json!({
         "ip": block,
         "type": "failover",
         "version": if block.base().is_ipv4() { 4 } else { 6 },
-        "routedTo": scene.world.routed_to(block).map(|server| json!({ "serviceName": server })),
+        "routedTo": call_context.world.routed_to(block).map(|server| json!({ "serviceName": server })),
         "canBeTerminated": true,
         "country": "fr",
         "description": null,
@@ -199,7 +208,7 @@ fn describe(block: Block, scene: &Scene<'_>) -> Value {
     })
 }
 
-fn destinations(block: Block, config: &Config) -> Value {
+fn destinations(block: AddressBlock, config: &Config) -> Value {
     let legal = config.servers.iter().filter(|server| can_go(block, &server.name, config));
     let legal: Vec<_> = legal.map(|server| json!({ "service": server.name, "nexthop": [] })).collect();
     json!({
@@ -213,7 +222,11 @@ fn destinations(block: Block, config: &Config) -> Value {
 }
 
 /// Returns the destination server of a move.
-fn destination(block: Block, body: &Map<String, Value>, config: &Config) -> Result<ServerName, Refusal> {
+fn destination(
+    block: AddressBlock,
+    body: &Map<String, Value>,
+    config: &Config,
+) -> Result<ServerName, Refusal> {
     let to = body.get("to").ok_or(Refusal::MissingParameter("to"))?;
     let to = to.as_str().ok_or(Refusal::InvalidParameter("to", "string"))?;
     let server = config.servers.iter().find(|server| server.name.as_str() == to).ok_or(Refusal::NoService)?;
@@ -225,19 +238,24 @@ fn destination(block: Block, body: &Map<String, Value>, config: &Config) -> Resu
     Ok(server.name.clone())
 }
 
-fn begin(block: Block, to: Option<ServerName>, scene: &mut Scene<'_>) -> Result<Value, Refusal> {
-    if scene.config.tasks.when_busy == WhenBusy::Refuse && scene.world.is_busy(block) {
+fn begin(
+    block: AddressBlock,
+    to: Option<ServerName>,
+    call_context: &mut CallContext<'_>,
+) -> Result<Value, Refusal> {
+    if call_context.config.tasks.when_busy == BusyPolicy::Refuse && call_context.world.is_busy(block) {
         return Err(Refusal::Busy);
     }
-    let taken = scene.world.take(block, to, scene.now, scene.schedule.now(scene.now));
+    let taken =
+        call_context.world.take(block, to, call_context.now, call_context.schedule.now(call_context.now));
     let task = taken.map_err(|why| match why {
-        NotTaken::Full => Refusal::Busy,
-        NotTaken::NoAddress => Refusal::NoService,
+        MoveRejection::Full => Refusal::Busy,
+        MoveRejection::NoAddress => Refusal::NoService,
     })?;
-    Ok(task_json(task, scene.clock))
+    Ok(task_json(task, call_context.clock))
 }
 
-fn list(block: Block, call: &Call, scene: &Scene<'_>) -> Result<Value, Refusal> {
+fn list(block: AddressBlock, call: &ApiRequest, call_context: &CallContext<'_>) -> Result<Value, Refusal> {
     parameters(call, &["function", "status"])?;
     let (function, status) = (parameter(call, "function"), parameter(call, "status"));
     if function.is_some_and(|function| !FUNCTIONS.contains(&function)) {
@@ -248,11 +266,11 @@ fn list(block: Block, call: &Call, scene: &Scene<'_>) -> Result<Value, Refusal> 
     }
     let is_asked_for = |task: &&Task| {
         task.block == block
-            && task.listed <= scene.now
+            && task.listed <= call_context.now
             && function.is_none_or(|function| function == MOVE_FUNCTION)
             && status.is_none_or(|status| status == task.status.as_str())
     };
-    Ok(scene.world.tasks().filter(is_asked_for).map(|task| json!(task.id)).collect())
+    Ok(call_context.world.tasks().filter(is_asked_for).map(|task| json!(task.id)).collect())
 }
 
 fn task_json(task: &Task, clock: &Clock) -> Value {
@@ -269,7 +287,7 @@ fn task_json(task: &Task, clock: &Clock) -> Value {
 }
 
 /// Formats a date as OVH does: with an offset, never `Z`.
-fn date(moment: Moment, clock: &Clock) -> String {
+fn date(moment: ScaledInstant, clock: &Clock) -> String {
     let date = humantime::format_rfc3339_seconds(clock.date(moment)).to_string();
     date.replace('Z', "+00:00")
 }

@@ -1,7 +1,7 @@
 //! Error responses of the OVH API. Statuses, classes, codes and the messages about credentials and signatures
 //! follow reports from OVH's clients. The other messages are invented, and clients should not parse them.
 
-use crate::call::Answer;
+use crate::call::ApiResponse;
 use http::StatusCode;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -54,7 +54,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(crate) fn answer(&self) -> Answer {
+    pub(crate) fn answer(&self) -> ApiResponse {
         let forbidden = "Client::Forbidden";
         let bad = "Client::BadRequest";
         let (status, class, code, message): (u16, _, _, String) = match self {
@@ -113,6 +113,6 @@ impl Refusal {
             _ => None,
         };
         let error = Some(if code.is_empty() { class } else { code }.to_owned());
-        Answer { error, retry_after, ..Answer::json(status, &body) }
+        ApiResponse { error, retry_after, ..ApiResponse::json(status, &body) }
     }
 }

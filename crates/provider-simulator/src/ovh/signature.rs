@@ -1,13 +1,13 @@
 //! Signatures of the OVH API: `$1$` followed by the SHA-1 of the application secret, the consumer key and the request.
 
-use crate::secret::Secret;
+use crate::secret::SimulatorSecret;
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use std::fmt::Write;
 
 /// Computes the expected signature of a call.
 pub(crate) fn signature(
-    application_secret: &Secret,
-    consumer_key: &Secret,
+    application_secret: &SimulatorSecret,
+    consumer_key: &SimulatorSecret,
     method: &str,
     url: &str,
     body: &[u8],
@@ -30,11 +30,11 @@ mod tests {
 
     /// Keys that OVH has published and revoked, with signatures from the tests of its own clients.
     #[test]
-    fn published_signatures_are_found() {
+    fn signatures_match_the_published_examples() {
         let sign = |method, url: &str, body: &str| {
             let (application, consumer) = (
-                Secret::new("9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk"),
-                Secret::new("5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY"),
+                SimulatorSecret::new("9ufkBmLaTQ9nz5yMUlg79taH0GNnzDjk"),
+                SimulatorSecret::new("5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY"),
             );
             signature(&application, &consumer, method, url, body.as_bytes(), 1_457_018_875)
         };

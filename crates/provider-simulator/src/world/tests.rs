@@ -1,10 +1,10 @@
 use super::*;
-use crate::trouble::{Percent, Scheduled};
+use crate::faults::{FaultPercent, ScheduledApiFault};
 use proptest::prelude::*;
 
 const BLOCK: &str = "198.51.100.7";
 
-fn block() -> Block {
+fn block() -> AddressBlock {
     BLOCK.parse().unwrap()
 }
 
@@ -12,34 +12,34 @@ fn server(name: &str) -> ServerName {
     name.parse().unwrap()
 }
 
-fn habits(takes: &str) -> TaskHabits {
-    TaskHabits { takes: takes.parse().unwrap(), listed_after: Delay::NONE, ..TaskHabits::default() }
+fn behaviour(takes: &str) -> TaskBehaviour {
+    TaskBehaviour { takes: takes.parse().unwrap(), listed_after: Delay::NONE, ..TaskBehaviour::default() }
 }
 
-fn world(seed: u64, takes: &str) -> World {
-    World::new(seed, habits(takes), &[Address { block: block(), routed_to: server("gra") }])
+fn world(seed: u64, takes: &str) -> ProviderState {
+    ProviderState::new(seed, behaviour(takes), &[Address { block: block(), routed_to: server("gra") }])
 }
 
-fn at(seconds: u64) -> Moment {
-    Moment::default().after(Duration::from_secs(seconds))
+fn at(seconds: u64) -> ScaledInstant {
+    ScaledInstant::default().after(Duration::from_secs(seconds))
 }
 
-fn ends(line: &str) -> Trouble {
+fn ends(line: &str) -> ApiFault {
     let words: Vec<_> = line.split_whitespace().map(str::to_owned).collect();
-    Scheduled::from_words("task-ends", &words).unwrap().trouble
+    ScheduledApiFault::from_words("task-ends", &words).unwrap().trouble
 }
 
-impl World {
-    fn ask(&mut self, to: &str, now: Moment, troubles: &[Trouble]) -> TaskId {
+impl ProviderState {
+    fn ask(&mut self, to: &str, now: ScaledInstant, troubles: &[ApiFault]) -> TaskId {
         self.take(block(), Some(server(to)), now, troubles.iter()).unwrap().id
     }
 
     /// Immediately applies all orders that are due.
-    fn pass(&mut self, now: Moment) -> Option<Moment> {
+    fn pass(&mut self, now: ScaledInstant) -> Option<ScaledInstant> {
         loop {
             match self.next(now) {
-                Next::Route(order) => self.routed(order, Ok(()), now),
-                Next::Wait(until) => return until,
+                EngineAction::Route(order) => self.routed(order, Ok(()), now),
+                EngineAction::Wait(until) => return until,
             }
         }
     }
@@ -54,7 +54,7 @@ impl World {
 }
 
 #[test]
-fn a_task_waits_works_and_then_the_address_is_elsewhere() {
+fn a_task_waits_runs_and_moves_the_address() {
     let mut world = world(1, "50s");
     let id = world.ask("sbg", at(0), &[]);
     assert_eq!((world.pass(at(0)), world.status(id)), (Some(at(5)), Status::Todo));
@@ -65,7 +65,7 @@ fn a_task_waits_works_and_then_the_address_is_elsewhere() {
 }
 
 #[test]
-fn tasks_of_an_address_work_one_after_the_other_and_the_last_call_wins() {
+fn tasks_run_in_order_and_the_last_call_wins() {
     let mut world = world(1, "50s");
     let (first, second) = (world.ask("sbg", at(0), &[]), world.ask("gra", at(1), &[]));
     world.pass(at(5));
@@ -78,7 +78,7 @@ fn tasks_of_an_address_work_one_after_the_other_and_the_last_call_wins() {
 }
 
 #[test]
-fn every_ending_is_as_it_is_called() {
+fn each_failure_mode_gives_its_status_and_route() {
     for (how, status, owner) in [
         ("how=customer-error", Status::CustomerError, "gra"),
         ("how=ovh-error", Status::OvhError, "gra"),
@@ -101,7 +101,7 @@ fn every_ending_is_as_it_is_called() {
 }
 
 #[test]
-fn a_stuck_task_ends_when_somebody_ends_it_and_those_behind_it_go_on() {
+fn cancelling_a_stuck_task_unblocks_the_queue() {
     let mut world = world(1, "50s");
     let (stuck, behind) = (world.ask("sbg", at(0), &[ends("how=stuck")]), world.ask("rbx", at(1), &[]));
     world.pass(at(5));
@@ -114,7 +114,7 @@ fn a_stuck_task_ends_when_somebody_ends_it_and_those_behind_it_go_on() {
 }
 
 #[test]
-fn a_task_that_is_ended_well_by_hand_routes() {
+fn completing_a_task_manually_routes_the_address() {
     let mut world = world(1, "50s");
     let id = world.ask("sbg", at(0), &[ends("how=stuck")]);
     assert!(world.end(id, Status::Done, at(3)));
@@ -123,7 +123,7 @@ fn a_task_that_is_ended_well_by_hand_routes() {
 }
 
 #[test]
-fn a_move_by_hand_is_shown_by_no_task() {
+fn a_manual_move_creates_no_task() {
     let mut world = world(1, "50s");
     world.move_unannounced(block(), Some(server("sbg")), at(3));
     assert_eq!(world.pass(at(3)), None);
@@ -134,14 +134,14 @@ fn a_move_by_hand_is_shown_by_no_task() {
 fn a_route_that_cannot_be_changed_is_the_providers_error() {
     let mut world = world(1, "0s");
     let id = world.ask("sbg", at(0), &[]);
-    let Next::Route(order) = world.next(at(0)) else { panic!("it is due") };
+    let EngineAction::Route(order) = world.next(at(0)) else { panic!("it is due") };
     world.routed(order, Err("no such device".to_owned()), at(0));
     assert_eq!((world.status(id), world.owner()), (Status::OvhError, "gra"));
     assert_eq!(world.task(id).unwrap().comment.as_deref(), Some("no such device"));
 }
 
 #[test]
-fn so_many_of_a_hundred_end_badly() {
+fn the_configured_percentage_of_tasks_fails() {
     let mut world = world(7, "1s");
     let troubles = [ends("how=ovh-error percent=10"), ends("how=stuck percent=5 delay=1s")];
     let mut counts = BTreeMap::new();
@@ -155,12 +155,12 @@ fn so_many_of_a_hundred_end_badly() {
     assert!((8.5..11.5).contains(&percent("ovhError")), "{counts:?}");
     assert!((4.0..6.0).contains(&percent("cancelled")), "{counts:?}");
     assert!(world.tasks().count() <= FINISHED_MAX + 1);
-    assert_eq!(u8::from(Percent::default()), 100);
+    assert_eq!(u8::from(FaultPercent::default()), 100);
 }
 
 proptest! {
     #[test]
-    fn the_same_seed_gives_the_same_fates_however_often_somebody_looks(
+    fn polling_does_not_change_task_outcomes(
         seed: u64,
         looks in prop::collection::vec(0_u64..200, 0..20),
     ) {
@@ -182,7 +182,7 @@ proptest! {
     }
 
     #[test]
-    fn whatever_is_asked_for_in_the_end_the_last_call_has_won(
+    fn the_last_call_wins_for_any_call_sequence(
         seed: u64,
         calls in prop::collection::vec((0_u64..300, prop::sample::select(vec!["gra", "sbg", "rbx"])), 1..20),
     ) {

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::TlsConnector;
-use twinsite_provider_simulator::{Config, Provider, Scheduled, Simulator};
+use twinsite_provider_simulator::{Config, ScheduledApiFault, SimulatedProvider, Simulator};
 
 /// Upper bound for every wait in a test.
 pub(crate) const SOON: Duration = Duration::from_secs(20);
@@ -103,7 +103,7 @@ password = "secret"
 "#;
 
 /// Starts a simulator with the configuration above, after applying the given replacements.
-pub(crate) async fn simulator(provider: Provider, replaced: &[(&str, &str)]) -> Simulator {
+pub(crate) async fn simulator(provider: SimulatedProvider, replaced: &[(&str, &str)]) -> Simulator {
     let mut text = CONFIG.to_owned();
     for (old, new) in replaced {
         assert!(text.contains(old), "{old} is not there to be replaced");
@@ -113,9 +113,9 @@ pub(crate) async fn simulator(provider: Provider, replaced: &[(&str, &str)]) -> 
     Simulator::start(provider, config, None).await.unwrap()
 }
 
-pub(crate) fn trouble(line: &str) -> Scheduled {
+pub(crate) fn trouble(line: &str) -> ScheduledApiFault {
     let words: Vec<_> = line.split(' ').map(str::to_owned).collect();
-    Scheduled::from_words(&words[0], &words[1..]).unwrap()
+    ScheduledApiFault::from_words(&words[0], &words[1..]).unwrap()
 }
 
 /// A received response.

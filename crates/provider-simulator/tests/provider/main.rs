@@ -3,7 +3,7 @@
 
 mod client;
 mod control;
+mod faults;
 mod ovh;
 mod robot;
 mod routes;
-mod trouble;

@@ -5,8 +5,8 @@ use http::Method;
 use serde_json::json;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::{Instant, sleep};
-use twinsite_provider_simulator::control::Wish;
-use twinsite_provider_simulator::{Provider, Status, TaskId};
+use twinsite_provider_simulator::control::SimulatorRequest;
+use twinsite_provider_simulator::{SimulatedProvider, Status, TaskId};
 
 #[track_caller]
 fn refused(answer: &Answer, status: u16, class: &str, code: Option<&str>) {
@@ -19,8 +19,8 @@ fn refused(answer: &Answer, status: u16, class: &str, code: Option<&str>) {
 }
 
 #[tokio::test]
-async fn an_address_is_moved_as_the_contract_says() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+async fn a_move_follows_the_api_contract() {
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     let before = client.get("/ip/198.51.100.7%2F32").await;
     assert!(before.headers.contains_key("x-ovh-queryid"));
@@ -58,7 +58,7 @@ async fn an_address_is_moved_as_the_contract_says() {
 #[tokio::test]
 async fn an_address_is_parked() {
     let simulator = simulator(
-        Provider::Ovh,
+        SimulatedProvider::Ovh,
         &[(
             "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"",
             "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"\nrules = [\"GET /*\", \"POST /*\"]",
@@ -74,7 +74,7 @@ async fn an_address_is_parked() {
 /// The published examples, byte for byte, at the time at which they were signed.
 #[tokio::test]
 async fn published_signatures_are_accepted() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
     simulator.trouble(trouble(&format!("clock behind={}s", now - 1_457_018_875))).unwrap();
     let client = Client::calling(&simulator, "eu.api.ovh.com");
@@ -98,8 +98,8 @@ async fn published_signatures_are_accepted() {
 }
 
 #[tokio::test]
-async fn whoever_may_not_call_is_told_why() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+async fn unauthorised_calls_get_specific_errors() {
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     let path = "/ip/198.51.100.7";
     let get = |keys| client.signed_by(keys, Method::GET, path, "");
@@ -142,8 +142,8 @@ async fn whoever_may_not_call_is_told_why() {
 }
 
 #[tokio::test]
-async fn a_signature_is_of_the_whole_call() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+async fn the_signature_covers_the_whole_request() {
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     let time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs().to_string();
     let host = simulator.address();
@@ -175,10 +175,10 @@ async fn a_signature_is_of_the_whole_call() {
 }
 
 #[tokio::test]
-async fn what_makes_no_sense_is_refused() {
+async fn invalid_requests_are_rejected() {
     let all = "consumer_key = \"5mBuy6SUQcRw2ZUxg0cG68BoDKpED4KY\"";
     let may_all = format!("{all}\nrules = [\"GET /*\", \"POST /*\", \"PUT /*\"]");
-    let simulator = simulator(Provider::Ovh, &[(all, &may_all)]).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &[(all, &may_all)]).await;
     let client = Client::new(&simulator);
     let (bad, missing) = ("Client::BadRequest", "Client::NotFound");
     let to = |server: &str| format!(r#"{{"to":"{server}"}}"#);
@@ -223,7 +223,7 @@ async fn what_makes_no_sense_is_refused() {
 
 #[tokio::test]
 async fn one_task_works_at_a_time_and_the_last_call_wins() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     simulator.trouble(trouble("task-ends how=stuck")).unwrap();
     let first = client.begin(GRA).await;
@@ -232,7 +232,7 @@ async fn one_task_works_at_a_time_and_the_last_call_wins() {
     client.until(first, "doing").await;
     let waiting = client.get("/ip/198.51.100.7/task?status=todo&function=genericMoveFloatingIp").await;
     assert_eq!((waiting.json(), client.routed_to().await), (json!([second, last]), GRA.to_owned()));
-    simulator.ask(Wish::EndTask { task: TaskId(first), status: Status::Cancelled }).unwrap();
+    simulator.ask(SimulatorRequest::EndTask { task: TaskId(first), status: Status::Cancelled }).unwrap();
     client.until(second, "done").await;
     client.until(last, "done").await;
     assert_eq!(
@@ -242,9 +242,9 @@ async fn one_task_works_at_a_time_and_the_last_call_wins() {
 }
 
 #[tokio::test]
-async fn a_move_beside_another_is_refused_where_it_is_said() {
+async fn a_concurrent_move_is_rejected_if_configured() {
     let replaced = ("[tasks]", "[tasks]\nwhen_busy = \"refuse\"\ntakes = \"1h\"");
-    let simulator = simulator(Provider::Ovh, &[replaced]).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &[replaced]).await;
     let client = Client::new(&simulator);
     client.begin(SBG).await;
     let second = client.post(&format!("/ip/{ADDRESS}/move"), &format!(r#"{{"to":"{GRA}"}}"#)).await;
@@ -254,7 +254,7 @@ async fn a_move_beside_another_is_refused_where_it_is_said() {
 #[tokio::test]
 async fn a_new_task_is_listed_later() {
     let replaced = [("listed_after = \"0s\"", "listed_after = \"300s\"\ntakes = \"1h\"")];
-    let simulator = simulator(Provider::Ovh, &replaced).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &replaced).await;
     let client = Client::new(&simulator);
     let began = Instant::now();
     let id = client.begin(SBG).await;
@@ -270,7 +270,7 @@ async fn a_new_task_is_listed_later() {
 
 #[tokio::test]
 async fn a_service_account_calls_with_a_token() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     let form = [("content-type", "application/x-www-form-urlencoded")];
     let token = |body: &'static str| {
@@ -326,8 +326,8 @@ async fn a_service_account_calls_with_a_token() {
 }
 
 #[tokio::test]
-async fn a_consumer_key_is_asked_for_and_accepted_by_a_person() {
-    let simulator = simulator(Provider::Ovh, &[]).await;
+async fn a_consumer_key_is_requested_and_approved() {
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
     let client = Client::new(&simulator);
     let headers = [("x-ovh-application", KEYS[0]), ("content-type", "application/json")];
     let ask = |body: &'static str| {

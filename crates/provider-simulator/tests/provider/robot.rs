@@ -6,7 +6,7 @@ use base64::prelude::BASE64_STANDARD;
 use http::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
-use twinsite_provider_simulator::{Provider, Simulator};
+use twinsite_provider_simulator::{SimulatedProvider, Simulator};
 
 const ONE: &str = "/failover/198.51.100.7";
 
@@ -48,8 +48,8 @@ fn refused(answer: &Answer, status: u16, code: &str) -> Value {
 }
 
 #[tokio::test]
-async fn an_address_is_moved_and_the_answer_comes_when_it_is() {
-    let simulator = simulator(Provider::HetznerRobot, &[]).await;
+async fn a_move_responds_once_the_address_is_routed() {
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     let all = robot.get("/failover").await.json();
     assert_eq!(all.as_array().unwrap().len(), 3, "{all}");
@@ -74,7 +74,7 @@ async fn an_address_is_moved_and_the_answer_comes_when_it_is() {
 
 #[tokio::test]
 async fn subnets_of_ipv6_go_to_a_servers_subnet() {
-    let simulator = simulator(Provider::HetznerRobot, &[]).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     let path = "/failover/2001:db8:f::";
     let wrong = robot.post(path, "active_server_ip=203.0.113.2").await;
@@ -85,7 +85,7 @@ async fn subnets_of_ipv6_go_to_a_servers_subnet() {
 
 #[tokio::test]
 async fn every_documented_error_is_given() {
-    let simulator = simulator(Provider::HetznerRobot, &[]).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let robot = Robot::new(&simulator);
     refused(&robot.get("/failover/198.51.100.99").await, 404, "NOT_FOUND");
     refused(&robot.get("/server").await, 404, "NOT_FOUND");
@@ -112,9 +112,9 @@ async fn every_documented_error_is_given() {
 }
 
 #[tokio::test]
-async fn moves_are_answered_at_once_where_it_is_said() {
+async fn a_move_responds_immediately_if_configured() {
     let answers = [("password = \"secret\"", "password = \"secret\"\nanswers = \"at-once\"")];
-    let simulator = simulator(Provider::HetznerRobot, &answers).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &answers).await;
     let robot = Robot::new(&simulator);
     simulator.trouble(trouble("task-ends how=stuck")).unwrap();
     let taken = robot.post(ONE, "active_server_ip=203.0.113.2").await.json();
@@ -123,9 +123,9 @@ async fn moves_are_answered_at_once_where_it_is_said() {
 }
 
 #[tokio::test]
-async fn fifty_moves_are_taken_in_an_hour() {
+async fn moves_are_limited_to_fifty_an_hour() {
     let real_time = [("time_scale = 1000", "time_scale = 1")];
-    let simulator = simulator(Provider::HetznerRobot, &real_time).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &real_time).await;
     let robot = Robot::new(&simulator);
     for _ in 0..50 {
         refused(&robot.post(ONE, "active_server_ip=203.0.113.1").await, 409, "FAILOVER_ALREADY_ROUTED");
@@ -138,7 +138,7 @@ async fn fifty_moves_are_taken_in_an_hour() {
 
 #[tokio::test]
 async fn three_wrong_passwords_block_an_address_for_ten_minutes() {
-    let simulator = simulator(Provider::HetznerRobot, &[]).await;
+    let simulator = simulator(SimulatedProvider::HetznerRobot, &[]).await;
     let (right, wrong) = (Robot::new(&simulator), Robot { password: "wrong", ..Robot::new(&simulator) });
     for _ in 0..3 {
         refused(&wrong.get(ONE).await, 401, "UNAUTHORIZED");

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::os::fd::AsFd;
 use std::process::Command;
 use std::time::Duration;
-use twinsite_provider_simulator::Provider;
+use twinsite_provider_simulator::SimulatedProvider;
 
 const PORT: u16 = 7;
 
@@ -107,7 +107,7 @@ fn run(arguments: &str) -> Result<(), String> {
 }
 
 #[tokio::test]
-async fn packets_go_where_the_provider_says() {
+async fn packets_follow_the_providers_routing() {
     let network = match Network::make() {
         Ok(network) => network,
         Err(why) => return left_out("provider simulator: a route that is really changed", &why),
@@ -122,7 +122,7 @@ async fn packets_go_where_the_provider_says() {
         // Only IPv4 is routed here.
         ("[[address]]\nblock = \"2001:db8:f::/64\"\nrouted_to = \"ns1.ip-203-0-113.eu\"\n", ""),
     ];
-    let simulator = simulator(Provider::Ovh, &replaced).await;
+    let simulator = simulator(SimulatedProvider::Ovh, &replaced).await;
     let client = Client::new(&simulator);
     assert_eq!(network.answers().as_deref(), Ok("gra"), "from the start");
     let task = client.begin(SBG).await;

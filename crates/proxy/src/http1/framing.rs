@@ -29,7 +29,7 @@ pub(super) enum Framing {
 
 /// The next item of a body.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Piece {
+pub(super) enum BodyItem {
     Data(Bytes),
     Trailers(HeaderMap),
     /// More has to be read first.
@@ -39,7 +39,7 @@ pub(super) enum Piece {
 
 /// A protocol violation that makes the end of the response unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Malformed {
+pub(crate) enum ProtocolViolation {
     #[error("the head of the answer is no HTTP/1.1")]
     Head,
     #[error("the response head is too large")]
@@ -54,42 +54,42 @@ pub(crate) enum Malformed {
 
 impl Framing {
     /// Decodes the next item from the buffer.
-    pub(super) fn next(&mut self, read: &mut Bytes) -> Result<Piece, Malformed> {
+    pub(super) fn next(&mut self, read: &mut Bytes) -> Result<BodyItem, ProtocolViolation> {
         loop {
             match *self {
-                Self::Ended => return Ok(Piece::End),
+                Self::Ended => return Ok(BodyItem::End),
                 Self::Length(0) => *self = Self::Ended,
                 Self::Chunk(0) => *self = Self::ChunkEnd,
-                _ if read.is_empty() => return Ok(Piece::More),
-                Self::Close => return Ok(Piece::Data(std::mem::take(read))),
+                _ if read.is_empty() => return Ok(BodyItem::More),
+                Self::Close => return Ok(BodyItem::Data(std::mem::take(read))),
                 Self::Length(left) => {
                     let data = up_to(read, left);
                     *self = Self::Length(left - data.len() as u64);
-                    return Ok(Piece::Data(data));
+                    return Ok(BodyItem::Data(data));
                 }
                 Self::Chunk(left) => {
                     let data = up_to(read, left);
                     *self = Self::Chunk(left - data.len() as u64);
-                    return Ok(Piece::Data(data));
+                    return Ok(BodyItem::Data(data));
                 }
                 Self::ChunkEnd => match read.get(..2) {
                     Some(b"\r\n") => {
                         read.advance(2);
                         *self = Self::Size;
                     }
-                    None if read[0] == b'\r' => return Ok(Piece::More),
-                    _ => return Err(Malformed::Chunk),
+                    None if read[0] == b'\r' => return Ok(BodyItem::More),
+                    _ => return Err(ProtocolViolation::Chunk),
                 },
                 Self::Size => match size(read)? {
                     Some(0) => *self = Self::Trailers,
                     Some(size) => *self = Self::Chunk(size),
-                    None => return Ok(Piece::More),
+                    None => return Ok(BodyItem::More),
                 },
                 Self::Trailers => {
-                    let Some(trailers) = trailers(read)? else { return Ok(Piece::More) };
+                    let Some(trailers) = trailers(read)? else { return Ok(BodyItem::More) };
                     *self = Self::Ended;
                     if !trailers.is_empty() {
-                        return Ok(Piece::Trailers(trailers));
+                        return Ok(BodyItem::Trailers(trailers));
                     }
                 }
             }
@@ -114,9 +114,9 @@ impl Framing {
     }
 
     /// Handles the end of the connection. Fails unless the body may end there.
-    pub(super) fn cut_off(&mut self) -> Result<(), Malformed> {
+    pub(super) fn cut_off(&mut self) -> Result<(), ProtocolViolation> {
         if !matches!(self, Self::Close | Self::Ended) {
-            return Err(Malformed::CutOff);
+            return Err(ProtocolViolation::CutOff);
         }
         *self = Self::Ended;
         Ok(())
@@ -138,41 +138,41 @@ fn up_to(read: &mut Bytes, most: u64) -> Bytes {
 }
 
 /// Parses a chunk size once its line is complete.
-fn size(read: &mut Bytes) -> Result<Option<u64>, Malformed> {
+fn size(read: &mut Bytes) -> Result<Option<u64>, ProtocolViolation> {
     if !read[0].is_ascii_hexdigit() {
-        return Err(Malformed::Chunk);
+        return Err(ProtocolViolation::Chunk);
     }
     match httparse::parse_chunk_size(read) {
         Ok(httparse::Status::Complete((length, size)))
-            if length <= LINE_MAX && ends_lines_well(&read[..length]) =>
+            if length <= LINE_MAX && has_only_crlf(&read[..length]) =>
         {
             read.advance(length);
             Ok(Some(size))
         }
         Ok(httparse::Status::Partial) if read.len() < LINE_MAX => Ok(None),
-        _ => Err(Malformed::Chunk),
+        _ => Err(ProtocolViolation::Chunk),
     }
 }
 
 /// Whether every line ends with CRLF. Some parsers accept a bare line feed, and would see a different chunk after it.
-fn ends_lines_well(read: &[u8]) -> bool {
+fn has_only_crlf(read: &[u8]) -> bool {
     let mut before = 0;
     read.iter().all(|byte| std::mem::replace(&mut before, *byte) == b'\r' || *byte != b'\n')
 }
 
 /// Parses the trailers once they are complete.
-fn trailers(read: &mut Bytes) -> Result<Option<HeaderMap>, Malformed> {
+fn trailers(read: &mut Bytes) -> Result<Option<HeaderMap>, ProtocolViolation> {
     let mut lines = [httparse::EMPTY_HEADER; TRAILERS_MAX];
     let parsed = httparse::parse_headers(read, &mut lines);
     let (length, lines) = match parsed {
-        Ok(httparse::Status::Complete(complete)) if ends_lines_well(&read[..complete.0]) => complete,
+        Ok(httparse::Status::Complete(complete)) if has_only_crlf(&read[..complete.0]) => complete,
         Ok(httparse::Status::Partial) if read.len() < LINE_MAX => return Ok(None),
-        _ => return Err(Malformed::Chunk),
+        _ => return Err(ProtocolViolation::Chunk),
     };
     let mut map = HeaderMap::new();
     for line in lines {
-        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| Malformed::Chunk)?;
-        map.append(name, HeaderValue::from_bytes(line.value).map_err(|_| Malformed::Chunk)?);
+        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Chunk)?;
+        map.append(name, HeaderValue::from_bytes(line.value).map_err(|_| ProtocolViolation::Chunk)?);
     }
     read.advance(length);
     Ok(Some(map))
@@ -188,21 +188,21 @@ mod tests {
         mut framing: Framing,
         sent: &[u8],
         at_a_time: usize,
-    ) -> Result<(Vec<u8>, usize, Vec<u8>), Malformed> {
+    ) -> Result<(Vec<u8>, usize, Vec<u8>), ProtocolViolation> {
         let (mut data, mut trailers, mut read) = (Vec::new(), 0, Bytes::new());
         let mut pieces = sent.chunks(at_a_time.max(1));
         loop {
             match framing.next(&mut read)? {
-                Piece::Data(piece) => {
+                BodyItem::Data(piece) => {
                     assert!(!piece.is_empty());
                     data.extend_from_slice(&piece);
                 }
-                Piece::Trailers(map) => trailers += map.len(),
-                Piece::End => {
+                BodyItem::Trailers(map) => trailers += map.len(),
+                BodyItem::End => {
                     let rest: Vec<_> = read.iter().copied().chain(pieces.flatten().copied()).collect();
                     return Ok((data, trailers, rest));
                 }
-                Piece::More => match pieces.next() {
+                BodyItem::More => match pieces.next() {
                     Some(piece) => read = [&read[..], piece].concat().into(),
                     None => framing.cut_off()?,
                 },
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_ends_where_it_says_however_it_comes() {
+    fn the_body_end_is_found_for_any_read_size() {
         let chunked = b"4\r\nWiki\r\n6;name=\"a;b\"\r\npedia \r\nE\r\nin \r\n\r\nchunks.\r\n0\r\nX-Sum: 1\r\n\r\nHTTP/1.1";
         for at_a_time in [1, 2, 3, 7, 1_000] {
             let whole = Ok((b"Wikipedia in \r\n\r\nchunks.".to_vec(), 1, b"HTTP/1.1".to_vec()));
@@ -224,19 +224,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_off_or_malformed_is_no_body() {
+    fn truncated_or_malformed_bodies_are_rejected() {
         for (framing, sent, problem) in [
-            (Framing::Length(5), &b"Wiki"[..], Malformed::CutOff),
-            (Framing::Size, b"4\r\nWiki\r\n", Malformed::CutOff),
-            (Framing::Size, b"4\r\nWiki\r\n0\r\n", Malformed::CutOff),
-            (Framing::Size, b"\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"-4\r\nWiki\r\n0\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"0x4\r\nWiki\r\n0\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"4;a\nb\r\nWiki\r\n0\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"4\nWiki\r\n0\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"4\r\nWikipedia\r\n0\r\n\r\n", Malformed::Chunk),
-            (Framing::Size, b"11111111111111111\r\n", Malformed::Chunk),
-            (Framing::Size, b"0\r\nbad trailer\r\n\r\n", Malformed::Chunk),
+            (Framing::Length(5), &b"Wiki"[..], ProtocolViolation::CutOff),
+            (Framing::Size, b"4\r\nWiki\r\n", ProtocolViolation::CutOff),
+            (Framing::Size, b"4\r\nWiki\r\n0\r\n", ProtocolViolation::CutOff),
+            (Framing::Size, b"\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"-4\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"0x4\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"4;a\nb\r\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"4\nWiki\r\n0\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"4\r\nWikipedia\r\n0\r\n\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"11111111111111111\r\n", ProtocolViolation::Chunk),
+            (Framing::Size, b"0\r\nbad trailer\r\n\r\n", ProtocolViolation::Chunk),
         ] {
             for at_a_time in [1, 1_000] {
                 assert_eq!(
@@ -248,14 +248,14 @@ mod tests {
             }
         }
         let endless = [&b"4;"[..], &[b'x'; 2 * LINE_MAX]].concat();
-        assert_eq!(body(Framing::Size, &endless, 1_000), Err(Malformed::Chunk));
+        assert_eq!(body(Framing::Size, &endless, 1_000), Err(ProtocolViolation::Chunk));
     }
 
     #[test]
-    fn an_end_that_is_there_is_known_with_the_last_data() {
+    fn a_buffered_terminator_is_reported_with_the_last_data() {
         let mut read = Bytes::from_static(b"4\r\nWiki\r\n0\r\n\r\n");
         let mut framing = Framing::Size;
-        assert_eq!(framing.next(&mut read), Ok(Piece::Data(Bytes::from_static(b"Wiki"))));
+        assert_eq!(framing.next(&mut read), Ok(BodyItem::Data(Bytes::from_static(b"Wiki"))));
         assert!(framing.is_over(&mut read) && read.is_empty());
         let (mut framing, mut read) = (Framing::Chunk(0), Bytes::from_static(b"\r\n0\r\nX-Sum: 1\r\n\r\n"));
         assert!(!framing.is_over(&mut read), "trailers come first");

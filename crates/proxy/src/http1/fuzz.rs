@@ -3,7 +3,7 @@
 //! A response that is accepted here must mean the same to hyper. Any disagreement about where a response ends
 //! would allow response smuggling.
 
-use super::framing::{Framing, Piece};
+use super::framing::{BodyItem, Framing};
 use super::head;
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
@@ -22,10 +22,10 @@ const ANSWERS: [&str; 6] = [
     "HTTP/1.1 500 Oh\r\nContent-Length: 2\r\nContent-Length: 2\r\nKeep-Alive: timeout=5\r\nConnection: close\r\n\r\nno",
 ];
 
-type Read = (StatusCode, HeaderMap, Vec<u8>);
+type ParsedResponse = (StatusCode, HeaderMap, Vec<u8>);
 
 /// Parses with this crate; `None` if the response is rejected or truncated.
-fn ours(sent: &[u8]) -> Option<Read> {
+fn ours(sent: &[u8]) -> Option<ParsedResponse> {
     let mut read = Bytes::copy_from_slice(sent);
     let head = loop {
         let (length, head) = head::read(&read, false).ok()??;
@@ -38,10 +38,10 @@ fn ours(sent: &[u8]) -> Option<Read> {
     let (mut framing, mut body): (Framing, Vec<u8>) = (head.framing, Vec::new());
     loop {
         match framing.next(&mut read).ok()? {
-            Piece::Data(data) => body.extend_from_slice(&data),
-            Piece::Trailers(_) => {}
-            Piece::End => break,
-            Piece::More => framing.cut_off().ok()?,
+            BodyItem::Data(data) => body.extend_from_slice(&data),
+            BodyItem::Trailers(_) => {}
+            BodyItem::End => break,
+            BodyItem::More => framing.cut_off().ok()?,
         }
     }
     let (parts, ()) = head.response.into_parts();
@@ -49,7 +49,7 @@ fn ours(sent: &[u8]) -> Option<Read> {
 }
 
 /// Parses with hyper's client.
-async fn theirs(sent: &[u8]) -> Option<Read> {
+async fn theirs(sent: &[u8]) -> Option<ParsedResponse> {
     let (here, mut there) = tokio::io::duplex(64 * 1024);
     let (mut sender, connection) = http1::handshake(TokioIo::new(here)).await.ok()?;
     let talk = async {

@@ -1,6 +1,6 @@
 //! Parses the response head (RFC 9112 section 4).
 
-use super::framing::{Framing, Malformed};
+use super::framing::{Framing, ProtocolViolation};
 use crate::headers::{is_hop_by_hop, named_in, tokens};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderName, HeaderValue};
@@ -26,24 +26,25 @@ pub(super) struct Head {
 /// Parses a complete head and returns it with its length; `None` if it is incomplete.
 ///
 /// `asked_for_head` marks a HEAD request, whose response states a length but has no body.
-pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, Head)>, Malformed> {
+pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, Head)>, ProtocolViolation> {
     let mut lines = [const { MaybeUninit::uninit() }; HEADERS_MAX];
     let mut parsed = httparse::Response::new(&mut []);
     let parsing = ParserConfig::default().parse_response_with_uninit_headers(&mut parsed, read, &mut lines);
     let length = match parsing {
         Ok(Status::Complete(length)) if length <= BYTES_MAX => length,
         Ok(Status::Partial) if read.len() < BYTES_MAX => return Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Malformed::HeadTooLarge),
-        Err(_) => return Err(Malformed::Head),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(ProtocolViolation::HeadTooLarge),
+        Err(_) => return Err(ProtocolViolation::Head),
     };
-    let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(Malformed::Head)?;
+    let status =
+        parsed.code.and_then(|code| StatusCode::from_u16(code).ok()).ok_or(ProtocolViolation::Head)?;
     let version = if parsed.version == Some(1) { Version::HTTP_11 } else { Version::HTTP_10 };
-    let mut said = Said::default();
+    let mut said = FramingHeaders::default();
     let mut headers = HeaderMap::with_capacity(parsed.headers.len());
     for line in &*parsed.headers {
-        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| Malformed::Head)?;
-        let value =
-            HeaderValue::from_maybe_shared(read.slice_ref(line.value)).map_err(|_| Malformed::Head)?;
+        let name = HeaderName::from_bytes(line.name.as_bytes()).map_err(|_| ProtocolViolation::Head)?;
+        let value = HeaderValue::from_maybe_shared(read.slice_ref(line.value))
+            .map_err(|_| ProtocolViolation::Head)?;
         if said.is_for_clients(&name, &value) || status == StatusCode::SWITCHING_PROTOCOLS {
             headers.append(name, value);
         }
@@ -69,7 +70,7 @@ pub(super) fn read(read: &Bytes, asked_for_head: bool) -> Result<Option<(usize, 
 
 /// The framing and connection information in a head.
 #[derive(Debug, Default)]
-struct Said {
+struct FramingHeaders {
     length: Option<u64>,
     is_chunked: bool,
     /// Whether the length is ambiguous or uses an unknown form.
@@ -80,7 +81,7 @@ struct Said {
     named: Vec<HeaderName>,
 }
 
-impl Said {
+impl FramingHeaders {
     /// Records framing and connection information from a header. Returns whether to forward the header.
     fn is_for_clients(&mut self, name: &HeaderName, value: &HeaderValue) -> bool {
         match name.as_str() {
@@ -113,15 +114,15 @@ impl Said {
         status: StatusCode,
         version: Version,
         asked_for_head: bool,
-    ) -> Result<Framing, Malformed> {
+    ) -> Result<Framing, ProtocolViolation> {
         let has_none = [StatusCode::NO_CONTENT, StatusCode::NOT_MODIFIED].contains(&status);
         if has_none || asked_for_head || status.is_informational() {
             return Ok(Framing::Ended);
         }
         match (self.is_chunked, self.length) {
-            _ if self.is_unclear => Err(Malformed::Length),
-            (true, Some(_)) => Err(Malformed::Length),
-            (true, None) if version == Version::HTTP_10 => Err(Malformed::Length),
+            _ if self.is_unclear => Err(ProtocolViolation::Length),
+            (true, Some(_)) => Err(ProtocolViolation::Length),
+            (true, None) if version == Version::HTTP_10 => Err(ProtocolViolation::Length),
             (true, None) => Ok(Framing::Size),
             (false, Some(length)) => Ok(Framing::Length(length)),
             (false, None) => Ok(Framing::Close),
@@ -144,7 +145,7 @@ fn content_length(value: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn head(text: &str) -> Result<Option<(usize, Head)>, Malformed> {
+    fn head(text: &str) -> Result<Option<(usize, Head)>, ProtocolViolation> {
         read(&Bytes::copy_from_slice(text.as_bytes()), false)
     }
 
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_concerns_the_connection_stays_there() {
+    fn hop_by_hop_headers_are_not_forwarded() {
         let head = whole(
             "HTTP/1.1 200 Fine\r\nConnection: Keep-Alive, X-Own\r\nKeep-Alive: timeout=5\r\nX-Own: 1\r\nContent-Length: 2\r\n\
              Content-Length: 2\r\nX-Twinsite-Token: 9.9\r\nSet-Cookie: a=1\r\nSet-Cookie: b=2\r\n\r\n",
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_ends_in_one_way() {
+    fn ambiguous_framing_is_rejected() {
         let framing = |status: &str, said: &str| {
             head(&format!("HTTP/1.1 {status} \r\n{said}\r\n")).map(|head| head.unwrap().1.framing)
         };
@@ -186,16 +187,16 @@ mod tests {
             "Transfer-Encoding: gzip, chunked\r\n",
             "Transfer-Encoding: chunked\r\nTransfer-Encoding: chunked\r\n",
         ] {
-            assert_eq!(framing("200", unclear), Err(Malformed::Length), "{unclear}");
+            assert_eq!(framing("200", unclear), Err(ProtocolViolation::Length), "{unclear}");
             let empty = whole(&format!("HTTP/1.1 304 \r\n{unclear}\r\n"));
             assert_eq!(empty.response.headers().get(CONTENT_LENGTH), None, "{unclear}");
         }
         let old = head("HTTP/1.0 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n");
-        assert!(matches!(old, Err(Malformed::Length)));
+        assert!(matches!(old, Err(ProtocolViolation::Length)));
     }
 
     #[test]
-    fn a_connection_is_kept_unless_somebody_closes_it() {
+    fn keep_alive_follows_the_version_and_connection_header() {
         let kept = |version: &str, said: &str| {
             whole(&format!("HTTP/{version} 200 OK\r\nContent-Length: 0\r\n{said}\r\n")).keeps_alive
         };
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_head_is_waited_for_and_what_is_none_is_refused() {
+    fn partial_heads_wait_and_invalid_heads_are_rejected() {
         let text = "HTTP/1.1 200 OK\r\nServer: x\r\n\r\n";
         for end in 1..text.len() {
             assert!(matches!(head(&text[..end]), Ok(None)), "{end}");
@@ -213,13 +214,13 @@ mod tests {
         for wrong in
             ["HTTP/2 200 OK\r\n", "hello\r\n", "HTTP/1.1 099 OK\r\n\r\n", "HTTP/1.1 200 OK\r\nA B: 1\r\n\r\n"]
         {
-            assert!(matches!(head(wrong), Err(Malformed::Head)), "{wrong}");
+            assert!(matches!(head(wrong), Err(ProtocolViolation::Head)), "{wrong}");
         }
         let many = "A: 1\r\n".repeat(HEADERS_MAX + 1);
         let long = format!("A: {}\r\n", "x".repeat(BYTES_MAX));
         for large in [many, long] {
             let text = format!("HTTP/1.1 200 OK\r\n{large}");
-            assert!(matches!(head(&text), Err(Malformed::HeadTooLarge)));
+            assert!(matches!(head(&text), Err(ProtocolViolation::HeadTooLarge)));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Writes a request to an upstream: the head, then the body as it arrives.
 
-use crate::passed::Passed;
 use crate::upload::{BodyError, RequestBody, Upload};
+use crate::upstream_headers::UpstreamHeaders;
 use bytes::Bytes;
 use http::Method;
 use http::header::{HeaderName, HeaderValue};
@@ -20,14 +20,14 @@ const SMALL: usize = 2 * 1024;
 const KEPT_MAX: usize = 16 * 1024;
 
 /// A request without its body.
-pub(crate) struct Asked<'a> {
+pub(crate) struct RequestHead<'a> {
     pub(crate) method: &'a Method,
     pub(crate) target: &'a PathAndQuery,
-    pub(crate) headers: &'a Passed,
+    pub(crate) headers: &'a UpstreamHeaders,
 }
 
 /// Reasons for which sending a request fails.
-pub(super) enum Fault {
+pub(super) enum SendError {
     /// No byte was written to the connection.
     Unsent,
     /// The client's body failed.
@@ -36,7 +36,7 @@ pub(super) enum Fault {
 
 /// The write state of a request.
 #[derive(Default)]
-pub(super) struct Sending {
+pub(super) struct RequestWriter {
     /// Bytes to write first: the head, or a chunk size.
     head: Vec<u8>,
     /// Number of bytes of `head` already written.
@@ -57,9 +57,9 @@ pub(super) struct Sending {
     is_broken: bool,
 }
 
-impl Sending {
+impl RequestWriter {
     /// Starts a new request.
-    pub(super) fn begin(&mut self, asked: &Asked<'_>, body: Option<RequestBody>) {
+    pub(super) fn begin(&mut self, asked: &RequestHead<'_>, body: Option<RequestBody>) {
         let mut head = std::mem::take(&mut self.head);
         head.clear();
         for part in [asked.method.as_str(), " ", asked.target.as_str(), " HTTP/1.1\r\n"] {
@@ -112,13 +112,13 @@ impl Sending {
     }
 
     /// Sends as much as both sides allow. Ready once sending has finished or failed.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<Result<(), Fault>> {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, stream: &mut Stream) -> Poll<Result<(), SendError>> {
         loop {
             // The first body part is written together with the head.
             if !self.has_more() || (!self.has_begun && self.data.is_empty() && self.taken.is_empty()) {
                 self.take_of_body(cx).map_err(|error| {
                     self.is_broken = true;
-                    Fault::Body(error)
+                    SendError::Body(error)
                 })?;
             }
             if self.is_broken {
@@ -132,7 +132,7 @@ impl Sending {
             }
             match ready!(self.write(cx, stream)) {
                 Ok(count) => self.wrote(count),
-                Err(_) if !self.has_begun => return Poll::Ready(Err(Fault::Unsent)),
+                Err(_) if !self.has_begun => return Poll::Ready(Err(SendError::Unsent)),
                 Err(_) => {
                     self.is_broken = true;
                     self.body = None;

@@ -37,7 +37,7 @@ pub(crate) struct TooManyFrames;
 
 /// Follows a client's frame headers and charges them to its budget.
 #[derive(Debug)]
-struct Follower {
+struct FrameBudget {
     head: [u8; HEAD_BYTES],
     head_read: usize,
     payload_left: u32,
@@ -45,7 +45,7 @@ struct Follower {
     refilled: Instant,
 }
 
-impl Follower {
+impl FrameBudget {
     fn new() -> Self {
         Self {
             head: [0; HEAD_BYTES],
@@ -111,18 +111,18 @@ const fn cost(kind: u8, flags: u8, length: u32) -> u32 {
 }
 
 /// A connection with flood protection.
-pub(crate) struct Guarded<T> {
+pub(crate) struct FloodGuard<T> {
     inner: T,
-    follower: Follower,
+    follower: FrameBudget,
 }
 
-impl<T> Guarded<T> {
+impl<T> FloodGuard<T> {
     pub(crate) fn new(inner: T) -> Self {
-        Self { inner, follower: Follower::new() }
+        Self { inner, follower: FrameBudget::new() }
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Guarded<T> {
+impl<T: AsyncRead + Unpin> AsyncRead for FloodGuard<T> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -139,7 +139,7 @@ impl<T: AsyncRead + Unpin> AsyncRead for Guarded<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> Guarded<T> {
+impl<T: AsyncWrite + Unpin> FloodGuard<T> {
     fn count(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = &written {
             self.follower.wrote(*bytes);
@@ -148,7 +148,7 @@ impl<T: AsyncWrite + Unpin> Guarded<T> {
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Guarded<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for FloodGuard<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.inner).poll_write(cx, buf);
         self.count(written)
@@ -192,8 +192,8 @@ mod tests {
         bytes
     }
 
-    fn begun() -> Follower {
-        let mut follower = Follower::new();
+    fn begun() -> FrameBudget {
+        let mut follower = FrameBudget::new();
         follower.take(&[b'P'; PREFACE_BYTES as usize]).unwrap();
         follower
     }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn who_takes_a_long_answer_may_say_so_often() {
+    fn a_long_response_earns_its_window_updates() {
         let mut follower = begun();
         for _ in 0..100_000 {
             follower.wrote(4_096);

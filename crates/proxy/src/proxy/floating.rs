@@ -1,13 +1,12 @@
 //! Accepts, drains and closes the connections of floating IPs.
 
 use super::Proxy;
-use crate::authority::Authority;
-use crate::cores::Given;
-use crate::group::{Closing, Group, Load, Phase, What};
+use crate::cores::AcceptedConnection;
+use crate::group::{CloseMode, ConnectionCounts, CounterKind, Group, Phase};
+use crate::lease_check::LeaseCheck;
 use std::net::TcpStream;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
 use twinsite_model::FloatingIpName;
 use twinsite_model::spec::Scheme;
 
@@ -16,7 +15,7 @@ pub(super) const CLOSE_WITHIN: Duration = Duration::from_millis(500);
 
 impl Proxy {
     /// Serves a connection to a floating IP for as long as the lease is held.
-    pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn Authority>) {
+    pub fn accept_floating(&self, stream: TcpStream, authority: Arc<dyn LeaseCheck>) {
         let table = self.inner.table.table.load();
         let max = table.limits.connections_max;
         let Some(core) = self.inner.cores.least_busy() else { return };
@@ -27,21 +26,21 @@ impl Proxy {
             self.inner.clients.note(authority.ip(), port, client.ip());
         }
         let is_clear = scheme == Scheme::Http;
-        let Some(seat) = self.inner.admission.seat(&core.taken, &stream, max, is_clear) else { return };
+        let Some(seat) = self.inner.admission.acquire(&core.taken, &stream, max, is_clear) else { return };
         let group = self.group_of(authority);
-        let counted = group.count(What::Connection);
-        let open = self.inner.connections.note(&stream, &group);
-        core.give(Given { stream, scheme, group, counted, seat, open });
+        let counted = group.count(CounterKind::Connection);
+        let open = self.inner.connections.track(&stream, &group);
+        core.give(AcceptedConnection { stream, scheme, group, counted, seat, open });
     }
 
-    fn group_of(&self, authority: Arc<dyn Authority>) -> Arc<Group> {
+    fn group_of(&self, authority: Arc<dyn LeaseCheck>) -> Arc<Group> {
         let mut floating = self.floating();
         if let Some(group) = floating.groups.get(authority.ip()) {
             let same = group.authority.as_ref().is_some_and(|known| known.token() == authority.token());
             if same && !matches!(group.phase(), Phase::Closed(_)) {
                 return Arc::clone(group);
             }
-            group.set_phase(Phase::Closed(Closing::Involuntary));
+            group.set_phase(Phase::Closed(CloseMode::Involuntary));
         }
         let group = Group::new(Some(Arc::clone(&authority)));
         if let Some(tunnels_within) = floating.drains.get(authority.ip()) {
@@ -77,21 +76,21 @@ impl Proxy {
     }
 
     /// Returns the counts of open connections, requests and tunnels at a floating IP.
-    pub fn in_flight(&self, ip: &FloatingIpName) -> Load {
+    pub fn in_flight(&self, ip: &FloatingIpName) -> ConnectionCounts {
         self.group(ip).map(|group| group.load()).unwrap_or_default()
     }
 
-    /// Closes all connections of a floating IP. Aborts those that have not closed gracefully within `within`,
+    /// Closes all connections of a floating IP. Aborts those that have not closed gracefully within `timeout`,
     /// or at most half a second.
     ///
     /// Returns only when no socket is left, however long that takes. Reporting an open socket as closed would
     /// let two nodes respond.
-    pub async fn close_floating(&self, ip: &FloatingIpName, closing: Closing, within: Duration) {
+    pub async fn close_floating(&self, ip: &FloatingIpName, closing: CloseMode, timeout: Duration) {
         let Some(group) = self.group(ip) else { return };
         group.set_phase(Phase::Closed(closing));
-        if timeout(within.min(CLOSE_WITHIN), group.empty()).await.is_err() {
+        if tokio::time::timeout(timeout.min(CLOSE_WITHIN), group.empty()).await.is_err() {
             tracing::warn!(%ip, left = group.load().connections, "connections did not close in time; aborting them");
-            group.set_phase(Phase::Closed(Closing::Involuntary));
+            group.set_phase(Phase::Closed(CloseMode::Involuntary));
             group.empty().await;
         }
         let mut floating = self.floating();

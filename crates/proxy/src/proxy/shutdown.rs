@@ -2,7 +2,7 @@
 
 use super::Proxy;
 use super::floating::CLOSE_WITHIN;
-use crate::group::{Closing, Phase};
+use crate::group::{CloseMode, Phase};
 use socket2::SockRef;
 use std::num::NonZeroU32;
 use std::sync::PoisonError;
@@ -28,14 +28,15 @@ impl Proxy {
     /// `net/ipv4/inet_hashtables.c`). All cores' listeners change together, because the kernel picks one
     /// listener of an address before it checks the interface.
     async fn refuse(&self) {
-        let doors = std::mem::take(&mut *self.inner.doors.lock().unwrap_or_else(PoisonError::into_inner));
-        for door in &doors {
+        let address_listeners =
+            std::mem::take(&mut *self.inner.address_listeners.lock().unwrap_or_else(PoisonError::into_inner));
+        for door in &address_listeners {
             if let Err(error) = SockRef::from(door).bind_device_by_index_v4(NO_INTERFACE) {
                 // Before Linux 5.7 this needs CAP_NET_RAW. Without it, only connections in the next microseconds are reset.
                 tracing::debug!(%error, "cannot make the listener refuse connections before it closes");
             }
         }
-        drop(doors);
+        drop(address_listeners);
         tokio::time::sleep(HANDSHAKES_END).await;
     }
 
@@ -54,7 +55,7 @@ impl Proxy {
             }
         };
         let _late = timeout(grace, quiet).await;
-        own.set_phase(Phase::Closed(Closing::Planned));
+        own.set_phase(Phase::Closed(CloseMode::Planned));
         let _slow = timeout(CLOSE_WITHIN, own.empty()).await;
         self.inner.stop.cancel();
     }

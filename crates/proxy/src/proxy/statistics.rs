@@ -1,17 +1,17 @@
 //! Load figures and Prometheus text.
 
 use super::Proxy;
-use crate::group::Load;
+use crate::group::ConnectionCounts;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use twinsite_model::UpstreamName;
 
 impl Proxy {
     /// Returns the total counts of this node, at its own addresses and the floating IPs.
-    pub fn load(&self) -> Load {
+    pub fn load(&self) -> ConnectionCounts {
         let floating = self.floating();
         let groups = floating.groups.values().chain([&self.inner.own]);
-        groups.map(|group| group.load()).fold(Load::default(), |sum, load| Load {
+        groups.map(|group| group.load()).fold(ConnectionCounts::default(), |sum, load| ConnectionCounts {
             connections: sum.connections + load.connections,
             requests: sum.requests + load.requests,
             tunnels: sum.tunnels + load.tunnels,

@@ -1,6 +1,6 @@
 //! Socket.IO sessions by `sid`. A node learns them from handshake responses, and asks its peers for unknown ones.
 
-use crate::rooms::Rooms;
+use crate::rooms::RoomDirectory;
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Semaphore;
@@ -51,7 +51,7 @@ impl SidTable {
     }
 
     /// The upstream of a session that this node or a peer knows. Counts as use of the session.
-    pub(super) async fn find(&self, key: RoomKey, rooms: &dyn Rooms) -> Option<UpstreamName> {
+    pub(super) async fn find(&self, key: RoomKey, rooms: &dyn RoomDirectory) -> Option<UpstreamName> {
         let upstream = if let Some(upstream) = self.get(key) {
             upstream
         } else {

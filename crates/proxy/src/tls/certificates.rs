@@ -30,7 +30,7 @@ pub(super) enum CertificateError {
 
 /// One certificate with its key, as read.
 #[derive(Debug, Clone)]
-pub(super) struct Loaded {
+pub(super) struct LoadedCertificate {
     certified: Arc<CertifiedKey>,
     /// The host names of the certificate, in lower case.
     pub(super) hosts: Vec<String>,
@@ -39,7 +39,7 @@ pub(super) struct Loaded {
     pub(super) expires: i64,
 }
 
-impl Loaded {
+impl LoadedCertificate {
     pub(super) fn read(spec: &CertificateSpec, provider: &CryptoProvider) -> Result<Self, CertificateError> {
         let content =
             |path: &Path, problem: String| CertificateError::Content { path: path.to_owned(), problem };
@@ -104,7 +104,7 @@ pub(super) struct Certificates {
 
 impl Certificates {
     /// Indexes certificates by name. The first certificate with a name wins.
-    pub(super) fn new<'a>(all: impl Iterator<Item = &'a Loaded>) -> Self {
+    pub(super) fn new<'a>(all: impl Iterator<Item = &'a LoadedCertificate>) -> Self {
         let mut by_name = Self { exact: HashMap::new(), below: HashMap::new(), first: None };
         for loaded in all {
             for name in &loaded.hosts {
@@ -169,8 +169,8 @@ pub(super) mod tests {
         spec
     }
 
-    fn loaded(spec: &CertificateSpec) -> Result<Loaded, CertificateError> {
-        Loaded::read(spec, &twinsite_connector::crypto_provider())
+    fn loaded(spec: &CertificateSpec) -> Result<LoadedCertificate, CertificateError> {
+        LoadedCertificate::read(spec, &twinsite_connector::crypto_provider())
     }
 
     #[test]
@@ -196,7 +196,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn what_cannot_be_used_is_told_with_its_file() {
+    fn errors_name_the_unusable_file() {
         let folder = tempfile::tempdir().unwrap();
         let (one, two) = (written(&folder, "one", &["a.example"]), written(&folder, "two", &["b.example"]));
         let error = |spec: CertificateSpec| loaded(&spec).unwrap_err().to_string();

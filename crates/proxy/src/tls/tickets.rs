@@ -164,7 +164,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_changed_ticket_is_none(plain in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(), bit in 0_u8..8) {
+        fn a_modified_ticket_is_rejected(plain in prop::collection::vec(any::<u8>(), 0..200), at in any::<prop::sample::Index>(), bit in 0_u8..8) {
             let tickets = tickets(&[1, 2]);
             let mut ticket = tickets.encrypt(&plain).unwrap();
             prop_assert_eq!(tickets.decrypt(&ticket), Some(plain));
@@ -174,7 +174,7 @@ mod tests {
         }
 
         #[test]
-        fn anything_may_come(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_are_rejected(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
             prop_assert_eq!(tickets(&[1]).decrypt(&bytes), None);
         }
     }

@@ -1,6 +1,8 @@
 //! Rooms stay with their tunnels, and sticky clients stay with their upstreams.
 
-use crate::bench::{Bench, Client, SOON, ask, get, name, read_until, scripted, until, upstream, websocket};
+use crate::bench::{
+    Client, SOON, TestProxy, ask, get, name, read_until, scripted, until, upstream, websocket,
+};
 use futures_util::{SinkExt, StreamExt};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -22,8 +24,8 @@ async fn pair() -> Pair {
 }
 
 /// A node that alternates between the upstreams unless a client sticks.
-async fn node(upstreams: &Pair, sticky: Option<Sticky>) -> Bench {
-    Bench::with(upstreams, |spec| {
+async fn node(upstreams: &Pair, sticky: Option<Sticky>) -> TestProxy {
+    TestProxy::with(upstreams, |spec| {
         for route in &mut spec.routes {
             (route.balance, route.sticky) = (Balance::RoundRobin, sticky);
             route.tunnel_idle_timeout.0 = Duration::from_mins(1);
@@ -37,7 +39,7 @@ async fn next_text(socket: &mut Client) -> String {
 }
 
 /// Opens a tunnel, and returns the name of its upstream. A byte has passed the tunnel in each direction.
-async fn join(bench: &Bench, path: &str) -> (Client, String) {
+async fn join(bench: &TestProxy, path: &str) -> (Client, String) {
     let mut socket = websocket(bench.own, path).await;
     let upstream = next_text(&mut socket).await;
     assert_open(&mut socket).await;
@@ -50,7 +52,7 @@ async fn assert_open(socket: &mut Client) {
 }
 
 /// The first line of the response body, and the cookie that the response sets.
-async fn visit(bench: &Bench, path: &str, cookie: &str) -> (String, Option<String>) {
+async fn visit(bench: &TestProxy, path: &str, cookie: &str) -> (String, Option<String>) {
     let response = ask(bench.own, &get(path).replace("Host:", &format!("Cookie: {cookie}\r\nHost:"))).await;
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     let cookie = head.to_lowercase().split("set-cookie: ").nth(1).map(pair_of);
@@ -61,7 +63,7 @@ fn pair_of(set_cookie: &str) -> String {
     set_cookie.split(';').next().unwrap().to_owned()
 }
 
-async fn assert_sticks(bench: &Bench, path: &str, cookie: &str, upstream: &str) {
+async fn assert_sticks(bench: &TestProxy, path: &str, cookie: &str, upstream: &str) {
     for _ in 0..6 {
         assert_eq!(visit(bench, path, cookie).await, (upstream.to_owned(), None));
     }
@@ -90,7 +92,7 @@ async fn a_room_stays_at_a_late_upstream_until_its_last_client_leaves() {
 }
 
 #[tokio::test]
-async fn a_newcomer_at_another_node_does_not_move_a_room_with_tunnels() {
+async fn another_node_does_not_move_a_room_with_tunnels() {
     let upstreams = pair().await;
     let (carrier, mut entry) = (node(&upstreams, None).await, node(&upstreams, None).await);
     *entry.book.peer.lock().unwrap() = Some(carrier.proxy.clone());

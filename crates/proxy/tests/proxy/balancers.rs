@@ -1,15 +1,15 @@
 //! The PROXY protocol from load balancers in front of the proxy.
 
-use crate::bench::{Bench, ask, get, upstream};
+use crate::bench::{TestProxy, ask, get, upstream};
 
 fn from_here(spec: &mut twinsite_model::ClusterSpec) {
     spec.proxy.proxy_protocol_from = vec!["127.0.0.0/8".parse().unwrap()];
 }
 
 #[tokio::test]
-async fn the_client_is_whom_a_balancer_names() {
+async fn the_proxy_header_sets_the_client_address() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], from_here).await;
+    let bench = TestProxy::with(&[("one", one)], from_here).await;
     for to in [bench.own, bench.floating] {
         let answer = ask(to, &format!("PROXY TCP4 192.0.2.7 192.0.2.1 4711 443\r\n{}", get("/web/"))).await;
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
@@ -21,17 +21,17 @@ async fn the_client_is_whom_a_balancer_names() {
 }
 
 #[tokio::test]
-async fn a_balancer_that_does_not_say_it_is_not_served() {
+async fn a_balancer_without_a_proxy_header_is_rejected() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], from_here).await;
+    let bench = TestProxy::with(&[("one", one)], from_here).await;
     let answer = ask(bench.own, &get("/web/")).await;
     assert!(!answer.contains("HTTP/1.1"), "{answer}");
 }
 
 #[tokio::test]
-async fn nobody_else_may_say_who_it_is() {
+async fn a_proxy_header_from_another_peer_is_rejected() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], |spec| {
+    let bench = TestProxy::with(&[("one", one)], |spec| {
         spec.proxy.proxy_protocol_from = vec!["10.0.0.0/8".parse().unwrap()];
     })
     .await;

@@ -1,6 +1,6 @@
 //! Balancing of requests over upstreams, and of connections over cores.
 
-use crate::bench::{Bench, Client, SOON, ask, get, name, read_until, until, upstream, websocket};
+use crate::bench::{Client, SOON, TestProxy, ask, get, name, read_until, until, upstream, websocket};
 use futures_util::StreamExt;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,7 @@ async fn three() -> Vec<(&'static str, SocketAddr)> {
 }
 
 /// Returns the name of the responding upstream, which is the first line of the body.
-fn place(answer: &str) -> String {
+fn responder(answer: &str) -> String {
     let body = answer.split_once("\r\n\r\n").map(|(_head, body)| body);
     body.and_then(|body| body.lines().next()).unwrap_or_else(|| panic!("no answer: {answer}")).to_owned()
 }
@@ -34,26 +34,27 @@ async fn ask_again(stream: &mut TcpStream, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn the_first_healthy_one_in_the_order_written() {
-    let mut bench = Bench::new(&three().await).await;
+async fn first_picks_the_first_healthy_upstream() {
+    let mut bench = TestProxy::new(&three().await).await;
     for _ in 0..4 {
-        assert_eq!(place(&ask(bench.own, &get("/web/")).await), "one");
+        assert_eq!(responder(&ask(bench.own, &get("/web/")).await), "one");
     }
     bench.judge("one", Verdict::Unhealthy);
     for _ in 0..4 {
-        assert_eq!(place(&ask(bench.own, &get("/web/")).await), "two");
+        assert_eq!(responder(&ask(bench.own, &get("/web/")).await), "two");
     }
     bench.judge("one", Verdict::Healthy);
-    assert_eq!(place(&ask(bench.own, &get("/web/")).await), "one");
+    assert_eq!(responder(&ask(bench.own, &get("/web/")).await), "one");
 }
 
 #[tokio::test]
-async fn one_after_the_other_in_turn() {
-    let mut bench = Bench::with(&three().await, |spec| spec.routes[1].balance = Balance::RoundRobin).await;
+async fn round_robin_cycles_through_healthy_upstreams() {
+    let mut bench =
+        TestProxy::with(&three().await, |spec| spec.routes[1].balance = Balance::RoundRobin).await;
     let mut kept = TcpStream::connect(bench.own).await.unwrap(); // one connection stays on one core, which has its own counter
     let mut places = Vec::new();
     for _ in 0..9 {
-        places.push(place(&ask_again(&mut kept, "/web/").await));
+        places.push(responder(&ask_again(&mut kept, "/web/").await));
     }
     assert_eq!(places[..3].iter().collect::<BTreeSet<_>>().len(), 3, "{places:?}");
     assert!(places.windows(4).all(|turns| turns[0] == turns[3]), "{places:?}");
@@ -61,21 +62,21 @@ async fn one_after_the_other_in_turn() {
     bench.judge("two", Verdict::Unhealthy);
     let mut places = Vec::new();
     for _ in 0..6 {
-        places.push(place(&ask_again(&mut kept, "/web/").await));
+        places.push(responder(&ask_again(&mut kept, "/web/").await));
     }
     assert!(places.windows(3).all(|turns| turns[0] == turns[2] && turns[0] != turns[1]), "{places:?}");
     assert!(!places.contains(&"two".to_owned()), "{places:?}");
 }
 
-async fn opened(bench: &Bench) -> (Client, UpstreamName) {
+async fn opened(bench: &TestProxy) -> (Client, UpstreamName) {
     let mut socket = websocket(bench.floating, "/web/").await;
     let at = socket.next().await.unwrap().unwrap().into_text().unwrap().to_string();
     (socket, name(&at))
 }
 
 #[tokio::test]
-async fn the_one_with_the_fewest_open() {
-    let bench = Bench::with(&three().await, |spec| spec.routes[1].balance = Balance::LeastConn).await;
+async fn least_conn_picks_the_least_loaded_upstream() {
+    let bench = TestProxy::with(&three().await, |spec| spec.routes[1].balance = Balance::LeastConn).await;
     let (mut tunnels, mut all) = (BTreeMap::new(), BTreeSet::new());
     for name in NAMES {
         let (socket, at) = opened(&bench).await;
@@ -108,10 +109,10 @@ async fn ask_from(client: IpAddr, to: SocketAddr, path: &str) -> String {
 
 /// Behind a trusted proxy, `ip_hash` uses the forwarded client address. The header of an untrusted peer is ignored.
 #[tokio::test]
-async fn a_client_behind_a_trusted_proxy_goes_where_its_own_hash_says() {
+async fn ip_hash_uses_the_client_behind_a_trusted_proxy() {
     let upstreams = three().await;
     let trusted = ["127.0.0.0/24".parse().unwrap()];
-    let bench = Bench::with(&upstreams, |spec| spec.proxy.trusted_proxies = trusted.to_vec()).await;
+    let bench = TestProxy::with(&upstreams, |spec| spec.proxy.trusted_proxies = trusted.to_vec()).await;
     let texts: Vec<_> = upstreams.iter().map(|(name, address)| (*name, address.to_string())).collect();
     let expected =
         |client: &str| rendezvous::choose(&texts, |(_, address)| address, client.as_bytes()).unwrap().0;
@@ -130,24 +131,24 @@ async fn a_client_behind_a_trusted_proxy_goes_where_its_own_hash_says() {
     for host in 1..=24_u8 {
         let client = format!("198.51.100.{host}");
         let answer = ask_through(IpAddr::from([127, 0, 0, 8]), &client).await;
-        assert_eq!(place(&answer), expected(&client), "{client}");
+        assert_eq!(responder(&answer), expected(&client), "{client}");
         let lower = answer.to_lowercase();
         assert!(lower.contains(&format!("x-forwarded-for: {client}\r\n")), "{answer}");
         assert!(lower.contains("x-forwarded-proto: https\r\n"), "{answer}");
-        used.insert(place(&answer));
+        used.insert(responder(&answer));
     }
     assert!(used.len() > 1, "24 clients of one upstream");
     let stranger = IpAddr::from([127, 0, 1, 8]);
     let answer = ask_through(stranger, "198.51.100.1").await;
-    assert_eq!(place(&answer), expected("127.0.1.8"));
+    assert_eq!(responder(&answer), expected("127.0.1.8"));
     assert!(answer.to_lowercase().contains("x-forwarded-for: 127.0.1.8\r\n"), "{answer}");
     assert!(answer.to_lowercase().contains("x-forwarded-proto: http\r\n"), "{answer}");
 }
 
 #[tokio::test]
-async fn a_client_goes_where_its_hash_says_at_every_address_of_the_node() {
+async fn ip_hash_agrees_on_all_addresses_of_a_node() {
     let upstreams = three().await;
-    let mut bench = Bench::new(&upstreams).await;
+    let mut bench = TestProxy::new(&upstreams).await;
     let texts: Vec<_> = upstreams.iter().map(|(name, address)| (*name, address.to_string())).collect();
     let expected = |client: IpAddr, without: &str| {
         let candidates = texts.iter().filter(|(name, _)| *name != without);
@@ -157,7 +158,7 @@ async fn a_client_goes_where_its_hash_says_at_every_address_of_the_node() {
     let mut used = BTreeSet::new();
     for client in &clients {
         for to in [bench.own, bench.floating] {
-            let at = place(&ask_from(*client, to, "/rooms/").await);
+            let at = responder(&ask_from(*client, to, "/rooms/").await);
             assert_eq!(at, expected(*client, ""), "{client}");
             used.insert(at);
         }
@@ -166,7 +167,7 @@ async fn a_client_goes_where_its_hash_says_at_every_address_of_the_node() {
     bench.judge("one", Verdict::Unhealthy);
     for client in &clients {
         assert_eq!(
-            place(&ask_from(*client, bench.own, "/rooms/").await),
+            responder(&ask_from(*client, bench.own, "/rooms/").await),
             expected(*client, "one"),
             "{client}"
         );
@@ -175,7 +176,7 @@ async fn a_client_goes_where_its_hash_says_at_every_address_of_the_node() {
 
 #[tokio::test]
 async fn every_core_serves() {
-    let bench = Bench::new(&three().await).await;
+    let bench = TestProxy::new(&three().await).await;
     let cores = |asked: &[String]| asked.iter().cloned().collect::<BTreeSet<_>>();
     // At a floating IP each connection goes to the core that has the fewest.
     let mut kept = Vec::new();
@@ -200,7 +201,7 @@ async fn every_core_serves() {
 
 #[tokio::test]
 async fn a_tunnel_counts_for_its_core() {
-    let bench = Bench::new(&three().await).await;
+    let bench = TestProxy::new(&three().await).await;
     let mut socket = websocket(bench.floating, "/rooms/?roomId=r").await;
     assert!(socket.next().await.unwrap().is_ok());
     for _ in 0..3 {

@@ -17,14 +17,16 @@ use twinsite_model::{
     ClusterName, FloatingIpName, Incarnation, NodeId, NodeName, RoomKey, State, Token, UpstreamName, Verdict,
     WallTime,
 };
-use twinsite_proxy::{Authority, Proxy, ProxyOptions, Reachability, RoomRefused, Rooms, RoutingTable};
+use twinsite_proxy::{
+    LeaseCheck, Proxy, ProxyOptions, Reachability, RoomDirectory, RoomPlacementError, RoutingTable,
+};
 
 /// A timeout that no passing test reaches.
 pub(crate) const SOON: Duration = Duration::from_secs(10);
 
 /// An in-memory room store.
 #[derive(Default)]
-pub(crate) struct Book {
+pub(crate) struct FakeRoomStore {
     rooms: Mutex<BTreeMap<RoomKey, UpstreamName>>,
     pub(crate) refuses: AtomicBool,
     /// The proxy of another node.
@@ -33,7 +35,7 @@ pub(crate) struct Book {
     pub(crate) asked_by: Mutex<Vec<String>>,
 }
 
-impl Rooms for Book {
+impl RoomDirectory for FakeRoomStore {
     fn remembered(&self, room: RoomKey) -> Option<UpstreamName> {
         let thread = std::thread::current().name().unwrap_or_default().to_owned();
         self.asked_by.lock().unwrap().push(thread);
@@ -53,10 +55,10 @@ impl Rooms for Book {
         room: RoomKey,
         proposal: UpstreamName,
         replace: Option<UpstreamName>,
-    ) -> Pin<Box<dyn Future<Output = Result<UpstreamName, RoomRefused>> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = Result<UpstreamName, RoomPlacementError>> + Send + 'a>> {
         Box::pin(async move {
             if self.refuses.load(Ordering::Relaxed) {
-                return Err(RoomRefused::QuorumUnknown);
+                return Err(RoomPlacementError::QuorumUnknown);
             }
             let mut rooms = self.rooms.lock().unwrap();
             let known = rooms.entry(room).or_insert_with(|| proposal.clone());
@@ -68,7 +70,7 @@ impl Rooms for Book {
     }
 }
 
-impl Book {
+impl FakeRoomStore {
     /// Loses all rooms, like a flushed store.
     pub(crate) fn clear(&self) {
         self.rooms.lock().unwrap().clear();
@@ -80,12 +82,12 @@ impl Book {
     }
 }
 
-pub(crate) struct Held {
+pub(crate) struct FakeLease {
     ip: FloatingIpName,
     pub(crate) holds: AtomicBool,
 }
 
-impl Authority for Held {
+impl LeaseCheck for FakeLease {
     fn ip(&self) -> &FloatingIpName {
         &self.ip
     }
@@ -174,16 +176,16 @@ pub(crate) async fn serve(name: &'static str, mut stream: TcpStream) {
 pub(crate) type Client = tokio_tungstenite::WebSocketStream<tokio_tungstenite::MaybeTlsStream<TcpStream>>;
 
 /// A proxy with a node's own address, and a floating one that the test holds.
-pub(crate) struct Bench {
+pub(crate) struct TestProxy {
     pub(crate) proxy: Proxy,
     pub(crate) own: SocketAddr,
     pub(crate) floating: SocketAddr,
-    pub(crate) authority: Arc<Held>,
-    pub(crate) book: Arc<Book>,
+    pub(crate) authority: Arc<FakeLease>,
+    pub(crate) book: Arc<FakeRoomStore>,
     state: State,
 }
 
-impl Bench {
+impl TestProxy {
     pub(crate) async fn new(upstreams: &[(&str, SocketAddr)]) -> Self {
         Self::with(upstreams, |_| ()).await
     }
@@ -194,8 +196,8 @@ impl Bench {
         change: impl FnOnce(&mut ClusterSpec),
     ) -> Self {
         let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let book = Arc::new(Book::default());
-        let proxy = Proxy::start(options(free), Arc::clone(&book) as Arc<dyn Rooms>).unwrap();
+        let book = Arc::new(FakeRoomStore::default());
+        let proxy = Proxy::start(options(free), Arc::clone(&book) as Arc<dyn RoomDirectory>).unwrap();
         let mut spec = spec::from_toml(&toml(upstreams)).unwrap();
         change(&mut spec);
         let mut state = State { spec: Some(Arc::new(spec)), ..State::default() };
@@ -207,12 +209,12 @@ impl Bench {
         proxy.publish(RoutingTable::build(&state));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let floating = listener.local_addr().unwrap();
-        let authority = Arc::new(Held { ip: public(), holds: AtomicBool::new(true) });
-        let (taker, held) = (proxy.clone(), Arc::clone(&authority));
+        let authority = Arc::new(FakeLease { ip: public(), holds: AtomicBool::new(true) });
+        let (acceptor, held) = (proxy.clone(), Arc::clone(&authority));
         tokio::spawn(async move {
             loop {
                 let stream = listener.accept().await.unwrap().0.into_std().unwrap();
-                taker.accept_floating(stream, Arc::clone(&held) as Arc<dyn Authority>);
+                acceptor.accept_floating(stream, Arc::clone(&held) as Arc<dyn LeaseCheck>);
             }
         });
         Self { proxy, own: free, floating, authority, book, state }

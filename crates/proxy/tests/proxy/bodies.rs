@@ -1,6 +1,6 @@
 //! Streaming of bodies in both directions, and their timeouts.
 
-use crate::bench::{Bench, SOON, ask, name, public, read_until, scripted, until, upstream};
+use crate::bench::{SOON, TestProxy, ask, name, public, read_until, scripted, until, upstream};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,12 +19,12 @@ fn limits(response: u64, body_idle: u64) -> impl Fn(&mut ClusterSpec) {
     }
 }
 
-fn nothing_failed(failures: &mut broadcast::Receiver<twinsite_model::UpstreamName>) {
+fn assert_no_failures(failures: &mut broadcast::Receiver<twinsite_model::UpstreamName>) {
     assert!(failures.try_recv().is_err(), "the client's own doing is not the upstream's failure");
 }
 
 #[tokio::test]
-async fn an_answer_arrives_before_its_end() {
+async fn a_response_body_is_streamed() {
     let first_came = Arc::new(Notify::new());
     let wait = Arc::clone(&first_came);
     let address = scripted(move |mut stream| {
@@ -38,7 +38,7 @@ async fn an_answer_arrives_before_its_end() {
         }
     })
     .await;
-    let bench = Bench::new(&[("one", address)]).await;
+    let bench = TestProxy::new(&[("one", address)]).await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     read_until(&mut stream, b"5\r\nfirst\r\n").await;
@@ -47,7 +47,7 @@ async fn an_answer_arrives_before_its_end() {
 }
 
 #[tokio::test]
-async fn a_body_arrives_before_its_end_with_whatever_method() {
+async fn a_request_body_is_streamed_for_any_method() {
     for method in ["POST", "GET", "DELETE"] {
         let first_came = Arc::new(Notify::new());
         let tell = Arc::clone(&first_came);
@@ -64,7 +64,7 @@ async fn a_body_arrives_before_its_end_with_whatever_method() {
             }
         })
         .await;
-        let bench = Bench::new(&[("one", address)]).await;
+        let bench = TestProxy::new(&[("one", address)]).await;
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         let head = format!("{method} /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
         stream.write_all(format!("{head}5\r\nfirst\r\n").as_bytes()).await.unwrap();
@@ -76,8 +76,8 @@ async fn a_body_arrives_before_its_end_with_whatever_method() {
 }
 
 #[tokio::test]
-async fn an_upload_takes_its_time_and_its_answer_may_not() {
-    let bench = Bench::with(&[("one", upstream("one").await)], limits(400, 5_000)).await;
+async fn the_response_timeout_excludes_upload_time() {
+    let bench = TestProxy::with(&[("one", upstream("one").await)], limits(400, 5_000)).await;
     let mut failures = bench.proxy.upstream_failures();
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     let head = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\nConnection: close\r\n\r\n";
@@ -89,11 +89,11 @@ async fn an_upload_takes_its_time_and_its_answer_may_not() {
     let mut answer = String::new();
     timeout(SOON, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("xxxxxxxx"), "{answer}");
-    nothing_failed(&mut failures);
+    assert_no_failures(&mut failures);
 
     // With a body and without one.
     let silent = scripted(|mut stream| async move { drop(stream.read_to_end(&mut Vec::new()).await) }).await;
-    let bench = Bench::with(&[("one", silent)], limits(300, 5_000)).await;
+    let bench = TestProxy::with(&[("one", silent)], limits(300, 5_000)).await;
     let mut failures = bench.proxy.upstream_failures();
     for request in [
         "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\nConnection: close\r\n\r\nx",
@@ -106,8 +106,8 @@ async fn an_upload_takes_its_time_and_its_answer_may_not() {
 }
 
 #[tokio::test]
-async fn a_body_that_stops_or_grows_too_large_is_the_clients_own_doing() {
-    let bench = Bench::with(&[("one", upstream("one").await)], limits(200, 500)).await;
+async fn a_stalled_or_oversized_body_is_a_client_error() {
+    let bench = TestProxy::with(&[("one", upstream("one").await)], limits(200, 500)).await;
     let mut failures = bench.proxy.upstream_failures();
     let stops = "POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 8\r\n\r\nx";
     let answer = ask(bench.own, stops).await;
@@ -116,18 +116,18 @@ async fn a_body_that_stops_or_grows_too_large_is_the_clients_own_doing() {
     let grows = "POST /web/ HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\nConnection: close\r\n\r\n";
     let answer = ask(bench.own, &format!("{grows}{chunk}{chunk}0\r\n\r\n")).await;
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
-    nothing_failed(&mut failures);
+    assert_no_failures(&mut failures);
 }
 
 #[tokio::test]
-async fn an_answer_that_stops_is_cut_off() {
+async fn a_stalled_response_is_aborted() {
     let address = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await.unwrap();
         drop(stream.read_to_end(&mut Vec::new()).await);
     })
     .await;
-    let bench = Bench::with(&[("one", address)], limits(1_000, 300)).await;
+    let bench = TestProxy::with(&[("one", address)], limits(1_000, 300)).await;
     let answer = ask(bench.own, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await;
     assert!(answer.ends_with("\r\n\r\nhalf") || answer.starts_with("ERROR"), "{answer}");
 }
@@ -148,9 +148,9 @@ async fn endless(broken_off: Arc<Notify>) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_nothing_is_let_go_and_its_upstream_too() {
+async fn a_stalled_client_and_its_upstream_are_disconnected() {
     let broken_off = Arc::new(Notify::new());
-    let bench = Bench::with(&[("one", endless(Arc::clone(&broken_off)).await)], |spec| {
+    let bench = TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], |spec| {
         limits(1_000, 400)(spec);
         spec.proxy.head_timeout = HumanDuration(Duration::from_secs(60)); // so that only the stall timeout can fire
     })
@@ -163,9 +163,10 @@ async fn a_client_that_takes_nothing_is_let_go_and_its_upstream_too() {
 }
 
 #[tokio::test]
-async fn a_client_that_takes_a_little_now_and_then_is_served() {
+async fn a_slow_reader_stays_connected() {
     let broken_off = Arc::new(Notify::new());
-    let bench = Bench::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(1_000, 1_000)).await;
+    let bench =
+        TestProxy::with(&[("one", endless(Arc::clone(&broken_off)).await)], limits(1_000, 1_000)).await;
     let mut stream = TcpStream::connect(bench.floating).await.unwrap();
     stream.write_all(b"GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
     let mut taken = vec![0; 4 * 1024 * 1024];
@@ -177,7 +178,7 @@ async fn a_client_that_takes_a_little_now_and_then_is_served() {
 }
 
 #[tokio::test]
-async fn an_upload_goes_on_after_its_answer() {
+async fn an_upload_continues_after_an_early_response() {
     let read = Arc::new(std::sync::Mutex::new(Vec::new()));
     let kept = Arc::clone(&read);
     let early = scripted(move |mut stream| {
@@ -190,7 +191,7 @@ async fn an_upload_goes_on_after_its_answer() {
         }
     })
     .await;
-    let bench = Bench::new(&[("early", early)]).await;
+    let bench = TestProxy::new(&[("early", early)]).await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     stream.write_all(b"POST /web/ HTTP/1.1\r\nHost: x\r\nContent-Length: 21\r\n\r\nbegun").await.unwrap();
     let answer = read_until(&mut stream, b"\r\n\r\nok").await;
@@ -200,13 +201,13 @@ async fn an_upload_goes_on_after_its_answer() {
 }
 
 #[tokio::test]
-async fn the_answer_to_a_head_says_how_long_it_would_be() {
+async fn a_head_response_keeps_its_content_length() {
     let told = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
         stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 12345\r\n\r\n").await.unwrap();
     })
     .await;
-    let bench = Bench::new(&[("told", told)]).await;
+    let bench = TestProxy::new(&[("told", told)]).await;
     let answer = ask(bench.own, "HEAD /web/ HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").await;
     assert!(answer.contains("content-length: 12345\r\n") && answer.ends_with("\r\n\r\n"), "{answer}");
 }

@@ -1,8 +1,8 @@
 //! Configuration changes under 2,000 busy `WebSockets`. Only those to a removed upstream close, and no
 //! message is lost or reordered.
 
-use crate::bench::{Bench, SOON, name, upstream};
-use crate::tls::{Certificate, HOST, shake_hands};
+use crate::bench::{SOON, TestProxy, name, upstream};
+use crate::tls::{Certificate, HOST, tls_handshake};
 use futures_util::{SinkExt, StreamExt};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use twinsite_model::spec::{Balance, HumanDuration, RouteSpec, UpstreamSpec};
 const SOCKETS: usize = if cfg!(debug_assertions) { 200 } else { 2_000 }; // fewer for the unoptimised proxy of `dev`
 const CHANGES: u32 = 50;
 
-trait Wire: AsyncRead + AsyncWrite + Unpin + Send {}
+trait Transport: AsyncRead + AsyncWrite + Unpin + Send {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Transport for T {}
 
-type Socket = WebSocketStream<Box<dyn Wire>>;
+type Socket = WebSocketStream<Box<dyn Transport>>;
 
 /// How a socket's traffic ended.
 #[derive(Debug, PartialEq, Eq)]
-enum Ended {
+enum TrafficOutcome {
     /// The test stopped it.
     WhenTold,
     /// The proxy closed it.
@@ -37,36 +37,36 @@ enum Ended {
 }
 
 /// Sends numbers in small batches and expects them back in order.
-async fn traffic(mut socket: Socket, stop: Arc<AtomicBool>, passed: Arc<AtomicU64>) -> Ended {
+async fn traffic(mut socket: Socket, stop: Arc<AtomicBool>, passed: Arc<AtomicU64>) -> TrafficOutcome {
     let mut number = 0_u64;
     while !stop.load(Ordering::Relaxed) {
         for ahead in 0..3 {
             if socket.send(Message::text((number + ahead).to_string())).await.is_err() {
-                return Ended::Closed;
+                return TrafficOutcome::Closed;
             }
         }
         for ahead in 0..3 {
             match timeout(SOON * 3, socket.next()).await {
                 Ok(Some(Ok(Message::Text(text)))) if text.as_str() == (number + ahead).to_string() => {}
-                Ok(Some(Ok(Message::Close(_)) | Err(_)) | None) => return Ended::Closed,
-                other => return Ended::Wrong(format!("{other:?} for {}", number + ahead)),
+                Ok(Some(Ok(Message::Close(_)) | Err(_)) | None) => return TrafficOutcome::Closed,
+                other => return TrafficOutcome::Wrong(format!("{other:?} for {}", number + ahead)),
             }
         }
         number += 3;
         passed.fetch_add(3, Ordering::Relaxed);
         tokio::time::sleep(Duration::from_millis(150)).await;
     }
-    Ended::WhenTold
+    TrafficOutcome::WhenTold
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
+async fn configuration_changes_leave_unrelated_websockets_alone() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, rustix::process::Rlimit { current: limit.maximum, ..limit }).unwrap();
     let mut certificate = Certificate::new("meet", HOST);
     let upstreams = [("one", upstream("one").await), ("two", upstream("two").await)];
     let later = upstream("later").await;
-    let mut bench = Bench::with(&upstreams, |spec| {
+    let mut bench = TestProxy::with(&upstreams, |spec| {
         for route in &mut spec.routes {
             route.tunnel_idle_timeout = HumanDuration(Duration::from_secs(60));
         }
@@ -75,13 +75,13 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
         spec.proxy.head_timeout = HumanDuration(Duration::from_secs(30));
     })
     .await;
-    bench.speak_tls(&[&certificate]).await;
+    bench.enable_tls(&[&certificate]).await;
     let (stop, passed) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let config = certificate.trusted(&[]);
     let (mut clients, mut at_two) = (Vec::new(), 0);
     for number in 0..SOCKETS {
-        let wire: Box<dyn Wire> = if number % 4 == 0 {
-            Box::new(shake_hands(bench.floating, &config, HOST).await.unwrap())
+        let wire: Box<dyn Transport> = if number % 4 == 0 {
+            Box::new(tls_handshake(bench.floating, &config, HOST).await.unwrap())
         } else {
             Box::new(TcpStream::connect(bench.own).await.unwrap())
         };
@@ -125,7 +125,7 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
     }
     let trusted = certificate.trusted(&[]);
     let renewed = async {
-        while shake_hands(bench.floating, &trusted, HOST).await.is_err() {
+        while tls_handshake(bench.floating, &trusted, HOST).await.is_err() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
@@ -142,11 +142,15 @@ async fn no_change_ends_or_disturbs_a_websocket_that_is_not_concerned() {
         }
     };
     timeout(SOON * 2, of_two).await.expect("those of the removed upstream are not told");
-    assert!(ended.iter().all(|(from, how)| from == "two" && *how == Ended::Closed), "{:?}", &ended[..10]);
+    assert!(
+        ended.iter().all(|(from, how)| from == "two" && *how == TrafficOutcome::Closed),
+        "{:?}",
+        &ended[..10]
+    );
     tokio::time::sleep(Duration::from_millis(200)).await;
     stop.store(true, Ordering::Relaxed);
     while let Some(left) = sockets.join_next().await {
-        assert_eq!(left.unwrap(), ("one".to_owned(), Ended::WhenTold));
+        assert_eq!(left.unwrap(), ("one".to_owned(), TrafficOutcome::WhenTold));
     }
     assert!(passed.load(Ordering::Relaxed) > 10 * SOCKETS as u64, "hardly any traffic");
     assert!(at_two.abs_diff(SOCKETS / 2) < SOCKETS / 10, "{at_two} of {SOCKETS}");

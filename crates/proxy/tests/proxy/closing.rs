@@ -1,7 +1,7 @@
 //! Closing of connections when an upstream is given up, or an address is drained or closed.
 
 use crate::bench::{
-    Bench, Client, SOON, ask, get, name, public, read_until, scripted, until, upstream, websocket,
+    Client, SOON, TestProxy, ask, get, name, public, read_until, scripted, until, upstream, websocket,
 };
 use futures_util::{SinkExt, StreamExt};
 use std::io::{ErrorKind, Read, Write};
@@ -15,28 +15,28 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::Verdict;
-use twinsite_proxy::{Authority, Closing};
+use twinsite_proxy::{CloseMode, LeaseCheck};
 
 const UPGRADE: &[u8] = b"GET /web/ HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
 const SWITCHING: &[u8] =
     b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: upgrade\r\n\r\n";
 const GOING_AWAY: &[u8] = &[0x88, 0x02, 0x03, 0xe9];
 
-async fn lives(socket: &mut Client) {
+async fn assert_open(socket: &mut Client) {
     socket.send(Message::text("still there?")).await.unwrap();
     let answer = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(answer.is_text(), "{answer:?}");
 }
 
-async fn says_goodbye(socket: &mut Client, status: u16) {
+async fn assert_close_frame(socket: &mut Client, status: u16) {
     let close = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(matches!(&close, Message::Close(Some(frame)) if u16::from(frame.code) == status), "{close:?}");
 }
 
 #[tokio::test]
-async fn an_upstream_that_a_route_goes_on_using_keeps_its_tunnels() {
+async fn the_only_upstream_of_a_route_keeps_its_tunnels() {
     let (one, two) = (upstream("one").await, upstream("two").await);
-    let mut bench = Bench::with(&[("one", one), ("two", two)], |spec| {
+    let mut bench = TestProxy::with(&[("one", one), ("two", two)], |spec| {
         spec.routes[0].upstreams = vec![name("one")];
         spec.routes[1].upstreams = vec![name("two")];
     })
@@ -46,25 +46,25 @@ async fn an_upstream_that_a_route_goes_on_using_keeps_its_tunnels() {
     // The route's only upstream is unhealthy, so the route fails open.
     for _ in 0..3 {
         bench.judge("one", Verdict::Unhealthy);
-        lives(&mut socket).await;
+        assert_open(&mut socket).await;
     }
     let answer = ask(bench.own, &get("/rooms/?roomId=a")).await;
     assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
     bench.judge("one", Verdict::Healthy);
-    lives(&mut socket).await;
+    assert_open(&mut socket).await;
 }
 
 #[tokio::test]
 async fn an_upstream_is_given_up_once_its_route_has_another() {
     let (one, two) = (upstream("one").await, upstream("two").await);
-    let mut bench = Bench::new(&[("one", one), ("two", two)]).await;
+    let mut bench = TestProxy::new(&[("one", one), ("two", two)]).await;
     bench.judge("one", Verdict::Unhealthy);
     bench.judge("two", Verdict::Unhealthy);
     let mut socket = websocket(bench.own, "/web/").await;
     assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "one");
-    lives(&mut socket).await;
+    assert_open(&mut socket).await;
     bench.judge("two", Verdict::Healthy);
-    says_goodbye(&mut socket, 1001).await;
+    assert_close_frame(&mut socket, 1001).await;
 }
 
 #[tokio::test]
@@ -82,7 +82,7 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
         }
     })
     .await;
-    let mut bench = Bench::new(&[("slow", slow), ("two", upstream("two").await)]).await;
+    let mut bench = TestProxy::new(&[("slow", slow), ("two", upstream("two").await)]).await;
     let mut client = TcpStream::connect(bench.own).await.unwrap();
     client.write_all(UPGRADE).await.unwrap();
     timeout(SOON, asked.notified()).await.unwrap();
@@ -92,8 +92,8 @@ async fn a_handshake_that_outlasts_its_upstream_is_ended() {
 }
 
 #[tokio::test]
-async fn an_address_at_which_nothing_had_come_in_runs_empty_too() {
-    let bench = Bench::new(&[("one", upstream("one").await)]).await;
+async fn a_drain_applies_to_an_address_without_connections() {
+    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     bench.proxy.drain_floating(&public(), Duration::from_millis(50));
     let answer = ask(bench.floating, "GET /web/ HTTP/1.1\r\nHost: x\r\n\r\n").await.to_lowercase();
     assert!(answer.starts_with("http/1.1 200 ") && answer.contains("connection: close"), "{answer}");
@@ -108,7 +108,10 @@ async fn an_address_at_which_nothing_had_come_in_runs_empty_too() {
         assert!(socket.next().await.unwrap().unwrap().is_text());
     }
     let ip = public();
-    tokio::join!(bench.proxy.close_floating(&ip, Closing::Planned, SOON), says_goodbye(&mut socket, 1012));
+    tokio::join!(
+        bench.proxy.close_floating(&ip, CloseMode::Planned, SOON),
+        assert_close_frame(&mut socket, 1012)
+    );
 
     bench.proxy.undrain_floating(&public());
     let mut kept = TcpStream::connect(bench.floating).await.unwrap();
@@ -144,16 +147,16 @@ async fn unfinished() -> SocketAddr {
 }
 
 #[tokio::test]
-async fn what_is_reported_closed_is_closed() {
+async fn closing_returns_only_after_all_sockets_are_closed() {
     for (closing, within) in [
-        (Closing::Planned, SOON),
-        (Closing::Planned, Duration::from_millis(5)),
-        (Closing::Planned, Duration::ZERO),
-        (Closing::Involuntary, SOON),
-        (Closing::Involuntary, Duration::ZERO),
+        (CloseMode::Planned, SOON),
+        (CloseMode::Planned, Duration::from_millis(5)),
+        (CloseMode::Planned, Duration::ZERO),
+        (CloseMode::Involuntary, SOON),
+        (CloseMode::Involuntary, Duration::ZERO),
     ] {
         let (web, tunnels) = (upstream("web").await, unfinished().await);
-        let bench = Bench::with(&[("web", web), ("tunnels", tunnels)], |spec| {
+        let bench = TestProxy::with(&[("web", web), ("tunnels", tunnels)], |spec| {
             spec.routes[0].upstreams = vec![name("web")];
             spec.routes[1].upstreams = vec![name("tunnels")];
         })
@@ -182,15 +185,15 @@ async fn what_is_reported_closed_is_closed() {
 }
 
 #[tokio::test]
-async fn a_connection_that_comes_in_just_before_the_end_is_closed_with_the_others() {
-    let bench = Bench::new(&[("one", upstream("one").await)]).await;
+async fn a_connection_accepted_just_before_closing_is_closed() {
+    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     for round in 0..50 {
         let client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (accepted, _) = listener.accept().unwrap();
-        let authority = Arc::clone(&bench.authority) as Arc<dyn Authority>;
+        let authority = Arc::clone(&bench.authority) as Arc<dyn LeaseCheck>;
         bench.proxy.accept_floating(accepted, authority);
-        let closing = if round % 2 == 0 { Closing::Planned } else { Closing::Involuntary };
+        let closing = if round % 2 == 0 { CloseMode::Planned } else { CloseMode::Involuntary };
         timeout(SOON, bench.proxy.close_floating(&public(), closing, Duration::from_millis(200)))
             .await
             .unwrap();
@@ -200,8 +203,8 @@ async fn a_connection_that_comes_in_just_before_the_end_is_closed_with_the_other
 
 /// Connections stay tracked, so that the next owner can notify clients that this node could not.
 #[tokio::test]
-async fn a_connection_is_noted_until_its_client_was_told() {
-    let bench = Bench::new(&[("one", upstream("one").await)]).await;
+async fn a_connection_is_tracked_until_its_client_is_notified() {
+    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let noted = || {
         let changed = bench.proxy.changed_connections();
         assert!(changed.iter().all(|one| one.ip == public() && one.token == bench.authority.token()));
@@ -227,16 +230,16 @@ async fn a_connection_is_noted_until_its_client_was_told() {
     assert!(socket.next().await.unwrap().is_ok());
     assert_eq!(noted().len(), 1);
     bench.authority.holds.store(false, Ordering::Relaxed);
-    bench.proxy.close_floating(&public(), Closing::Involuntary, Duration::ZERO).await;
+    bench.proxy.close_floating(&public(), CloseMode::Involuntary, Duration::ZERO).await;
     assert_eq!(noted(), [], "nobody told this client");
 }
 
 /// Runs ten times, because the cores race with the closing of the listeners.
 #[tokio::test]
-async fn who_connected_before_the_shutdown_is_answered() {
+async fn clients_connected_before_shutdown_get_a_response() {
     let one = upstream("one").await;
     for _ in 0..10 {
-        let bench = Bench::new(&[("one", one)]).await;
+        let bench = TestProxy::new(&[("one", one)]).await;
         let connect = || {
             let mut client = std::net::TcpStream::connect(bench.own).unwrap();
             client.write_all(get("/web/").as_bytes()).unwrap();
@@ -254,10 +257,10 @@ async fn who_connected_before_the_shutdown_is_answered() {
 
 /// A connection can complete between the last `accept` and the close of a listener. The close would reset it.
 #[tokio::test]
-async fn who_connects_during_the_shutdown_is_answered_or_refused() {
+async fn clients_connecting_during_shutdown_are_served_or_refused() {
     let one = upstream("one").await;
     for round in 0..30 {
-        let bench = Bench::new(&[("one", one)]).await;
+        let bench = TestProxy::new(&[("one", one)]).await;
         let own = bench.own;
         let crowds: Vec<_> = (0..3).map(|_| std::thread::spawn(move || ask_until_refused(own))).collect();
         tokio::time::sleep(Duration::from_millis(5)).await;

@@ -2,7 +2,7 @@
 //!
 //! For any client input, the upstream must receive only clean requests, and no more of them than the client gets responses.
 
-use crate::bench::{Bench, SOON, scripted};
+use crate::bench::{SOON, TestProxy, scripted};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,12 +12,12 @@ use tokio::time::timeout;
 
 /// The requests and violations that the strict server received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-struct Got {
+struct ReceivedRequests {
     requests: Vec<(String, Vec<u8>)>,
     violations: Vec<String>,
 }
 
-async fn strict_server(got: Arc<Mutex<Got>>) -> SocketAddr {
+async fn strict_server(got: Arc<Mutex<ReceivedRequests>>) -> SocketAddr {
     scripted(move |mut stream| {
         let got = Arc::clone(&got);
         async move {
@@ -115,7 +115,7 @@ async fn line(stream: &mut TcpStream) -> std::io::Result<String> {
 }
 
 /// Sends these bytes and returns all data received until the connection closes.
-async fn said(to: SocketAddr, what: &[u8]) -> String {
+async fn send_raw(to: SocketAddr, what: &[u8]) -> String {
     let mut stream = TcpStream::connect(to).await.unwrap();
     stream.write_all(what).await.unwrap();
     let mut answer = Vec::new();
@@ -129,9 +129,9 @@ fn statuses(answers: &str) -> Vec<u16> {
     heads.filter_map(|(at, _)| answers.get(at + 9..at + 12)?.parse().ok()).collect()
 }
 
-async fn bench() -> (Bench, Arc<Mutex<Got>>) {
+async fn bench() -> (TestProxy, Arc<Mutex<ReceivedRequests>>) {
     let got = Arc::default();
-    let bench = Bench::new(&[("strict", strict_server(Arc::clone(&got)).await)]).await;
+    let bench = TestProxy::new(&[("strict", strict_server(Arc::clone(&got)).await)]).await;
     (bench, got)
 }
 
@@ -144,7 +144,7 @@ fn request(lines: &str, body: &str) -> Vec<u8> {
 const HIDDEN: &str = "GET /web/hidden HTTP/1.1\r\nHost: meet.example.org\r\n\r\n";
 
 #[tokio::test]
-async fn what_can_be_read_in_two_ways_is_refused_and_the_connection_closed() {
+async fn ambiguous_requests_are_rejected_and_the_connection_closed() {
     let (bench, got) = bench().await;
     let cases: Vec<(&str, Vec<u8>)> = vec![
         ("two lengths", request("Content-Length: 5\r\nContent-Length: 6\r\n", "hello")),
@@ -175,9 +175,9 @@ async fn what_can_be_read_in_two_ways_is_refused_and_the_connection_closed() {
     ];
     for (what, raw) in cases {
         // Any bytes parsed as a second request would get a response too.
-        let answers = said(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
+        let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
         let got = std::mem::take(&mut *got.lock().unwrap());
-        assert_eq!(got, Got::default(), "{what}: it came through");
+        assert_eq!(got, ReceivedRequests::default(), "{what}: it came through");
         let statuses = statuses(&answers);
         assert!(
             statuses.len() <= 1 && statuses.iter().all(|status| (400..500).contains(status)),
@@ -187,7 +187,7 @@ async fn what_can_be_read_in_two_ways_is_refused_and_the_connection_closed() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_wrong_never_become_requests() {
+async fn malformed_bodies_never_become_requests() {
     let (bench, got) = bench().await;
     let chunked = |body: &str| request("Transfer-Encoding: chunked\r\n", body);
     for (what, raw) in [
@@ -199,7 +199,7 @@ async fn bodies_that_are_wrong_never_become_requests() {
         ("a chunk that ends with LF", chunked("5\r\nhello\n0\r\n\r\n")),
         ("an endless extension", chunked(&format!("5;{}\r\nhello\r\n0\r\n\r\n", "x".repeat(100_000)))),
     ] {
-        let answers = said(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
+        let answers = send_raw(bench.own, &[&raw[..], HIDDEN.as_bytes()].concat()).await;
         let got = std::mem::take(&mut *got.lock().unwrap());
         assert_eq!(got.violations, Vec::<String>::new(), "{what}");
         assert!(got.requests.is_empty(), "{what}: {got:?}");
@@ -208,7 +208,7 @@ async fn bodies_that_are_wrong_never_become_requests() {
 }
 
 #[tokio::test]
-async fn what_has_one_meaning_arrives_clean() {
+async fn unambiguous_requests_are_normalised() {
     let (bench, got) = bench().await;
     let close = "Connection: close\r\n";
     for (what, raw, body) in [
@@ -287,19 +287,19 @@ async fn what_has_one_meaning_arrives_clean() {
 
 /// Bytes after an upgrade that the upstream refuses must not be passed through unparsed.
 #[tokio::test]
-async fn what_follows_a_refused_upgrade_is_the_proxys_to_read() {
+async fn the_proxy_parses_bytes_after_a_refused_upgrade() {
     let (bench, got) = bench().await;
     let upgrade = "GET /web/ HTTP/1.1\r\nHost: meet.example.org\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\
                    Sec-WebSocket-Version: 777\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
     let smuggled = "GET /nowhere HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\n\r\n";
-    let answers = said(bench.own, format!("{upgrade}{smuggled}").as_bytes()).await;
+    let answers = send_raw(bench.own, format!("{upgrade}{smuggled}").as_bytes()).await;
     let got = std::mem::take(&mut *got.lock().unwrap());
     assert_eq!((got.requests.len(), got.violations.len()), (1, 0), "{got:?}");
     assert_eq!(statuses(&answers), [200, 404], "{answers}");
 }
 
 #[tokio::test]
-async fn too_much_is_too_much() {
+async fn oversized_requests_are_rejected() {
     let (bench, got) = bench().await;
     let long = "x".repeat(100_000);
     let many = "X-A: b\r\n".repeat(2_000);
@@ -313,15 +313,15 @@ async fn too_much_is_too_much() {
             &[413],
         ),
     ] {
-        let answers = said(bench.own, raw.as_bytes()).await;
+        let answers = send_raw(bench.own, raw.as_bytes()).await;
         let statuses = statuses(&answers);
         assert!(statuses.len() == 1 && expected.contains(&statuses[0]), "{what}: {answers}");
     }
-    assert_eq!(*got.lock().unwrap(), Got::default());
+    assert_eq!(*got.lock().unwrap(), ReceivedRequests::default());
 }
 
 #[tokio::test]
-async fn who_drips_is_let_go() {
+async fn a_slowly_sent_head_times_out() {
     let (bench, got) = bench().await;
     let mut stream = TcpStream::connect(bench.own).await.unwrap();
     let drip = async {
@@ -334,5 +334,5 @@ async fn who_drips_is_let_go() {
         panic!("it may drip for ever");
     };
     timeout(SOON, drip).await.unwrap();
-    assert_eq!(*got.lock().unwrap(), Got::default());
+    assert_eq!(*got.lock().unwrap(), ReceivedRequests::default());
 }

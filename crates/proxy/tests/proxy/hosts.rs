@@ -1,11 +1,11 @@
 //! A request has one host, and the route and the upstream agree on it.
 
-use crate::bench::{Bench, ask, upstream};
+use crate::bench::{TestProxy, ask, upstream};
 
 #[tokio::test]
 async fn the_route_and_the_upstream_see_the_same_host() {
     let (one, two) = (upstream("one").await, upstream("two").await);
-    let bench = Bench::with(&[("one", one), ("two", two)], |spec| {
+    let bench = TestProxy::with(&[("one", one), ("two", two)], |spec| {
         let mut other = spec.routes[1].clone();
         spec.routes[1].hosts = vec!["a.example.org".to_owned()];
         spec.routes[1].upstreams = vec![spec.upstreams[0].name.clone()];

@@ -1,7 +1,7 @@
 //! HTTP/2: forwarding and abuse limits.
 
-use crate::bench::{Bench, SOON, public, read_until, scripted, until, upstream};
-use crate::tls::{Certificate, HOST, shake_hands};
+use crate::bench::{SOON, TestProxy, public, read_until, scripted, until, upstream};
+use crate::tls::{Certificate, HOST, tls_handshake};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::{BodyExt, Full};
@@ -23,15 +23,15 @@ const PING: u8 = 6;
 
 type Sender = SendRequest<Full<Bytes>>;
 
-async fn connected(bench: &mut Bench, certificate: &Certificate) -> TlsStream<TcpStream> {
-    bench.speak_tls(&[certificate]).await;
+async fn connected(bench: &mut TestProxy, certificate: &Certificate) -> TlsStream<TcpStream> {
+    bench.enable_tls(&[certificate]).await;
     let config = certificate.trusted(&[b"h2", b"http/1.1"]);
-    let stream = shake_hands(bench.floating, &config, HOST).await.unwrap();
+    let stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
     assert_eq!(stream.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
     stream
 }
 
-async fn client(bench: &mut Bench, certificate: &Certificate) -> Sender {
+async fn client(bench: &mut TestProxy, certificate: &Certificate) -> Sender {
     let stream = connected(bench, certificate).await;
     let shaken = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (sender, connection) = shaken.unwrap();
@@ -56,7 +56,7 @@ async fn whole(response: Response<Incoming>) -> String {
 #[tokio::test]
 async fn many_requests_on_one_connection() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let sender = client(&mut bench, &certificate).await;
     let answers = (0..50).map(|number| {
         let mut sender = sender.clone();
@@ -84,7 +84,7 @@ async fn many_requests_on_one_connection() {
 
 /// One connection must not put more load on the upstreams than all clients together are allowed to.
 #[tokio::test]
-async fn there_are_as_many_requests_as_connections_may_be() {
+async fn the_connection_limit_also_limits_streams() {
     let certificate = Certificate::new("meet", HOST);
     let (go, wait) = tokio::sync::watch::channel(false);
     let slow = scripted(move |mut stream| {
@@ -96,7 +96,7 @@ async fn there_are_as_many_requests_as_connections_may_be() {
         }
     })
     .await;
-    let mut bench = Bench::with(&[("one", slow)], |spec| spec.proxy.connections_max = 3).await;
+    let mut bench = TestProxy::with(&[("one", slow)], |spec| spec.proxy.connections_max = 3).await;
     let mut sender = client(&mut bench, &certificate).await;
     let mut ask = || tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
     let under_way = [ask(), ask(), ask()];
@@ -113,7 +113,7 @@ async fn there_are_as_many_requests_as_connections_may_be() {
 }
 
 #[tokio::test]
-async fn a_connection_leaves_in_good_order_when_its_address_runs_empty() {
+async fn a_drain_shuts_a_connection_down_gracefully() {
     let certificate = Certificate::new("meet", HOST);
     let slow = scripted(|mut stream| async move {
         read_until(&mut stream, b"\r\n\r\n").await;
@@ -121,7 +121,7 @@ async fn a_connection_leaves_in_good_order_when_its_address_runs_empty() {
         stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nlate").await.unwrap();
     })
     .await;
-    let mut bench = Bench::new(&[("one", slow)]).await;
+    let mut bench = TestProxy::new(&[("one", slow)]).await;
     let mut sender = client(&mut bench, &certificate).await;
     let under_way = tokio::spawn(sender.send_request(request(Method::GET, "/web/", "")));
     until("the request is under way", || bench.proxy.load().requests == 1).await;
@@ -144,9 +144,9 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn who_floods_is_hung_up_on() {
+async fn a_flooding_client_is_disconnected() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     for flood in [frame(PING, 0, 0, &[7; 8]), frame(SETTINGS, 0, 0, &[])] {
         let mut stream = connected(&mut bench, &certificate).await;
         stream.write_all(&[PREFACE, &frame(SETTINGS, 0, 0, &[])].concat()).await.unwrap();
@@ -164,9 +164,9 @@ async fn who_floods_is_hung_up_on() {
 }
 
 #[tokio::test]
-async fn who_takes_nothing_of_an_answer_does_not_keep_its_upstream() {
+async fn a_stalled_stream_releases_its_upstream() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::with(&[("one", upstream("one").await)], |spec| {
+    let mut bench = TestProxy::with(&[("one", upstream("one").await)], |spec| {
         spec.routes[1].body_idle_timeout = HumanDuration(Duration::from_millis(300));
     })
     .await;

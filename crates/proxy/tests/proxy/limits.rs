@@ -1,14 +1,14 @@
 //! Limits on the connections and CPU time that clients can use.
 
-use crate::bench::{Bench, ask, get, read_until, until, upstream, websocket};
+use crate::bench::{TestProxy, ask, get, read_until, until, upstream, websocket};
 use futures_util::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 #[tokio::test]
-async fn tunnels_take_up_connections() {
+async fn tunnels_count_towards_the_connection_limit() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], |spec| spec.proxy.connections_max = 3).await;
+    let bench = TestProxy::with(&[("one", one)], |spec| spec.proxy.connections_max = 3).await;
     let mut tunnels = Vec::new();
     for to in [bench.floating, bench.own] {
         let mut socket = websocket(to, "/rooms/?roomId=r").await;
@@ -37,9 +37,9 @@ async fn tunnels_take_up_connections() {
 
 /// Idle keep-alive connections are closed to make room for new clients.
 #[tokio::test]
-async fn idle_connections_go_when_there_is_hardly_a_place_left() {
+async fn idle_connections_close_when_the_node_is_nearly_full() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], |spec| spec.proxy.connections_max = 8).await;
+    let bench = TestProxy::with(&[("one", one)], |spec| spec.proxy.connections_max = 8).await;
     let mut kept = Vec::new();
     for _ in 0..7 {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
@@ -62,7 +62,7 @@ async fn idle_connections_go_when_there_is_hardly_a_place_left() {
 /// even after the other has emptied.
 #[tokio::test]
 async fn connections_are_spread_over_the_cores() {
-    let bench = Bench::new(&[("one", upstream("one").await)]).await;
+    let bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     let enter = async || {
         let mut stream = TcpStream::connect(bench.own).await.unwrap();
         stream.write_all(b"GET /rooms/?roomId=r HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
@@ -87,14 +87,14 @@ async fn connections_are_spread_over_the_cores() {
 
 /// Lease renewal must not wait for client traffic.
 #[tokio::test]
-async fn cores_give_way_to_the_rest_of_the_node() {
+async fn workers_run_at_a_lower_priority() {
     let nice_of = |stat: &str| -> i32 {
         // `proc_pid_stat(5)`: the name is in brackets, and field 19 is the nice value.
         let (_, after_name) = stat.rsplit_once(") ").unwrap();
         after_name.split(' ').nth(16).unwrap().parse().unwrap()
     };
     let usual = nice_of(&std::fs::read_to_string("/proc/thread-self/stat").unwrap());
-    let _bench = Bench::new(&[("one", upstream("one").await)]).await;
+    let _bench = TestProxy::new(&[("one", upstream("one").await)]).await;
     // The first thread of this process is named after its program, `proxy-` and a hash.
     let is_core = |stat: &String| {
         let number = stat.split_once("(proxy-").and_then(|(_, rest)| rest.split_once(") "));

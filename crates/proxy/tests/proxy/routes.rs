@@ -1,6 +1,6 @@
 //! Route matching, direct responses, header edits and compression.
 
-use crate::bench::{Bench, SOON, ask, get, read_until, scripted, upstream};
+use crate::bench::{SOON, TestProxy, ask, get, read_until, scripted, upstream};
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -9,9 +9,9 @@ use tokio::net::{TcpListener, TcpStream};
 use twinsite_model::spec::{ClusterSpec, RouteSpec};
 
 /// Starts a proxy with this route, given as TOML, before all others.
-async fn with_route(upstreams: &[(&'static str, SocketAddr)], written: &str) -> Bench {
+async fn with_route(upstreams: &[(&'static str, SocketAddr)], written: &str) -> TestProxy {
     let route: RouteSpec = toml::from_str(written).unwrap();
-    Bench::with(upstreams, |spec: &mut ClusterSpec| spec.routes.insert(0, route)).await
+    TestProxy::with(upstreams, |spec: &mut ClusterSpec| spec.routes.insert(0, route)).await
 }
 
 fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
@@ -21,7 +21,7 @@ fn header<'a>(answer: &'a str, name: &str) -> Vec<&'a str> {
 }
 
 #[tokio::test]
-async fn a_client_in_clear_is_sent_to_tls() {
+async fn http_is_redirected_to_https() {
     let written = "name = \"to-tls\"\nmatch.scheme = \"http\"\nredirect.to = \"https://{host}{uri}\"\n\
                    response_headers.set.Cache-Control = \"no-store\"\n";
     let bench = with_route(&[("one", upstream("one").await)], written).await;
@@ -35,7 +35,7 @@ async fn a_client_in_clear_is_sent_to_tls() {
 }
 
 #[tokio::test]
-async fn a_route_answers_by_itself() {
+async fn a_route_can_respond_directly() {
     let written = "name = \"robots\"\npath = \"/robots.txt\"\nmatch.methods = [\"GET\", \"HEAD\"]\n\
                    respond = { status = 203, body = \"{method} {path} {header.X-Say}\" }\n";
     let bench = with_route(&[("one", upstream("one").await)], written).await;
@@ -81,7 +81,7 @@ async fn headers_are_changed_in_both_directions() {
 }
 
 #[tokio::test]
-async fn a_request_has_one_number_on_all_its_way() {
+async fn request_and_response_share_one_request_id() {
     let written = "name = \"numbered\"\npath = \"/web/*\"\nrequest_headers.set.X-Request-Id = \"{request_id}\"\n\
                    response_headers.set.X-Answer-To = \"{request_id}\"\n";
     let bench = with_route(&[("one", upstream("one").await)], written).await;
@@ -100,7 +100,7 @@ async fn a_request_has_one_number_on_all_its_way() {
 }
 
 #[tokio::test]
-async fn a_route_is_taken_by_what_else_a_request_says() {
+async fn routes_match_on_headers_and_query() {
     let written = "name = \"beta\"\npath = \"/web/*\"\nmatch.headers = { X-Beta = \"y*\" }\n\
                    match.query = { room = \"a b\" }\nrespond.body = \"beta\"\n";
     let bench = with_route(&[("one", upstream("one").await)], written).await;
@@ -129,7 +129,7 @@ async fn answering(head: &'static str, body: Vec<u8>) -> SocketAddr {
 }
 
 #[tokio::test]
-async fn texts_are_compressed_for_who_accepts_it() {
+async fn text_is_compressed_if_the_client_accepts_it() {
     let text = "The same line, again and again.\n".repeat(2_000);
     let head = "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nETag: \"1\"\r\nConnection: close\r\n\r\n";
     let at = answering(head, text.clone().into_bytes()).await;
@@ -162,7 +162,7 @@ async fn texts_are_compressed_for_who_accepts_it() {
 
 /// Data from the upstream reaches the client immediately, even when compressed.
 #[tokio::test]
-async fn a_compressed_answer_goes_out_as_it_comes() {
+async fn a_compressed_response_is_streamed() {
     let (sender, receiver) = tokio::sync::watch::channel(false);
     let at = scripted(move |mut stream| {
         let mut go_on = receiver.clone();

@@ -1,6 +1,6 @@
 //! TLS towards clients.
 
-use crate::bench::{Bench, SOON, until, upstream};
+use crate::bench::{SOON, TestProxy, until, upstream};
 use futures_util::{SinkExt, StreamExt};
 use rcgen::{CertifiedKey, generate_simple_self_signed};
 use rustls::pki_types::{CertificateDer, ServerName};
@@ -19,7 +19,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::tungstenite::protocol::Message;
 use twinsite_model::spec::CertificateSpec;
 use twinsite_model::{TicketKey, TicketSecret, WallTime};
-use twinsite_proxy::Closing;
+use twinsite_proxy::CloseMode;
 
 pub(crate) const HOST: &str = "meet.example.org";
 
@@ -72,9 +72,9 @@ impl Certificate {
     }
 }
 
-impl Bench {
+impl TestProxy {
     /// Enables TLS at the floating address.
-    pub(crate) async fn speak_tls(&mut self, certificates: &[&Certificate]) {
+    pub(crate) async fn enable_tls(&mut self, certificates: &[&Certificate]) {
         let port = self.floating.port();
         let specs: Vec<_> = certificates.iter().map(|certificate| certificate.spec()).collect();
         let count = specs.len();
@@ -90,7 +90,7 @@ impl Bench {
     }
 }
 
-pub(crate) async fn shake_hands(
+pub(crate) async fn tls_handshake(
     to: SocketAddr,
     config: &Arc<ClientConfig>,
     host: &'static str,
@@ -109,22 +109,22 @@ async fn exchange(stream: &mut TlsStream<TcpStream>, path: &str) -> String {
 }
 
 #[tokio::test]
-async fn requests_and_websockets_come_by_tls() {
+async fn requests_and_websockets_work_over_tls() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
-    bench.speak_tls(&[&certificate]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.enable_tls(&[&certificate]).await;
     let config = certificate.trusted(&[b"http/1.1"]);
 
     for version in [&rustls::version::TLS13, &rustls::version::TLS12] {
         let config = certificate.trusted_in(version);
-        let mut stream = shake_hands(bench.floating, &config, HOST).await.unwrap();
+        let mut stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
         assert_eq!(stream.get_ref().1.protocol_version(), Some(version.version));
         let answer = exchange(&mut stream, "/web/").await;
         assert!(answer.starts_with("HTTP/1.1 200 "), "{answer}");
         assert!(answer.contains("x-forwarded-proto: https\r\n"), "{answer}");
     }
 
-    let stream = shake_hands(bench.floating, &config, HOST).await.unwrap();
+    let stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
     let url = format!("wss://{HOST}/rooms/?roomId=a");
     let (mut socket, _) = timeout(SOON, tokio_tungstenite::client_async(url, stream)).await.unwrap().unwrap();
     assert_eq!(socket.next().await.unwrap().unwrap().into_text().unwrap().as_str(), "one");
@@ -134,7 +134,7 @@ async fn requests_and_websockets_come_by_tls() {
     let echo = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(echo.into_text().unwrap().as_str() == long);
 
-    bench.proxy.close_floating(&crate::bench::public(), Closing::Planned, SOON).await;
+    bench.proxy.close_floating(&crate::bench::public(), CloseMode::Planned, SOON).await;
     let close = timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap();
     assert!(matches!(&close, Message::Close(Some(frame)) if u16::from(frame.code) == 1012), "{close:?}");
 }
@@ -142,23 +142,23 @@ async fn requests_and_websockets_come_by_tls() {
 #[tokio::test]
 async fn each_name_is_given_its_certificate() {
     let (one, two) = (Certificate::new("one", "one.example"), Certificate::new("two", "two.example"));
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
-    bench.speak_tls(&[&one, &two]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.enable_tls(&[&one, &two]).await;
     let (trusts_one, trusts_two) = (one.trusted(&[]), two.trusted(&[]));
-    assert!(shake_hands(bench.floating, &trusts_one, "one.example").await.is_ok());
-    assert!(shake_hands(bench.floating, &trusts_two, "two.example").await.is_ok());
+    assert!(tls_handshake(bench.floating, &trusts_one, "one.example").await.is_ok());
+    assert!(tls_handshake(bench.floating, &trusts_two, "two.example").await.is_ok());
     assert!(
-        shake_hands(bench.floating, &trusts_two, "one.example").await.is_err(),
+        tls_handshake(bench.floating, &trusts_two, "one.example").await.is_err(),
         "the certificate of another"
     );
 }
 
 #[tokio::test]
-async fn a_new_certificate_is_given_to_new_connections_and_ends_none() {
+async fn a_renewed_certificate_applies_without_closing_connections() {
     let mut certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
-    bench.speak_tls(&[&certificate]).await;
-    let stream = shake_hands(bench.floating, &certificate.trusted(&[]), HOST).await.unwrap();
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.enable_tls(&[&certificate]).await;
+    let stream = tls_handshake(bench.floating, &certificate.trusted(&[]), HOST).await.unwrap();
     let url = format!("wss://{HOST}/rooms/?roomId=a");
     let (mut socket, _) = timeout(SOON, tokio_tungstenite::client_async(url, stream)).await.unwrap().unwrap();
     assert!(socket.next().await.unwrap().is_ok());
@@ -166,7 +166,7 @@ async fn a_new_certificate_is_given_to_new_connections_and_ends_none() {
     certificate.renew(HOST);
     let trusted = certificate.trusted(&[]);
     let deadline = tokio::time::Instant::now() + SOON;
-    while shake_hands(bench.floating, &trusted, HOST).await.is_err() {
+    while tls_handshake(bench.floating, &trusted, HOST).await.is_err() {
         assert!(tokio::time::Instant::now() < deadline, "the new one is not given");
         socket.send(Message::text("still there?")).await.unwrap();
         assert!(timeout(SOON, socket.next()).await.unwrap().unwrap().unwrap().is_text());
@@ -185,16 +185,16 @@ async fn a_session_is_resumed_with_another_node() {
     };
     let mut nodes = Vec::new();
     for bytes in [&[1, 2][..], &[2, 3], &[3, 4]] {
-        let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
+        let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
         bench.change(|_, state| state.ticket_keys = keys(bytes));
-        bench.speak_tls(&[&certificate]).await;
+        bench.enable_tls(&[&certificate]).await;
         nodes.push(bench);
     }
     let config = certificate.trusted(&[]);
     let mut kinds = Vec::new();
     // A full handshake with the first node. Then each node gets the ticket of the previous one.
     for node in [0, 1, 2, 0] {
-        let mut stream = shake_hands(nodes[node].floating, &config, HOST).await.unwrap();
+        let mut stream = tls_handshake(nodes[node].floating, &config, HOST).await.unwrap();
         kinds.push(stream.get_ref().1.handshake_kind().unwrap());
         exchange(&mut stream, "/web/").await; // tickets come after the handshake
     }
@@ -205,26 +205,26 @@ async fn a_session_is_resumed_with_another_node() {
 }
 
 #[tokio::test]
-async fn without_the_right_to_answer_tls_says_nothing_either() {
+async fn no_tls_bytes_are_sent_without_the_lease() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
-    bench.speak_tls(&[&certificate]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.enable_tls(&[&certificate]).await;
     let config = certificate.trusted(&[]);
-    let mut stream = shake_hands(bench.floating, &config, HOST).await.unwrap();
+    let mut stream = tls_handshake(bench.floating, &config, HOST).await.unwrap();
     bench.authority.holds.store(false, Ordering::Relaxed);
     let request = format!("GET /web/ HTTP/1.1\r\nHost: {HOST}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     let ended = timeout(SOON, stream.read_to_end(&mut answer)).await.unwrap();
     assert!(ended.is_err() && answer.is_empty(), "{ended:?}");
-    assert!(shake_hands(bench.floating, &config, HOST).await.is_err());
+    assert!(tls_handshake(bench.floating, &config, HOST).await.is_err());
 }
 
 #[tokio::test]
-async fn who_does_not_shake_hands_is_let_go() {
+async fn a_client_without_a_handshake_is_disconnected() {
     let certificate = Certificate::new("meet", HOST);
-    let mut bench = Bench::new(&[("one", upstream("one").await)]).await;
-    bench.speak_tls(&[&certificate]).await;
+    let mut bench = TestProxy::new(&[("one", upstream("one").await)]).await;
+    bench.enable_tls(&[&certificate]).await;
     for said in [&b""[..], b"\x16\x03\x01", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"] {
         let mut stream = TcpStream::connect(bench.floating).await.unwrap();
         stream.write_all(said).await.unwrap();

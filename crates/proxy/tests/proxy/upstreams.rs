@@ -1,6 +1,6 @@
 //! Upstream protocols, weights, ejection and retries.
 
-use crate::bench::{Bench, SOON, ask, get, name, scripted, serve, upstream, websocket};
+use crate::bench::{SOON, TestProxy, ask, get, name, scripted, serve, upstream, websocket};
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
 use http::{Request, Response};
@@ -57,10 +57,10 @@ fn speaks(protocol: UpstreamProtocol) -> impl FnOnce(&mut twinsite_model::Cluste
 }
 
 #[tokio::test]
-async fn http_2_in_clear_carries_requests_and_http_1_websockets() {
+async fn h2c_carries_requests_and_http1_carries_websockets() {
     let connections = Arc::new(AtomicUsize::new(0));
     let one = http2_upstream(Arc::clone(&connections)).await;
-    let bench = Bench::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
+    let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
     let asked = (0..40).map(|_| {
         let request = "POST /web/a?b=c HTTP/1.1\r\nHost: meet.example.org\r\nConnection: close\r\nContent-Length: 4\r\n\r\nbody";
         ask(bench.own, request)
@@ -90,9 +90,9 @@ async fn http_2_in_clear_carries_requests_and_http_1_websockets() {
 
 /// A pitfall in the meeting service's own configuration: Node's `http` server does not support HTTP/2.
 #[tokio::test]
-async fn who_does_not_speak_http_2_is_served_in_http_1() {
+async fn an_upstream_without_http2_falls_back_to_http1() {
     let one = upstream("one").await;
-    let bench = Bench::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
+    let bench = TestProxy::with(&[("one", one)], speaks(UpstreamProtocol::H2c)).await;
     for _ in 0..5 {
         let answer = ask(bench.own, &get("/web/")).await;
         assert!(answer.starts_with("HTTP/1.1 200 ") && answer.contains("GET /web/ HTTP/1.1"), "{answer}");
@@ -100,7 +100,7 @@ async fn who_does_not_speak_http_2_is_served_in_http_1() {
 }
 
 #[tokio::test]
-async fn an_upstream_behind_tls_is_asked_and_verified() {
+async fn a_tls_upstream_is_used_and_verified() {
     let CertifiedKey { cert, signing_key } =
         generate_simple_self_signed(["meet.internal".to_owned()]).unwrap();
     let key = PrivateKeyDer::try_from(signing_key.serialize_der()).unwrap();
@@ -129,7 +129,7 @@ async fn an_upstream_behind_tls_is_asked_and_verified() {
     let folder = tempfile::tempdir().unwrap();
     let authorities = folder.path().join("ca.pem");
     std::fs::write(&authorities, cert.pem()).unwrap();
-    let mut bench = Bench::with(&[("one", one)], |spec| {
+    let mut bench = TestProxy::with(&[("one", one)], |spec| {
         spec.upstreams[0].protocol = UpstreamProtocol::Https;
         spec.upstreams[0].tls.name = Some("meet.internal".to_owned());
         spec.upstreams[0].tls.authorities = Some(authorities);
@@ -152,7 +152,7 @@ async fn an_upstream_behind_tls_is_asked_and_verified() {
     assert!(ask(bench.own, &get("/web/")).await.starts_with("HTTP/1.1 502 "));
 }
 
-async fn who_answers(bench: &Bench, times: usize) -> BTreeMap<String, usize> {
+async fn count_responders(bench: &TestProxy, times: usize) -> BTreeMap<String, usize> {
     let mut answers = BTreeMap::new();
     for _ in 0..times {
         let answer = ask(bench.own, &get("/web/")).await;
@@ -164,17 +164,17 @@ async fn who_answers(bench: &Bench, times: usize) -> BTreeMap<String, usize> {
 
 #[tokio::test]
 async fn a_heavier_upstream_gets_more() {
-    let bench = Bench::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
+    let bench = TestProxy::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
         spec.upstreams[0].weight = 3;
         spec.routes[1].balance = Balance::RoundRobin;
     })
     .await;
-    let answers = who_answers(&bench, 80).await;
+    let answers = count_responders(&bench, 80).await;
     assert!(answers["one"].abs_diff(60) <= 4, "{answers:?}");
 }
 
 #[tokio::test]
-async fn who_fails_is_left_out_for_a_while_by_this_node_alone() {
+async fn a_failing_upstream_is_ejected_on_this_node() {
     let asked = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&asked);
     let bad = scripted(move |stream| {
@@ -182,7 +182,7 @@ async fn who_fails_is_left_out_for_a_while_by_this_node_alone() {
         async move { drop(stream) }
     })
     .await;
-    let bench = Bench::with(&[("bad", bad), ("good", upstream("good").await)], |spec| {
+    let bench = TestProxy::with(&[("bad", bad), ("good", upstream("good").await)], |spec| {
         spec.routes[1].balance = Balance::First;
         spec.health.eject_after = 2;
         spec.health.eject_for = HumanDuration(Duration::from_secs(60));
@@ -192,38 +192,39 @@ async fn who_fails_is_left_out_for_a_while_by_this_node_alone() {
     drop(futures_util::future::join_all((0..40).map(|_| ask(bench.own, &request))).await);
     let before = asked.load(Ordering::Relaxed);
     assert!(before >= 2);
-    assert_eq!(who_answers(&bench, 20).await, BTreeMap::from([("good".to_owned(), 20)]));
+    assert_eq!(count_responders(&bench, 20).await, BTreeMap::from([("good".to_owned(), 20)]));
     assert_eq!(asked.load(Ordering::Relaxed), before, "it was asked again");
 }
 
 #[tokio::test]
-async fn an_upstream_that_comes_back_is_not_given_everything_at_once() {
-    let mut bench = Bench::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
-        spec.routes[1].balance = Balance::RoundRobin;
-        spec.health.slow_start = HumanDuration(Duration::from_secs(3_600));
-    })
-    .await;
+async fn a_recovered_upstream_starts_slowly() {
+    let mut bench =
+        TestProxy::with(&[("one", upstream("one").await), ("two", upstream("two").await)], |spec| {
+            spec.routes[1].balance = Balance::RoundRobin;
+            spec.health.slow_start = HumanDuration(Duration::from_secs(3_600));
+        })
+        .await;
     // Each core has its own round-robin counter.
-    assert!(who_answers(&bench, 20).await["one"].abs_diff(10) <= 2);
+    assert!(count_responders(&bench, 20).await["one"].abs_diff(10) <= 2);
     bench.judge("one", Verdict::Unhealthy);
-    assert!(!who_answers(&bench, 10).await.contains_key("one"));
+    assert!(!count_responders(&bench, 10).await.contains_key("one"));
     bench.judge("one", Verdict::Healthy);
-    let answers = who_answers(&bench, 60).await;
+    let answers = count_responders(&bench, 60).await;
     assert!(answers.get("one").is_none_or(|count| *count <= 6), "{answers:?}");
     bench.change(|spec, _| {
         spec.routes[1].balance = Balance::First;
         spec.routes[1].upstreams = vec![name("one")];
     });
-    assert_eq!(who_answers(&bench, 5).await["one"], 5, "where there is no other it is given all");
+    assert_eq!(count_responders(&bench, 5).await["one"], 5, "where there is no other it is given all");
 }
 
 #[tokio::test]
-async fn retries_have_an_end() {
+async fn retries_are_bounded() {
     let nobody = || {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.local_addr().unwrap()
     };
-    let bench = Bench::with(&[("one", nobody()), ("two", nobody()), ("three", nobody())], |spec| {
+    let bench = TestProxy::with(&[("one", nobody()), ("two", nobody()), ("three", nobody())], |spec| {
         spec.proxy.retry_percent = 0;
         spec.routes[1].balance = Balance::RoundRobin;
     })
@@ -239,7 +240,7 @@ async fn retries_have_an_end() {
 }
 
 /// Starts an upstream that responds after a short delay. Aborting its tasks kills it.
-async fn mortal(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
+async fn killable_upstream(tasks: &mut JoinSet<()>, connections: TaskTracker) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tasks.spawn(async move {
@@ -274,13 +275,13 @@ async fn client(to: SocketAddr, answers: watch::Sender<usize>) -> Option<Instant
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_upstream_takes_only_its_requests_in_flight_along() {
+async fn killing_an_upstream_fails_only_requests_in_flight() {
     let (mut victim, mut survivor, connections) = (JoinSet::new(), JoinSet::new(), TaskTracker::new());
     let upstreams = [
-        ("mortal", mortal(&mut victim, connections.clone()).await),
-        ("other", mortal(&mut survivor, TaskTracker::new()).await),
+        ("mortal", killable_upstream(&mut victim, connections.clone()).await),
+        ("other", killable_upstream(&mut survivor, TaskTracker::new()).await),
     ];
-    let bench = Bench::with(&upstreams, |spec| {
+    let bench = TestProxy::with(&upstreams, |spec| {
         spec.routes[1].balance = Balance::RoundRobin;
         spec.health.eject_after = 5;
         spec.proxy.retry_percent = 100;
@@ -299,13 +300,13 @@ async fn a_killed_upstream_takes_only_its_requests_in_flight_along() {
 }
 
 #[tokio::test]
-async fn only_an_idempotent_request_on_a_reset_connection_goes_to_another_upstream() {
+async fn only_idempotent_requests_are_retried_after_a_reset() {
     // Closing with unread bytes sends a reset.
     for (method, bytes_read, status) in [("GET", 1, "200"), ("POST", 1, "502"), ("GET", 4_096, "502")] {
         let bad =
             scripted(move |mut stream| async move { drop(stream.read(&mut vec![0; bytes_read]).await) });
         let upstreams = [("bad", bad.await), ("good", upstream("good").await)];
-        let bench = Bench::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
+        let bench = TestProxy::with(&upstreams, |spec| spec.routes[1].balance = Balance::First).await;
         let answer = ask(bench.own, &get("/web/").replace("GET", method)).await;
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{method}, {bytes_read}: {answer}");
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::sync::watch;
 use twinsite_model::{BootTime, Token};
-use twinsite_redis_endpoint::{Listener, Options, Permit, Route};
+use twinsite_redis_endpoint::{Permit, RedisEndpointListener, RedisEndpointOptions, Route};
 use twinsite_sessions::RedisServer;
 
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -27,12 +27,12 @@ struct Endpoint {
     route: watch::Sender<Route>,
 }
 
-fn way(redis: &Redis) -> Arc<RedisServer> {
+fn server_settings(redis: &Redis) -> Arc<RedisServer> {
     Arc::new(RedisServer::new(&format!("redis://127.0.0.1:{}", redis.port), None).unwrap())
 }
 
-fn options() -> Options {
-    Options { patience: PATIENCE, answer_within: PATIENCE / 8, ..Options::new(now) }
+fn options() -> RedisEndpointOptions {
+    RedisEndpointOptions { patience: PATIENCE, answer_within: PATIENCE / 8, ..RedisEndpointOptions::new(now) }
 }
 
 impl Endpoint {
@@ -40,32 +40,32 @@ impl Endpoint {
         Self::with(options(), route)
     }
 
-    fn with(options: Options, route: Route) -> Self {
+    fn with(options: RedisEndpointOptions, route: Route) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
-        let listen = || Listener::Tcp(tokio::net::TcpListener::from_std(listener).unwrap());
+        let listen = || RedisEndpointListener::Tcp(tokio::net::TcpListener::from_std(listener).unwrap());
         Self { address, route: Self::listening(options, route, listen) }
     }
 
     fn listening(
-        options: Options,
+        options: RedisEndpointOptions,
         route: Route,
-        listen: impl FnOnce() -> Listener + Send + 'static,
+        listen: impl FnOnce() -> RedisEndpointListener + Send + 'static,
     ) -> watch::Sender<Route> {
         let (route, guided) = watch::channel(route);
         std::thread::spawn(move || {
             let runtime =
                 Builder::new_current_thread().enable_all().build_local(LocalOptions::default()).unwrap();
             runtime.block_on(async {
-                twinsite_redis_endpoint::Endpoint::start(guided, options).serve(listen()).await;
+                twinsite_redis_endpoint::RedisEndpoint::start(guided, options).serve(listen()).await;
             });
         });
         route
     }
 
     fn before(redis: &Redis) -> Self {
-        Self::start(Route::To { server: way(redis), under: None })
+        Self::start(Route::To { server: server_settings(redis), under: None })
     }
 
     fn client(&self) -> Client {
@@ -83,12 +83,12 @@ impl Client {
         Self(stream)
     }
 
-    fn say(&mut self, words: &[&str]) {
+    fn send(&mut self, words: &[&str]) {
         self.0.write_all(&encode(words)).unwrap();
     }
 
     /// Reads one reply: its first line, or the value that follows it.
-    fn hear(&mut self) -> String {
+    fn receive(&mut self) -> String {
         let mut answer = Vec::new();
         while !answer.ends_with(b"\r\n") {
             let mut byte = [0];
@@ -103,14 +103,14 @@ impl Client {
         }
         if answer[0] == b'*' {
             let length: usize = std::str::from_utf8(&answer[1..answer.len() - 2]).unwrap().parse().unwrap();
-            return (0..length).map(|_| self.hear()).collect::<Vec<_>>().join(" ");
+            return (0..length).map(|_| self.receive()).collect::<Vec<_>>().join(" ");
         }
         String::from_utf8(answer).unwrap().trim_end().to_owned()
     }
 
     fn ask(&mut self, words: &[&str]) -> String {
-        self.say(words);
-        self.hear()
+        self.send(words);
+        self.receive()
     }
 }
 
@@ -123,7 +123,7 @@ fn encode(words: &[&str]) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_notices_nothing_of_a_server_that_is_killed_and_comes_back() {
+fn a_server_restart_is_invisible_to_clients() {
     let Some(mut redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
@@ -131,17 +131,17 @@ fn a_client_notices_nothing_of_a_server_that_is_killed_and_comes_back() {
     assert_eq!(other.ask(&["GET", "a"]), "1");
     for _ in 0..5 {
         redis.kill();
-        one.say(&["SET", "a", "2"]);
-        other.say(&["GET", "b"]);
+        one.send(&["SET", "a", "2"]);
+        other.send(&["GET", "b"]);
         std::thread::sleep(Duration::from_millis(50));
         redis.restart();
-        assert_eq!(one.hear(), "+OK");
-        assert_eq!(other.hear(), "$-1");
+        assert_eq!(one.receive(), "+OK");
+        assert_eq!(other.receive(), "$-1");
     }
 }
 
 #[test]
-fn nobody_waits_longer_than_agreed_and_then_asking_again_helps() {
+fn commands_time_out_and_a_later_retry_succeeds() {
     let Some(redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
@@ -167,10 +167,10 @@ fn nobody_waits_longer_than_agreed_and_then_asking_again_helps() {
 
 /// Here the connection to a silent server outlasts the command timeout.
 #[test]
-fn nobody_waits_longer_because_others_have_waited_in_vain() {
+fn expired_commands_do_not_delay_later_timeouts() {
     let Some(redis) = Redis::start() else { return };
-    let options = Options { answer_within: 2 * PATIENCE, ..options() };
-    let endpoint = Endpoint::with(options, Route::To { server: way(&redis), under: None });
+    let options = RedisEndpointOptions { answer_within: 2 * PATIENCE, ..options() };
+    let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
     let (mut one, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(one.ask(&["SET", "a", "1"]), "+OK");
     redis.freeze();
@@ -182,16 +182,16 @@ fn nobody_waits_longer_because_others_have_waited_in_vain() {
 }
 
 #[test]
-fn who_is_logged_in_stays_so_while_there_is_no_server_if_that_is_wanted() {
+fn stale_replies_keep_users_logged_in_during_an_outage() {
     let Some(mut redis) = Redis::start() else { return };
-    let options = Options { serve_stale: Some(Duration::from_mins(1)), ..options() };
-    let endpoint = Endpoint::with(options, Route::To { server: way(&redis), under: None });
+    let options = RedisEndpointOptions { serve_stale: Some(Duration::from_mins(1)), ..options() };
+    let endpoint = Endpoint::with(options, Route::To { server: server_settings(&redis), under: None });
     let (mut client, mut other) = (endpoint.client(), endpoint.client());
     assert_eq!(client.ask(&["SET", "sess:a", "ada", "EX", "3600"]), "+OK");
     assert_eq!(client.ask(&["SET", "sess:b", "bob", "EX", "3600"]), "+OK");
     redis.kill();
     let begun = Instant::now();
-    other.say(&["DEL", "sess:b"]); // bob logs out
+    other.send(&["DEL", "sess:b"]); // bob logs out
     assert_eq!(client.ask(&["GET", "sess:a"]), "ada", "a change of the primary would have been over by now");
     assert!((PATIENCE / 4..PATIENCE).contains(&begun.elapsed()), "{:?}", begun.elapsed());
     let begun = Instant::now();
@@ -210,19 +210,19 @@ fn who_is_logged_in_stays_so_while_there_is_no_server_if_that_is_wanted() {
 }
 
 #[test]
-fn what_must_not_be_done_twice_is_not() {
+fn non_idempotent_commands_are_not_repeated() {
     let Some(mut redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let mut client = endpoint.client();
     assert_eq!(client.ask(&["INCR", "n"]), ":1");
     redis.freeze();
-    client.say(&["INCR", "n"]);
+    client.send(&["INCR", "n"]);
     std::thread::sleep(Duration::from_millis(50));
     redis.kill();
-    assert!(client.hear().contains("unknown whether"), "it was sent");
-    client.say(&["INCR", "n"]);
+    assert!(client.receive().contains("unknown whether"), "it was sent");
+    client.send(&["INCR", "n"]);
     redis.restart();
-    assert_eq!(client.hear(), ":1", "this one was not, and the server begins empty");
+    assert_eq!(client.receive(), ":1", "this one was not, and the server begins empty");
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn answers_of_a_former_primary_do_not_count() {
     let (Some(old), Some(new)) = (Redis::start(), Redis::start()) else { return };
     let permit = |epoch, left| Permit { token: Token::new(1, epoch), until: now() + left };
     let long = Duration::from_secs(600);
-    let (to_old, to_new) = (way(&old), way(&new));
+    let (to_old, to_new) = (server_settings(&old), server_settings(&new));
     let route = |server, under| Route::To { server: Arc::clone(server), under: Some(under) };
     let endpoint = Endpoint::start(route(&to_old, permit(1, long)));
     let mut client = endpoint.client();
@@ -238,15 +238,15 @@ fn answers_of_a_former_primary_do_not_count() {
 
     // The permit expires without a stop message, as after a process stall.
     endpoint.route.send_replace(route(&to_old, permit(1, Duration::ZERO)));
-    client.say(&["SET", "a", "new"]);
-    client.say(&["GET", "a"]);
+    client.send(&["SET", "a", "new"]);
+    client.send(&["GET", "a"]);
     std::thread::sleep(Duration::from_millis(200));
     client.0.set_nonblocking(true).unwrap();
     assert_eq!(client.0.peek(&mut [0]).unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
     client.0.set_nonblocking(false).unwrap();
 
     endpoint.route.send_replace(route(&to_new, permit(2, long)));
-    assert_eq!((client.hear(), client.hear()), ("+OK".to_owned(), "new".to_owned()));
+    assert_eq!((client.receive(), client.receive()), ("+OK".to_owned(), "new".to_owned()));
     assert_eq!(Client::of(([127, 0, 0, 1], new.port).into()).ask(&["GET", "a"]), "new");
 }
 
@@ -263,11 +263,11 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let under = Permit { token: Token::new(1, 1), until: now() + Duration::from_secs(600) };
-    let managed = Endpoint::start(Route::To { server: way(&new), under: Some(under) });
+    let managed = Endpoint::start(Route::To { server: server_settings(&new), under: Some(under) });
     let outside = Endpoint::before(&new);
     let (mut one, mut other) = (managed.client(), outside.client());
-    one.say(&["GET", "a"]);
-    other.say(&["SET", "b", "2"]);
+    one.send(&["GET", "a"]);
+    other.send(&["SET", "b", "2"]);
     std::thread::sleep(Duration::from_millis(300));
     for client in [&one, &other] {
         client.0.set_nonblocking(true).unwrap();
@@ -275,7 +275,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
         client.0.set_nonblocking(false).unwrap();
     }
     assert_eq!(direct.ask(&["REPLICAOF", "NO", "ONE"]), "+OK");
-    assert_eq!((one.hear(), other.hear()), ("1".to_owned(), "+OK".to_owned()));
+    assert_eq!((one.receive(), other.receive()), ("1".to_owned(), "+OK".to_owned()));
 
     // A server that stays a replica has its errors passed on, so that clients do not wait in vain.
     assert_eq!(direct.ask(&["REPLICAOF", "127.0.0.1", &port]), "+OK");
@@ -287,7 +287,7 @@ fn a_replica_is_no_primary_until_it_is_made_one() {
 
 /// The endpoint replies as a server would, and clients do not interfere with each other.
 #[test]
-fn answers_are_those_of_a_server() {
+fn replies_match_those_of_a_real_server() {
     let Some(redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let mut here = endpoint.client();
@@ -373,14 +373,14 @@ fn answers_keep_the_order_of_the_commands() {
     let writing = std::thread::spawn(move || writer.write_all(&all).unwrap());
     for n in 0..3_000 {
         let text = n.to_string();
-        assert_eq!([client.hear(), client.hear(), client.hear()], ["+OK", &text, &text]);
+        assert_eq!([client.receive(), client.receive(), client.receive()], ["+OK", &text, &text]);
     }
     writing.join().unwrap();
 }
 
 /// A batch may be half answered when the connection is lost.
 #[test]
-fn many_commands_at_once_get_one_answer_each_though_the_server_is_killed() {
+fn pipelined_commands_get_one_reply_each_across_restarts() {
     const PAIRS: usize = 200_000;
     let Some(mut redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
@@ -402,8 +402,8 @@ fn many_commands_at_once_get_one_answer_each_though_the_server_is_killed() {
             redis.kill();
             redis.restart();
         }
-        assert_eq!(reader.hear(), "+OK", "{n}");
-        match reader.hear() {
+        assert_eq!(reader.receive(), "+OK", "{n}");
+        match reader.receive() {
             value if value == n.to_string() => {}
             none if none == "$-1" => lost += 1, // written before the server was killed, read afterwards
             other => panic!("{other} instead of {n}"),
@@ -415,14 +415,15 @@ fn many_commands_at_once_get_one_answer_each_though_the_server_is_killed() {
 }
 
 #[test]
-fn a_socket_in_the_file_system_does_the_same_as_a_port() {
+fn a_unix_socket_works_like_a_port() {
     let Some(redis) = Redis::start() else { return };
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("redis.sock");
     let listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
     listener.set_nonblocking(true).unwrap();
-    let listen = || Listener::Unix(tokio::net::UnixListener::from_std(listener).unwrap());
-    let _route = Endpoint::listening(options(), Route::To { server: way(&redis), under: None }, listen);
+    let listen = || RedisEndpointListener::Unix(tokio::net::UnixListener::from_std(listener).unwrap());
+    let _route =
+        Endpoint::listening(options(), Route::To { server: server_settings(&redis), under: None }, listen);
     let mut client = std::os::unix::net::UnixStream::connect(&path).unwrap();
     client.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
     let value = "x".repeat(1024 * 1024); // larger than the socket buffer
@@ -434,7 +435,7 @@ fn a_socket_in_the_file_system_does_the_same_as_a_port() {
 }
 
 #[test]
-fn bad_input_harms_nobody_else() {
+fn bad_input_does_not_affect_other_clients() {
     let Some(redis) = Redis::start() else { return };
     let endpoint = Endpoint::before(&redis);
     let mut good = endpoint.client();
@@ -452,7 +453,7 @@ fn bad_input_harms_nobody_else() {
     ] {
         let mut client = endpoint.client();
         client.0.write_all(bad).unwrap();
-        let answer = client.hear();
+        let answer = client.receive();
         let is_fine = answer == "+PONG" || answer == "+OK";
         assert!(is_fine || answer.starts_with("-ERR"), "{answer}");
         client.0.set_read_timeout(Some(Duration::from_millis(if closes { 5_000 } else { 50 }))).unwrap();
@@ -470,7 +471,7 @@ fn bad_input_harms_nobody_else() {
         writer.write_all(b"\r\n").unwrap();
         writer.write_all(&encode(&["GET", "a"])).unwrap();
     });
-    assert_eq!(client.hear(), "-ERR twinsite: the command is too large");
-    assert_eq!(client.hear(), "1");
+    assert_eq!(client.receive(), "-ERR twinsite: the command is too large");
+    assert_eq!(client.receive(), "1");
     writing.join().unwrap();
 }

@@ -1,8 +1,8 @@
 //! Inspecting a Redis server and changing its replication role, for the code that chooses the primary.
 
-use super::connection::{Live, reason};
+use super::connection::{StoreConnection, reason};
 use super::server::RedisServer;
-use crate::store::Why;
+use crate::store::StoreDownReason;
 use redis::aio::MultiplexedConnection;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const HAND_OVER_WITHIN: u64 = 2_000;
 
 /// A server's status, as reported by `INFO`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Inspected {
+pub struct RedisServerInfo {
     /// The process incarnation: a prefix of the run ID.
     pub life: u64,
     /// Whether the server is a primary.
@@ -43,7 +43,7 @@ pub struct Inspected {
     pub hands_over: bool,
 }
 
-impl Inspected {
+impl RedisServerInfo {
     fn read(info: &str) -> Self {
         let mut seen = Self::default();
         let (mut host, mut port) = (None, None);
@@ -94,7 +94,7 @@ pub struct RedisAdmin {
     server: RedisServer,
     /// The address at which other servers reach this one.
     at: SocketAddr,
-    live: Mutex<Option<Arc<Live>>>,
+    live: Mutex<Option<Arc<StoreConnection>>>,
 }
 
 impl RedisAdmin {
@@ -103,16 +103,16 @@ impl RedisAdmin {
         Self { server, at, live: Mutex::default() }
     }
 
-    async fn connection(&self) -> Result<MultiplexedConnection, Why> {
+    async fn connection(&self) -> Result<MultiplexedConnection, StoreDownReason> {
         let mut live = self.live.lock().await;
         if let Some(live) = live.as_ref().filter(|live| live.is_open()) {
             return Ok(live.connection.clone());
         }
-        let opened = Arc::new(Live::open(&self.server, ANSWER_WITHIN).await?);
+        let opened = Arc::new(StoreConnection::open(&self.server, ANSWER_WITHIN).await?);
         Ok(live.insert(opened).connection.clone())
     }
 
-    async fn say<T: redis::FromRedisValue>(&self, words: &[&str]) -> Result<T, Why> {
+    async fn run_command<T: redis::FromRedisValue>(&self, words: &[&str]) -> Result<T, StoreDownReason> {
         let mut connection = self.connection().await?;
         let mut command = redis::cmd(words[0]);
         command.arg(&words[1..]);
@@ -125,54 +125,54 @@ impl RedisAdmin {
     }
 
     /// Returns the server's status.
-    pub async fn inspect(&self) -> Result<Inspected, Why> {
-        Ok(Inspected::read(&self.say::<String>(&["INFO"]).await?))
+    pub async fn inspect(&self) -> Result<RedisServerInfo, StoreDownReason> {
+        Ok(RedisServerInfo::read(&self.run_command::<String>(&["INFO"]).await?))
     }
 
     /// Promotes the server to primary. With `paired`, writes require a replica.
-    pub async fn lead(&self, paired: bool) -> Result<(), Why> {
+    pub async fn lead(&self, paired: bool) -> Result<(), StoreDownReason> {
         // Ping every second, because an idle replica sends no acknowledgements and would not count.
         self.set("repl-ping-replica-period", "1").await?;
         self.set("min-replicas-max-lag", &LAG_MAX.to_string()).await?;
         self.set("min-replicas-to-write", if paired { "1" } else { "0" }).await?;
-        self.keep_part().await?;
-        self.say(&["REPLICAOF", "NO", "ONE"]).await
+        self.abort_hand_over().await?;
+        self.run_command(&["REPLICAOF", "NO", "ONE"]).await
     }
 
     /// Makes the server a replica of `other`. Data that `other` lacks is lost.
-    pub async fn follow(&self, other: SocketAddr) -> Result<(), Why> {
-        self.may_follow().await?;
+    pub async fn follow(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
+        self.configure_replication().await?;
         self.set("min-replicas-to-write", "0").await?;
-        self.keep_part().await?;
-        self.say(&["REPLICAOF", &other.ip().to_string(), &other.port().to_string()]).await
+        self.abort_hand_over().await?;
+        self.run_command(&["REPLICAOF", &other.ip().to_string(), &other.port().to_string()]).await
     }
 
     /// Makes a replica acknowledge its offset now. A hand-over would otherwise wait up to a second for that.
     pub async fn request_acknowledgement(self) {
         // Redis sends no reply to this command, so the connection cannot be used again.
-        let _timed_out = self.say::<()>(&["REPLCONF", "GETACK", "*"]).await;
+        let _timed_out = self.run_command::<()>(&["REPLCONF", "GETACK", "*"]).await;
     }
 
     /// Swaps roles with the replica as soon as the replica has caught up.
-    pub async fn hand_over(&self, other: SocketAddr) -> Result<(), Why> {
-        self.may_follow().await?;
+    pub async fn hand_over(&self, other: SocketAddr) -> Result<(), StoreDownReason> {
+        self.configure_replication().await?;
         let (host, port, within) =
             (other.ip().to_string(), other.port().to_string(), HAND_OVER_WITHIN.to_string());
-        self.say(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &within]).await
+        self.run_command(&["FAILOVER", "TO", &host, &port, "TIMEOUT", &within]).await
     }
 
     /// Aborts a hand-over in progress. With an unresponsive target, the hand-over would otherwise last for
     /// `repl-timeout`, a minute.
-    async fn keep_part(&self) -> Result<(), Why> {
-        if self.inspect().await?.hands_over { self.say(&["FAILOVER", "ABORT"]).await } else { Ok(()) }
+    async fn abort_hand_over(&self) -> Result<(), StoreDownReason> {
+        if self.inspect().await?.hands_over { self.run_command(&["FAILOVER", "ABORT"]).await } else { Ok(()) }
     }
 
     /// Configures the server for replication. All servers of a cluster share the same credentials.
-    async fn may_follow(&self) -> Result<(), Why> {
+    async fn configure_replication(&self) -> Result<(), StoreDownReason> {
         // The primary must know the replica by its address in the specification.
         self.set("replica-announce-ip", &self.at.ip().to_string()).await?;
         self.set("replica-announce-port", &self.at.port().to_string()).await?;
-        let (username, password) = self.server.proof().await?;
+        let (username, password) = self.server.read_credentials().await?;
         if let Some(password) = password {
             self.set("masterauth", &password).await?;
             self.set("masteruser", username.as_deref().unwrap_or_default()).await?;
@@ -180,8 +180,8 @@ impl RedisAdmin {
         Ok(())
     }
 
-    async fn set(&self, key: &str, value: &str) -> Result<(), Why> {
-        self.say(&["CONFIG", "SET", key, value]).await
+    async fn set(&self, key: &str, value: &str) -> Result<(), StoreDownReason> {
+        self.run_command(&["CONFIG", "SET", key, value]).await
     }
 }
 
@@ -190,33 +190,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_a_primary_says() {
+    fn parses_the_info_of_a_primary() {
         let info = "# Server\r\nrun_id:00000000000000ffaaaaaaaaaaaaaaaaaaaaaaaa\r\nloading:0\r\n# Replication\r\nrole:master\r\n\
             connected_slaves:3\r\nmin_slaves_good_slaves:1\r\n\
             slave0:ip=10.0.0.3,port=6380,state=online,offset=14,lag=0\r\n\
             slave1:ip=10.0.0.4,port=6380,state=online,offset=14,lag=9\r\n\
             slave2:ip=10.0.0.5,port=6380,state=online,offset=0,lag=0\r\n\
             master_repl_offset:28\r\n# Keyspace\r\ndb0:keys=5,expires=5,avg_ttl=1\r\ndb3:keys=2,expires=0,avg_ttl=0\r\n";
-        let expected = Inspected {
+        let expected = RedisServerInfo {
             life: 255,
             leads: true,
             replicas: 1,
             offset: 28,
             keys: 7,
             paired: true,
-            ..Inspected::default()
+            ..RedisServerInfo::default()
         };
-        assert_eq!(Inspected::read(info), expected);
+        assert_eq!(RedisServerInfo::read(info), expected);
     }
 
     #[test]
-    fn reads_what_a_replica_says() {
+    fn parses_the_info_of_a_replica() {
         let info = "role:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6380\r\nmaster_link_status:up\r\n\
             master_last_io_seconds_ago:-1\r\nmaster_link_down_since_seconds:4\r\nmaster_sync_in_progress:1\r\nslave_read_repl_offset:30\r\nslave_repl_offset:28\r\nmaster_repl_offset:30\r\n";
         let follows = Some(([10, 0, 0, 1], 6_380).into());
         let silence = Some(Duration::from_secs(5));
-        let expected =
-            Inspected { follows, linked: true, silence, offset: 28, partial: true, ..Inspected::default() };
-        assert_eq!(Inspected::read(info), expected);
+        let expected = RedisServerInfo {
+            follows,
+            linked: true,
+            silence,
+            offset: 28,
+            partial: true,
+            ..RedisServerInfo::default()
+        };
+        assert_eq!(RedisServerInfo::read(info), expected);
     }
 }

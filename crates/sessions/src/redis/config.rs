@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_credentials_and_nonsense_without_repeating_them() {
+    fn rejects_bad_urls_without_echoing_credentials() {
         for bad in ["redis://:hunter2@h:1", "redis://u:hunter2@h", "redis://h?password=hunter2"] {
             let error = config(bad).err().unwrap();
             assert!(matches!(error, RedisConfigError::CredentialsInUrl));

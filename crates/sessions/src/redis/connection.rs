@@ -7,7 +7,7 @@ use super::config::RedisConfig;
 use super::scripts::Scripts;
 use super::server::{RedisServer, RedisStream};
 use super::{Keys, sortable};
-use crate::store::{Role, StoreStatus, Why};
+use crate::store::{StoreDownReason, StoreRole, StoreStatus};
 use arc_swap::ArcSwapOption;
 use futures_util::future::BoxFuture;
 use redis::aio::MultiplexedConnection;
@@ -28,32 +28,35 @@ const STEADY: Duration = Duration::from_secs(2);
 const COMMANDS_MAX: usize = 1_024;
 
 /// An open connection. Dropping it aborts the library's driver task.
-pub(super) struct Live {
+pub(super) struct StoreConnection {
     pub connection: MultiplexedConnection,
     driver: AbortOnDropHandle<()>,
 }
 
-impl Live {
+impl StoreConnection {
     pub(super) fn is_open(&self) -> bool {
         !self.driver.is_finished()
     }
 
     /// Connects to a server and authenticates.
-    pub(super) fn open(server: &RedisServer, response_timeout: Duration) -> BoxFuture<'_, Result<Self, Why>> {
+    pub(super) fn open(
+        server: &RedisServer,
+        response_timeout: Duration,
+    ) -> BoxFuture<'_, Result<Self, StoreDownReason>> {
         Box::pin(async move {
             let stream = server.connect().await?;
-            let greeting = timeout(server.connect_timeout, Self::greet(server, stream, response_timeout));
-            greeting.await.unwrap_or(Err(Why::ConnectTimeout))
+            let greeting = timeout(server.connect_timeout, Self::handshake(server, stream, response_timeout));
+            greeting.await.unwrap_or(Err(StoreDownReason::ConnectTimeout))
         })
     }
 
-    async fn greet(
+    async fn handshake(
         server: &RedisServer,
         stream: RedisStream,
         response_timeout: Duration,
-    ) -> Result<Self, Why> {
+    ) -> Result<Self, StoreDownReason> {
         let mut info = RedisConnectionInfo::default().set_db(server.database).set_skip_set_lib_name();
-        let (username, password) = server.proof().await?;
+        let (username, password) = server.read_credentials().await?;
         if let Some(username) = username {
             info = info.set_username(username);
         }
@@ -70,26 +73,26 @@ impl Live {
 }
 
 /// State that the store and its background task share.
-pub(super) struct Link {
+pub(super) struct ConnectionManager {
     pub config: RedisConfig,
     pub keys: Keys,
     pub scripts: Scripts,
-    pub live: ArcSwapOption<Live>,
+    pub live: ArcSwapOption<StoreConnection>,
     pub status: watch::Sender<StoreStatus>,
     pub lives: watch::Sender<u64>,
     /// Requests an immediate health check, after a command failed or the token changed.
     pub examine: Notify,
     /// The fatal connection error that a command encountered, if any.
-    verdict: Mutex<Option<Why>>,
+    verdict: Mutex<Option<StoreDownReason>>,
     asserted: Mutex<Token>,
     /// The server's clock minus ours, in ms, as of the last beat; `i64::MIN` before the first.
     clock_offset: AtomicI64,
     begun: Instant,
 }
 
-impl Link {
+impl ConnectionManager {
     pub(super) fn new(config: RedisConfig) -> Self {
-        let starting = StoreStatus::Down { why: Why::Starting };
+        let starting = StoreStatus::Down { why: StoreDownReason::Starting };
         Self {
             keys: Keys::new(&config.cluster, config.node),
             scripts: Scripts::new(),
@@ -133,18 +136,18 @@ impl Link {
     }
 
     /// Records a command's error. Some errors end the connection.
-    pub(super) fn note(&self, error: &RedisError) -> Why {
+    pub(super) fn note(&self, error: &RedisError) -> StoreDownReason {
         let why = reason(error);
-        if why == Why::ResponseTimeout {
+        if why == StoreDownReason::ResponseTimeout {
             self.examine.notify_one();
-        } else if why != Why::Protocol {
+        } else if why != StoreDownReason::Protocol {
             *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = Some(why);
             self.examine.notify_one();
         }
         why
     }
 
-    fn set_status(&self, now: Result<Role, Why>) {
+    fn set_status(&self, now: Result<StoreRole, StoreDownReason>) {
         self.status.send_if_modified(|status| {
             let next = match now {
                 Ok(role) => StoreStatus::Up { role },
@@ -161,7 +164,7 @@ impl Link {
         let mut pause = BACKOFF_MIN;
         loop {
             let begun = Instant::now();
-            let why = match Live::open(&self.config.server, self.config.response_timeout).await {
+            let why = match StoreConnection::open(&self.config.server, self.config.response_timeout).await {
                 Ok(live) => self.hold(live).await,
                 Err(why) => why,
             };
@@ -177,25 +180,25 @@ impl Link {
 
     /// Uses a connection until it fails, and returns the reason. Asserts the token before making the
     /// connection available for other writes.
-    async fn hold(&self, live: Live) -> Why {
+    async fn hold(&self, live: StoreConnection) -> StoreDownReason {
         *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) = None;
         let mut beats = live.connection.clone();
-        if let Err(why) = self.beat(&mut beats).await {
+        if let Err(why) = self.heartbeat(&mut beats).await {
             return why;
         }
         let live = Arc::new(live);
         self.live.store(Some(Arc::clone(&live)));
         self.lives.send_modify(|life| *life += 1);
-        self.set_status(Ok(Role::Primary));
+        self.set_status(Ok(StoreRole::Primary));
         let why = loop {
             let _ = timeout(self.config.beat_interval, self.examine.notified()).await;
             if let Some(why) = *self.verdict.lock().unwrap_or_else(PoisonError::into_inner) {
                 break why;
             }
             if live.driver.is_finished() {
-                break Why::Closed;
+                break StoreDownReason::Closed;
             }
-            match self.beat(&mut beats).await {
+            match self.heartbeat(&mut beats).await {
                 Ok(false) => {}
                 Ok(true) => self.lives.send_modify(|life| *life += 1),
                 Err(why) => break why,
@@ -206,7 +209,7 @@ impl Link {
     }
 
     /// Asserts the token and checks that the server accepts writes. Returns whether the server was empty.
-    async fn beat(&self, connection: &mut MultiplexedConnection) -> Result<bool, Why> {
+    async fn heartbeat(&self, connection: &mut MultiplexedConnection) -> Result<bool, StoreDownReason> {
         let mut call = self.scripts.beat.prepare_invoke();
         self.keys.begin(&mut call);
         call.key(&self.keys.presence);
@@ -217,7 +220,7 @@ impl Link {
         let answer: Vec<Value> = call.invoke_async(connection).await.map_err(|error| reason(&error))?;
         let texts: Vec<String> =
             answer.into_iter().filter_map(|value| redis::from_redis_value(value).ok()).collect();
-        let [word, middle, clock] = texts.as_slice() else { return Err(Why::Protocol) };
+        let [word, middle, clock] = texts.as_slice() else { return Err(StoreDownReason::Protocol) };
         if let Ok(clock) = clock.parse::<i64>() {
             self.clock_offset.store(clock.saturating_sub(before), Ordering::Relaxed);
         }
@@ -230,31 +233,31 @@ impl Link {
 }
 
 /// Maps an error of the client library to a failure reason.
-pub(super) fn reason(error: &RedisError) -> Why {
+pub(super) fn reason(error: &RedisError) -> StoreDownReason {
     if error.is_timeout() {
-        return Why::ResponseTimeout;
+        return StoreDownReason::ResponseTimeout;
     }
     if let Some(code) = error.code() {
         match code {
-            "NOAUTH" | "WRONGPASS" => return Why::Authentication,
-            "LOADING" => return Why::Loading,
-            "READONLY" => return Why::ReadOnly,
-            "MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT" | "TRYAGAIN" => return Why::Misrouted,
-            "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => return Why::Refusing,
+            "NOAUTH" | "WRONGPASS" => return StoreDownReason::Authentication,
+            "LOADING" => return StoreDownReason::Loading,
+            "READONLY" => return StoreDownReason::ReadOnly,
+            "MOVED" | "ASK" | "CLUSTERDOWN" | "CROSSSLOT" | "TRYAGAIN" => return StoreDownReason::Misrouted,
+            "OOM" | "MISCONF" | "NOPERM" | "NOREPLICAS" | "MASTERDOWN" => return StoreDownReason::Refusing,
             // Unauthenticated clients may only send short commands, so Redis rejects a script call with this text.
             "ERR" if error.detail().is_some_and(|detail| detail.contains("unauthenticated")) => {
-                return Why::Authentication;
+                return StoreDownReason::Authentication;
             }
             _ => {}
         }
     }
     match error.kind() {
-        ErrorKind::AuthenticationFailed => Why::Authentication,
-        ErrorKind::Server(ServerErrorKind::BusyLoading) => Why::Loading,
-        ErrorKind::Server(ServerErrorKind::ReadOnly) => Why::ReadOnly,
-        ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::MasterDown) => Why::Refusing,
-        ErrorKind::Io => Why::Closed,
-        _ if error.is_connection_dropped() => Why::Closed,
-        _ => Why::Protocol,
+        ErrorKind::AuthenticationFailed => StoreDownReason::Authentication,
+        ErrorKind::Server(ServerErrorKind::BusyLoading) => StoreDownReason::Loading,
+        ErrorKind::Server(ServerErrorKind::ReadOnly) => StoreDownReason::ReadOnly,
+        ErrorKind::Server(ServerErrorKind::NoPerm | ServerErrorKind::MasterDown) => StoreDownReason::Refusing,
+        ErrorKind::Io => StoreDownReason::Closed,
+        _ if error.is_connection_dropped() => StoreDownReason::Closed,
+        _ => StoreDownReason::Protocol,
     }
 }

@@ -8,16 +8,17 @@ mod scripts;
 mod sentinel;
 mod server;
 
-pub use admin::{Inspected, RedisAdmin};
+pub use admin::{RedisAdmin, RedisServerInfo};
 pub use config::{RedisConfig, RedisConfigError, SecretSource};
 pub use sentinel::primary_by_sentinels;
-pub use server::{Credentials, RedisServer, RedisStream};
+pub use server::{RedisCredentials, RedisServer, RedisStream};
 
-use crate::pin::{NodeConnections, PIN_BATCH_MAX, Pin, PinUpdate, sortable};
+use crate::pin::{NodeConnections, PIN_BATCH_MAX, PinUpdate, RoomPin, sortable};
 use crate::store::{
-    BoxFuture, LoadCursor, Loaded, PlaceRequest, Placement, Store, StoreError, StoreStatus, Why,
+    BoxFuture, LoadCursor, PinPage, PinStore, PlaceRequest, Placement, StoreDownReason, StoreError,
+    StoreStatus,
 };
-use connection::{Link, Live};
+use connection::{ConnectionManager, StoreConnection};
 use redis::{FromRedisValue, ScriptInvocation, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -68,7 +69,7 @@ impl Keys {
 
 /// Pins in a shared Redis.
 pub struct RedisStore {
-    link: Arc<Link>,
+    link: Arc<ConnectionManager>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -76,15 +77,15 @@ impl RedisStore {
     /// Starts connecting in the background, on the current tokio runtime. The store is unavailable until
     /// then, and reconnects whenever the connection is lost.
     pub fn start(config: RedisConfig) -> Self {
-        let link = Arc::new(Link::new(config));
+        let link = Arc::new(ConnectionManager::new(config));
         let task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&link).run()));
         Self { link, _task: task }
     }
 
-    fn live(&self) -> Result<Arc<Live>, StoreError> {
+    fn live(&self) -> Result<Arc<StoreConnection>, StoreError> {
         self.link.live.load_full().ok_or_else(|| match *self.link.status.borrow() {
             StoreStatus::Down { why, .. } => StoreError::Away(why),
-            StoreStatus::Up { .. } => StoreError::Away(Why::Closed),
+            StoreStatus::Up { .. } => StoreError::Away(StoreDownReason::Closed),
         })
     }
 
@@ -104,7 +105,7 @@ impl RedisStore {
         match answer.first().map(String::as_str) {
             Some("LATE") => Err(StoreError::Late),
             Some(_) => Ok(answer),
-            None => Err(StoreError::Away(Why::Protocol)),
+            None => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
     }
 
@@ -114,7 +115,7 @@ impl RedisStore {
         match answer.as_slice() {
             [word, rest @ ..] if word == "OK" => Ok(rest.to_vec()),
             [word, seen, ..] if word == "STALE" => Err(StoreError::Stale { seen: parse(seen)? }),
-            _ => Err(StoreError::Away(Why::Protocol)),
+            _ => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
     }
 
@@ -150,10 +151,10 @@ fn millis(duration: Duration) -> u64 {
 
 /// Parses a value from Redis. Any client may have written it, so it may be malformed.
 fn parse<T: std::str::FromStr>(text: &str) -> Result<T, StoreError> {
-    text.parse().map_err(|_| StoreError::Away(Why::Protocol))
+    text.parse().map_err(|_| StoreError::Away(StoreDownReason::Protocol))
 }
 
-impl Store for RedisStore {
+impl PinStore for RedisStore {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         Box::pin(async move {
             let mut call = self.link.scripts.place.prepare_invoke();
@@ -173,12 +174,12 @@ impl Store for RedisStore {
                 ["STALE", seen, known] => {
                     Ok(Placement::Stale { seen: parse(seen)?, known: known.parse().ok() })
                 }
-                _ => Err(StoreError::Away(Why::Protocol)),
+                _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
     }
 
-    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>> {
+    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
         Box::pin(async move {
             let pin: Option<String> = self.ask(redis::cmd("GET").arg(self.link.keys.pin(room))).await?;
             Ok(pin.and_then(|pin| pin.parse().ok()))
@@ -190,7 +191,7 @@ impl Store for RedisStore {
         pins: Vec<PinUpdate>,
         token: Token,
         ttl: Duration,
-    ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>> {
+    ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
             let pins = &pins[..pins.len().min(PIN_BATCH_MAX)];
             let mut call = self.link.scripts.keep.prepare_invoke();
@@ -205,7 +206,7 @@ impl Store for RedisStore {
             }
             let answer = self.write(&call).await?;
             let Some((blank, stored)) = answer.split_first() else {
-                return Err(StoreError::Away(Why::Protocol));
+                return Err(StoreError::Away(StoreDownReason::Protocol));
             };
             if blank == "1" {
                 // Redis was emptied since the last heartbeat. This batch is stored; the node's other pins must follow.
@@ -216,13 +217,13 @@ impl Store for RedisStore {
     }
 
     /// Runs one `SCAN` step. The keyspace is shared, so most steps may find no pins.
-    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>> {
         Box::pin(async move {
             let prefix = &self.link.keys.pins;
             let mut scan = redis::cmd("SCAN");
             scan.arg(from.0).arg("MATCH").arg(format!("{prefix}*")).arg("COUNT").arg(SCAN_STEP);
             let (next, keys): (u64, Vec<String>) = self.ask(&scan).await?;
-            let mut loaded = Loaded { pins: Vec::new(), next: (next != 0).then_some(LoadCursor(next)) };
+            let mut loaded = PinPage { pins: Vec::new(), next: (next != 0).then_some(LoadCursor(next)) };
             if !keys.is_empty() {
                 let pins: Vec<Value> = self.ask(redis::cmd("MGET").arg(&keys)).await?;
                 let pins = pins.into_iter().map(redis::from_redis_value::<Option<String>>);
@@ -271,7 +272,7 @@ impl Store for RedisStore {
         self.link.status.subscribe()
     }
 
-    fn lives(&self) -> Option<watch::Receiver<u64>> {
+    fn incarnations(&self) -> Option<watch::Receiver<u64>> {
         Some(self.link.lives.subscribe())
     }
 }

@@ -1,8 +1,8 @@
 //! Discovery of the primary through Redis Sentinel.
 
-use super::connection::{Live, reason};
+use super::connection::{StoreConnection, reason};
 use super::server::RedisServer;
-use crate::store::Why;
+use crate::store::StoreDownReason;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -25,10 +25,15 @@ pub async fn primary_by_sentinels(
     votes.into_iter().max_by_key(|(_, votes)| *votes).map(|(primary, _)| primary)
 }
 
-async fn ask(sentinel: SocketAddr, name: &str, dial: &DialMap) -> Result<Option<(String, u16)>, Why> {
-    let mut way = RedisServer::new(&format!("redis://{sentinel}"), None).map_err(|_| Why::Protocol)?;
+async fn ask(
+    sentinel: SocketAddr,
+    name: &str,
+    dial: &DialMap,
+) -> Result<Option<(String, u16)>, StoreDownReason> {
+    let mut way =
+        RedisServer::new(&format!("redis://{sentinel}"), None).map_err(|_| StoreDownReason::Protocol)?;
     way.dial = dial.clone();
-    let mut live = Live::open(&way, ANSWER_WITHIN).await?;
+    let mut live = StoreConnection::open(&way, ANSWER_WITHIN).await?;
     let mut question = redis::cmd("SENTINEL");
     question.arg("get-master-addr-by-name").arg(name);
     let answer = question.query_async(&mut live.connection).await;

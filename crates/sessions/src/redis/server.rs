@@ -1,7 +1,7 @@
 //! How to reach a Redis server: address, TLS and credentials.
 
 use super::config::{RedisConfigError, SecretSource};
-use crate::store::Why;
+use crate::store::StoreDownReason;
 use redis::{ConnectionAddr, IntoConnectionInfo};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -26,7 +26,7 @@ pub type RedisStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// User name and password.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Credentials {
+pub struct RedisCredentials {
     /// The user name. Without one, Redis uses its default user.
     pub username: SecretSource,
     /// The password.
@@ -41,7 +41,7 @@ pub struct RedisServer {
     pub(super) database: i64,
     tls: Option<(Arc<ClientConfig>, ServerName<'static>)>,
     /// This node's credentials.
-    pub credentials: Credentials,
+    pub credentials: RedisCredentials,
     /// How addresses are reached from this node.
     pub dial: DialMap,
     /// Timeout for name resolution, for connecting to each address, and for the handshakes.
@@ -83,7 +83,7 @@ impl RedisServer {
             port,
             database: info.redis_settings().db(),
             tls,
-            credentials: Credentials::default(),
+            credentials: RedisCredentials::default(),
             dial: DialMap::default(),
             connect_timeout: Duration::from_millis(500),
         })
@@ -95,38 +95,38 @@ impl RedisServer {
     }
 
     /// Connects to the first address that accepts. Sends no Redis command.
-    pub async fn connect(&self) -> Result<RedisStream, Why> {
+    pub async fn connect(&self) -> Result<RedisStream, StoreDownReason> {
         let limit = self.connect_timeout;
         let lookup = lookup_host((self.host.as_str(), self.port));
-        let Ok(Ok(addresses)) = timeout(limit, lookup).await else { return Err(Why::Resolve) };
-        let mut why = Why::Resolve;
+        let Ok(Ok(addresses)) = timeout(limit, lookup).await else { return Err(StoreDownReason::Resolve) };
+        let mut why = StoreDownReason::Resolve;
         for address in addresses.take(ADDRESSES_MAX) {
             match timeout(limit, self.connect_to(self.dial.resolve(address))).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(reason)) => why = reason,
-                Err(_) => why = Why::ConnectTimeout,
+                Err(_) => why = StoreDownReason::ConnectTimeout,
             }
         }
         Err(why)
     }
 
-    async fn connect_to(&self, address: SocketAddr) -> Result<RedisStream, Why> {
+    async fn connect_to(&self, address: SocketAddr) -> Result<RedisStream, StoreDownReason> {
         let stream = TcpStream::connect(address).await.map_err(|error| match error.kind() {
-            std::io::ErrorKind::ConnectionRefused => Why::Refused,
-            std::io::ErrorKind::TimedOut => Why::ConnectTimeout,
-            _ => Why::Closed,
+            std::io::ErrorKind::ConnectionRefused => StoreDownReason::Refused,
+            std::io::ErrorKind::TimedOut => StoreDownReason::ConnectTimeout,
+            _ => StoreDownReason::Closed,
         })?;
         // Commands are small and each waits for its answer.
         let _ = stream.set_nodelay(true);
         let Some((tls, name)) = &self.tls else { return Ok(Either::Left(stream)) };
         let secured = TlsConnector::from(Arc::clone(tls)).connect(name.clone(), stream).await;
-        Ok(Either::Right(Box::new(secured.map_err(|_| Why::Tls)?)))
+        Ok(Either::Right(Box::new(secured.map_err(|_| StoreDownReason::Tls)?)))
     }
 
     /// Reads the current user name and password.
-    pub async fn proof(&self) -> Result<(Option<String>, Option<String>), Why> {
-        let username = self.credentials.username.read().await.map_err(|_| Why::Authentication)?;
-        let password = self.credentials.password.read().await.map_err(|_| Why::Authentication)?;
+    pub async fn read_credentials(&self) -> Result<(Option<String>, Option<String>), StoreDownReason> {
+        let username = self.credentials.username.read().await.map_err(|_| StoreDownReason::Authentication)?;
+        let password = self.credentials.password.read().await.map_err(|_| StoreDownReason::Authentication)?;
         Ok((username, password))
     }
 }

@@ -8,8 +8,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use twinsite_model::{RoomKey, Token, UpstreamName, WallTime};
 use twinsite_sessions::{
-    BoxFuture, Gossip, LoadCursor, Loaded, NodeConnections, PeersAnswer, Pin, PinUpdate, PlaceRequest,
-    Placement, Role, Spread, Store, StoreError, StoreStatus, Why,
+    BoxFuture, Gossip, LoadCursor, NodeConnections, PeerGossip, PeersAnswer, PinPage, PinStore, PinUpdate,
+    PlaceRequest, Placement, RoomPin, StoreDownReason, StoreError, StoreRole, StoreStatus,
 };
 
 pub(crate) fn room(number: u8) -> RoomKey {
@@ -20,8 +20,8 @@ pub(crate) fn name(upstream: &str) -> UpstreamName {
     UpstreamName::new(upstream).unwrap()
 }
 
-pub(crate) fn pin(upstream: &str, version: u64) -> Pin {
-    Pin { upstream: name(upstream), version, token: Token::new(1, 1) }
+pub(crate) fn pin(upstream: &str, version: u64) -> RoomPin {
+    RoomPin { upstream: name(upstream), version, token: Token::new(1, 1) }
 }
 
 /// Waits until the condition holds, and fails the test on timeout.
@@ -47,8 +47,8 @@ pub(crate) struct Script {
 }
 
 #[derive(Default)]
-struct Noted {
-    pins: BTreeMap<RoomKey, Pin>,
+struct StoreRecord {
+    pins: BTreeMap<RoomKey, RoomPin>,
     requests: Vec<PlaceRequest>,
     kept: Vec<(PinUpdate, Duration)>,
     cursors: Vec<u64>,
@@ -57,7 +57,7 @@ struct Noted {
 /// A store that follows a script and records its requests.
 pub(crate) struct ScriptedStore {
     script: Script,
-    noted: Mutex<Noted>,
+    noted: Mutex<StoreRecord>,
     status: watch::Sender<StoreStatus>,
     pub(crate) registry_writes: AtomicUsize,
 }
@@ -65,9 +65,9 @@ pub(crate) struct ScriptedStore {
 impl ScriptedStore {
     pub(crate) fn new(script: Script) -> Self {
         let status = if script.away {
-            StoreStatus::Down { why: Why::Refused }
+            StoreStatus::Down { why: StoreDownReason::Refused }
         } else {
-            StoreStatus::Up { role: Role::Primary }
+            StoreStatus::Up { role: StoreRole::Primary }
         };
         Self {
             script,
@@ -77,12 +77,12 @@ impl ScriptedStore {
         }
     }
 
-    fn noted(&self) -> MutexGuard<'_, Noted> {
+    fn noted(&self) -> MutexGuard<'_, StoreRecord> {
         self.noted.lock().unwrap()
     }
 
     /// Inserts a pin, as if another node had placed the room.
-    pub(crate) fn has(&self, room: RoomKey, pin: Pin) {
+    pub(crate) fn has(&self, room: RoomKey, pin: RoomPin) {
         self.noted().pins.insert(room, pin);
     }
 
@@ -99,7 +99,7 @@ impl ScriptedStore {
     }
 }
 
-impl Store for ScriptedStore {
+impl PinStore for ScriptedStore {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         let mut noted = self.noted();
         noted.requests.push(request.clone());
@@ -109,7 +109,7 @@ impl Store for ScriptedStore {
             None if self.script.young && !request.peers_asked => Placement::AskPeersFirst,
             known => {
                 let version = known.map_or(100, |known| known.version) + 1;
-                let pin = Pin { upstream: request.proposal, version, token: request.token };
+                let pin = RoomPin { upstream: request.proposal, version, token: request.token };
                 noted.pins.insert(request.room, pin.clone());
                 Placement::At { pin, new: true }
             }
@@ -117,7 +117,7 @@ impl Store for ScriptedStore {
         Box::pin(async move { Ok(answer) })
     }
 
-    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>> {
+    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
         let pin = self.noted().pins.get(&room).cloned();
         Box::pin(async move { Ok(pin) })
     }
@@ -127,7 +127,7 @@ impl Store for ScriptedStore {
         pins: Vec<PinUpdate>,
         _token: Token,
         ttl: Duration,
-    ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>> {
+    ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         self.noted().kept.extend(pins.iter().map(|update| (update.clone(), ttl)));
         Box::pin(async move {
             sleep(self.script.keep_takes).await;
@@ -135,16 +135,16 @@ impl Store for ScriptedStore {
         })
     }
 
-    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn load(&self, from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>> {
         let mut noted = self.noted();
         let step = noted.cursors.len();
         noted.cursors.push(from.0);
         let last = step + 1 >= self.script.pages.len();
         let next = (!last).then_some(LoadCursor(from.0 + 1));
         let answer = match self.script.pages.get(step) {
-            None => Ok(Loaded::default()),
-            Some(Ok(pins)) => Ok(Loaded { pins: pins.clone(), next }),
-            Some(Err(())) => Err(StoreError::Away(Why::Closed)),
+            None => Ok(PinPage::default()),
+            Some(Ok(pins)) => Ok(PinPage { pins: pins.clone(), next }),
+            Some(Err(())) => Err(StoreError::Away(StoreDownReason::Closed)),
         };
         Box::pin(async move { answer })
     }
@@ -174,21 +174,21 @@ impl Store for ScriptedStore {
         self.status.subscribe()
     }
 
-    fn lives(&self) -> Option<watch::Receiver<u64>> {
+    fn incarnations(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 }
 
 /// The other nodes.
 #[derive(Default)]
-pub(crate) struct Peers {
+pub(crate) struct ScriptedPeers {
     answer: Mutex<(PeersAnswer, bool)>,
     broadcasts: Mutex<Vec<Gossip>>,
 }
 
-impl Peers {
+impl ScriptedPeers {
     /// Sets the peers' response. With `late`, it arrives at the very end of the timeout.
-    pub(crate) fn say(&self, answer: PeersAnswer, late: bool) {
+    pub(crate) fn set_answer(&self, answer: PeersAnswer, late: bool) {
         *self.answer.lock().unwrap() = (answer, late);
     }
 
@@ -197,22 +197,22 @@ impl Peers {
     }
 
     /// Returns all pins that were broadcast.
-    pub(crate) fn told(&self) -> Vec<PinUpdate> {
+    pub(crate) fn broadcast_pins(&self) -> Vec<PinUpdate> {
         self.broadcasts.lock().unwrap().iter().flat_map(|gossip| gossip.pins.clone()).collect()
     }
 }
 
-impl Spread for Peers {
+impl PeerGossip for ScriptedPeers {
     fn broadcast(&self, gossip: Gossip) {
         self.broadcasts.lock().unwrap().push(gossip);
     }
 
-    fn ask_peers(&self, _room: RoomKey, within: Duration) -> BoxFuture<'_, PeersAnswer> {
+    fn ask_peers(&self, _room: RoomKey, timeout: Duration) -> BoxFuture<'_, PeersAnswer> {
         let (answer, late) = self.answer.lock().unwrap().clone();
         Box::pin(async move {
             if late {
                 // Timers fire in the tick after their deadline.
-                sleep(within + Duration::from_millis(2)).await;
+                sleep(timeout + Duration::from_millis(2)).await;
             }
             answer
         })

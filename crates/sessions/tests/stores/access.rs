@@ -1,13 +1,15 @@
 //! Authentication with credentials from files and from the environment, and TLS.
 
 use crate::redis_server::{RedisServer, config, free_port};
-use crate::{PATIENCE, name, status, up, wish};
+use crate::{PATIENCE, name, place_request, status, up};
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, SanType};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use twinsite_model::Token;
-use twinsite_sessions::{Credentials, Placement, RedisStore, SecretSource, Store, StoreStatus, Why};
+use twinsite_sessions::{
+    PinStore, Placement, RedisCredentials, RedisStore, SecretSource, StoreDownReason, StoreStatus,
+};
 
 const PASSWORD: &str = "correct-horse";
 /// Set in the child process that reads its credentials from the environment. Holds the server's port.
@@ -28,12 +30,12 @@ fn written(folder: &Path, name: &str, text: &str) -> PathBuf {
     path
 }
 
-async fn places(store: &dyn Store) {
-    let answer = store.place(wish(1, "one", Token::new(1, 1))).await;
+async fn places(store: &dyn PinStore) {
+    let answer = store.place(place_request(1, "one", Token::new(1, 1))).await;
     assert!(matches!(&answer, Ok(Placement::At { pin, .. }) if pin.upstream == name("one")), "{answer:?}");
 }
 
-async fn refused(store: &dyn Store, wanted: Why) {
+async fn refused(store: &dyn PinStore, wanted: StoreDownReason) {
     status(store, |status| matches!(status, StoreStatus::Down { why, .. } if *why == wanted)).await;
 }
 
@@ -44,25 +46,25 @@ async fn credentials_come_from_files_and_a_changed_one_takes_effect() {
     let username = written(folder.path(), "username", "alice\n");
     let password = written(folder.path(), "password", "wrong\n");
     let mut config = config(&server.url(), None);
-    config.server.credentials = Credentials {
+    config.server.credentials = RedisCredentials {
         username: SecretSource::file_or_environment(Some(&username), "UNUSED"),
         password: SecretSource::file_or_environment(Some(&password), "UNUSED"),
     };
     let store = RedisStore::start(config);
-    refused(&store, Why::Authentication).await;
+    refused(&store, StoreDownReason::Authentication).await;
     std::fs::remove_file(&password).unwrap();
-    refused(&store, Why::Authentication).await;
+    refused(&store, StoreDownReason::Authentication).await;
     written(folder.path(), "password", &format!("{PASSWORD}\r\n"));
     up(&store).await;
     places(&store).await;
 }
 
 #[tokio::test]
-async fn without_credentials_a_guarded_server_lets_nobody_in() {
+async fn a_protected_server_rejects_missing_credentials() {
     let folder = tempfile::tempdir().unwrap();
     let Some(server) = guarded(folder.path()).await else { return };
     let store = RedisStore::start(config(&server.url(), None));
-    refused(&store, Why::Authentication).await;
+    refused(&store, StoreDownReason::Authentication).await;
 }
 
 /// Uses a child process, because a running program must not change its own environment.
@@ -70,7 +72,7 @@ async fn without_credentials_a_guarded_server_lets_nobody_in() {
 async fn credentials_come_from_the_environment() {
     if let Ok(port) = std::env::var(INNER) {
         let mut config = config(&format!("redis://127.0.0.1:{port}"), None);
-        config.server.credentials = Credentials {
+        config.server.credentials = RedisCredentials {
             username: SecretSource::file_or_environment(None, USERNAME_VARIABLE),
             password: SecretSource::file_or_environment(None, PASSWORD_VARIABLE),
         };
@@ -79,7 +81,7 @@ async fn credentials_come_from_the_environment() {
             up(&store).await;
             places(&store).await;
         } else {
-            refused(&store, Why::Authentication).await;
+            refused(&store, StoreDownReason::Authentication).await;
         }
         return;
     }
@@ -146,7 +148,7 @@ async fn secured(folder: &Path, authority: &Authority, names: Vec<SanType>) -> O
 }
 
 #[tokio::test]
-async fn a_secured_server_is_used_under_its_own_authority_and_refused_under_another() {
+async fn a_tls_server_is_trusted_only_under_its_ca() {
     let folder = tempfile::tempdir().unwrap();
     let (ours, other) = (Authority::new(), Authority::new());
     let here = vec![SanType::IpAddress(Ipv4Addr::LOCALHOST.into())];
@@ -158,19 +160,19 @@ async fn a_secured_server_is_used_under_its_own_authority_and_refused_under_anot
     places(&store).await;
 
     let store = RedisStore::start(config(&url, Some(&other.file(folder.path(), "other.pem"))));
-    refused(&store, Why::Tls).await;
+    refused(&store, StoreDownReason::Tls).await;
     assert!(store.get(crate::room(1)).await.is_err());
 }
 
 #[tokio::test]
-async fn a_secured_server_of_another_name_is_refused() {
+async fn a_tls_server_with_the_wrong_name_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let ours = Authority::new();
     let elsewhere = vec![SanType::DnsName("redis.example.org".try_into().unwrap())];
     let Some((_server, port)) = secured(folder.path(), &ours, elsewhere).await else { return };
     let ca = ours.file(folder.path(), "ours.pem");
     let store = RedisStore::start(config(&format!("rediss://127.0.0.1:{port}"), Some(&ca)));
-    refused(&store, Why::Tls).await;
+    refused(&store, StoreDownReason::Tls).await;
 }
 
 #[tokio::test]
@@ -180,7 +182,10 @@ async fn a_server_that_speaks_no_tls_is_refused_in_time() {
     let ca = Authority::new().file(folder.path(), "ca.pem");
     let store = RedisStore::start(config(&format!("rediss://127.0.0.1:{}", server.port), Some(&ca)));
     let wanted = |status: &StoreStatus| {
-        matches!(status, StoreStatus::Down { why: Why::Tls | Why::ConnectTimeout, .. })
+        matches!(
+            status,
+            StoreStatus::Down { why: StoreDownReason::Tls | StoreDownReason::ConnectTimeout, .. }
+        )
     };
     tokio::time::timeout(PATIENCE, status(&store, wanted)).await.unwrap();
 }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::time::sleep;
-use twinsite_sessions::{Credentials, Inspected, RedisAdmin, SecretSource};
+use twinsite_sessions::{RedisAdmin, RedisCredentials, RedisServerInfo, SecretSource};
 
 const PASSWORD: &str = "of all servers";
 
@@ -15,13 +15,15 @@ async fn start(password_file: &std::path::Path) -> Option<(RedisServer, RedisAdm
     let example = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example/redis-twinsite.conf");
     let server = RedisServer::configured(example, &["--requirepass", PASSWORD]).await?;
     let mut way = twinsite_sessions::RedisServer::new(&server.url(), None).unwrap();
-    way.credentials =
-        Credentials { username: SecretSource::None, password: SecretSource::File(password_file.to_owned()) };
+    way.credentials = RedisCredentials {
+        username: SecretSource::None,
+        password: SecretSource::File(password_file.to_owned()),
+    };
     let at = ([127, 0, 0, 1], server.port()).into();
     Some((server, RedisAdmin::new(way, at)))
 }
 
-async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&Inspected) -> bool) {
+async fn becomes(what: &str, admin: &RedisAdmin, is: impl Fn(&RedisServerInfo) -> bool) {
     let begun = Instant::now();
     loop {
         let seen = admin.inspect().await;
@@ -62,7 +64,7 @@ async fn servers_with_a_password_follow_each_other_and_hand_over() {
 
 /// Redis takes no orders meanwhile, which would last for a minute.
 #[tokio::test]
-async fn a_server_that_hands_over_to_one_that_hangs_can_be_made_primary_again() {
+async fn a_hand_over_to_a_hung_replica_can_be_aborted() {
     let Some(([(_first, one, _), (second, _other, at_other)], _folder)) = pair().await else { return };
     second.signal(Signal::STOP);
     one.hand_over(at_other).await.unwrap();

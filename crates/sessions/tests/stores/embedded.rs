@@ -3,8 +3,8 @@
 use crate::contract::StoreUnderTest;
 use std::sync::{Arc, Mutex};
 use twinsite_model::spec::from_toml;
-use twinsite_model::{Applied, Command, Epoch, Format, Proposal, State, Token, WallTime};
-use twinsite_sessions::{BoxFuture, EmbeddedStore, ProposeFailed, Proposer, Store};
+use twinsite_model::{ApplyResult, Command, Epoch, Format, Proposal, State, Token, WallTime};
+use twinsite_sessions::{BoxFuture, EmbeddedStore, PinProposalError, PinStore, Proposer};
 
 const SPEC: &str = r#"
 version = 1
@@ -44,18 +44,18 @@ address = "10.1.0.13:3443"
 
 /// A single-node log that applies each proposal immediately.
 #[derive(Clone, Default)]
-pub(crate) struct OneLog(Arc<Mutex<(u64, State)>>);
+pub(crate) struct SingleNodeLog(Arc<Mutex<(u64, State)>>);
 
-impl OneLog {
-    fn apply(&self, command: Command) -> Applied {
+impl SingleNodeLog {
+    fn apply(&self, command: Command) -> ApplyResult {
         let (index, state) = &mut *self.0.lock().unwrap();
         *index = (*index).max(state.revision.0) + 1;
         state.apply(*index, &Proposal::by_controller(WallTime(*index), command))
     }
 }
 
-impl Proposer for OneLog {
-    fn propose(&self, command: Command) -> BoxFuture<'_, Result<Applied, ProposeFailed>> {
+impl Proposer for SingleNodeLog {
+    fn propose(&self, command: Command) -> BoxFuture<'_, Result<ApplyResult, PinProposalError>> {
         Box::pin(async move { Ok(self.apply(command)) })
     }
 
@@ -64,14 +64,14 @@ impl Proposer for OneLog {
     }
 }
 
-pub(crate) struct Embedded {
-    log: OneLog,
-    store: EmbeddedStore<OneLog>,
+pub(crate) struct EmbeddedFixture {
+    log: SingleNodeLog,
+    store: EmbeddedStore<SingleNodeLog>,
 }
 
-impl Embedded {
+impl EmbeddedFixture {
     pub(crate) fn start() -> Self {
-        let log = OneLog::default();
+        let log = SingleNodeLog::default();
         log.0.lock().unwrap().1.format = Format::NEWEST;
         let spec = Arc::new(from_toml(SPEC).unwrap());
         assert!(log.apply(Command::ApplySpec { spec }).result.is_ok());
@@ -79,8 +79,8 @@ impl Embedded {
     }
 }
 
-impl StoreUnderTest for Embedded {
-    fn store(&self) -> &dyn Store {
+impl StoreUnderTest for EmbeddedFixture {
+    fn store(&self) -> &dyn PinStore {
         &self.store
     }
 

@@ -6,14 +6,14 @@ mod access;
 mod admin;
 mod contract;
 mod embedded;
+mod redis_faults;
 mod redis_server;
-mod retold;
-mod trouble;
+mod script_model;
 
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_model::{RoomKey, Token, UpstreamName};
-use twinsite_sessions::{PlaceRequest, Store, StoreStatus};
+use twinsite_sessions::{PinStore, PlaceRequest, StoreStatus};
 
 /// Timeout for every wait in these tests.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ fn name(upstream: &str) -> UpstreamName {
     UpstreamName::new(upstream).unwrap()
 }
 
-fn wish(number: u8, proposal: &str, token: Token) -> PlaceRequest {
+fn place_request(number: u8, proposal: &str, token: Token) -> PlaceRequest {
     PlaceRequest {
         room: room(number),
         proposal: name(proposal),
@@ -39,7 +39,7 @@ fn wish(number: u8, proposal: &str, token: Token) -> PlaceRequest {
 }
 
 /// Waits until the store's status is as wanted.
-async fn status(store: &dyn Store, wanted: impl FnMut(&StoreStatus) -> bool) -> StoreStatus {
+async fn status(store: &dyn PinStore, wanted: impl FnMut(&StoreStatus) -> bool) -> StoreStatus {
     let mut status = store.status();
     let last = store.status();
     let reached = timeout(PATIENCE, status.wait_for(wanted)).await;
@@ -47,7 +47,7 @@ async fn status(store: &dyn Store, wanted: impl FnMut(&StoreStatus) -> bool) -> 
     *reached.unwrap()
 }
 
-async fn up(store: &dyn Store) {
+async fn up(store: &dyn PinStore) {
     status(store, StoreStatus::is_up).await;
 }
 

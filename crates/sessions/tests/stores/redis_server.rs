@@ -10,7 +10,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 use twinsite_model::{ClusterName, NodeId, Token};
-use twinsite_sessions::{RedisConfig, RedisStore, Store};
+use twinsite_sessions::{PinStore, RedisConfig, RedisStore};
 
 /// A server process, killed on drop.
 pub(crate) struct RedisServer {
@@ -167,13 +167,13 @@ pub(crate) fn config(url: &str, ca_file: Option<&Path>) -> RedisConfig {
 }
 
 /// A Redis store on a test server.
-pub(crate) struct InRedis<'a> {
+pub(crate) struct RedisFixture<'a> {
     pub(crate) server: &'a RedisServer,
     pub(crate) store: RedisStore,
     epoch: u64,
 }
 
-impl<'a> InRedis<'a> {
+impl<'a> RedisFixture<'a> {
     pub(crate) async fn start(server: &'a RedisServer) -> Self {
         let store = RedisStore::start(config(&server.url(), None));
         up(&store).await;
@@ -181,8 +181,8 @@ impl<'a> InRedis<'a> {
     }
 }
 
-impl StoreUnderTest for InRedis<'_> {
-    fn store(&self) -> &dyn Store {
+impl StoreUnderTest for RedisFixture<'_> {
+    fn store(&self) -> &dyn PinStore {
         &self.store
     }
 

@@ -34,12 +34,12 @@ const ARP_REQUEST: [u8; 2] = [0, 1];
 
 /// Source and destination addresses of probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ends {
+pub(super) enum ProbeAddresses {
     V4 { from: Ipv4Addr, to: Ipv4Addr },
     V6 { from: Ipv6Addr, to: Ipv6Addr },
 }
 
-impl Ends {
+impl ProbeAddresses {
     /// Returns `None` if the addresses are of different families.
     pub(super) fn new(from: IpAddr, to: IpAddr) -> Option<Self> {
         match (from, to) {
@@ -64,9 +64,9 @@ pub(super) struct Request {
 impl Request {
     /// Builds the template for probes from one interface to another. `mark` identifies the prober, and `host`
     /// the target among its hosts.
-    pub(super) fn new([from, to]: [Mac; 2], ends: Ends, mark: u64, host: u16) -> Self {
+    pub(super) fn new([from, to]: [Mac; 2], ends: ProbeAddresses, mark: u64, host: u16) -> Self {
         let (ethertype, ip, kind, pseudo) = match ends {
-            Ends::V4 { from, to } => {
+            ProbeAddresses::V4 { from, to } => {
                 let length = IPV4_BYTES as u8 + MESSAGE_BYTES;
                 let mut ip = [0x45, 0, 0, length, 0, 0, DONT_FRAGMENT, 0, HOPS, PROTOCOL_ICMP, 0, 0];
                 let addresses = [from.octets(), to.octets()].concat();
@@ -74,7 +74,7 @@ impl Request {
                 ip[10..].copy_from_slice(&sum);
                 (ETHERTYPE_IPV4, [&ip[..], &addresses].concat(), ECHO_REQUEST, Vec::new())
             }
-            Ends::V6 { from, to } => {
+            ProbeAddresses::V6 { from, to } => {
                 let ip = [0x60, 0, 0, 0, 0, MESSAGE_BYTES, PROTOCOL_ICMPV6, HOPS];
                 let addresses = [from.octets(), to.octets()].concat();
                 let pseudo = [&addresses[..], &[0, 0, 0, MESSAGE_BYTES, 0, 0, 0, PROTOCOL_ICMPV6]].concat();
@@ -152,8 +152,9 @@ mod tests {
 
     const MACS: [Mac; 2] = [[2, 0, 0, 0, 0, 1], [2, 0, 0, 0, 0, 2]];
 
-    fn ends() -> [Ends; 2] {
-        let ends = |from: &str, to: &str| Ends::new(from.parse().unwrap(), to.parse().unwrap()).unwrap();
+    fn ends() -> [ProbeAddresses; 2] {
+        let ends =
+            |from: &str, to: &str| ProbeAddresses::new(from.parse().unwrap(), to.parse().unwrap()).unwrap();
         [ends("10.88.191.1", "10.88.0.10"), ends("fd88:0:0:1::1", "fd88::a")]
     }
 
@@ -181,7 +182,7 @@ mod tests {
 
     /// Checks the bytes against RFC 8200 and RFC 4443.
     #[test]
-    fn a_probe_over_ipv6_is_one_too() {
+    fn an_ipv6_probe_is_an_echo_request() {
         let mut request = Request::new(MACS, ends()[1], 7, 3);
         let frame = request.numbered(u64::MAX);
         assert_eq!(frame[12..22], [0x86, 0xdd, 0x60, 0, 0, 0, 0, 26, 58, 1]);
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_says_which_probe_it_answers() {
+    fn a_reply_identifies_its_probe() {
         for ends in ends() {
             let mut request = Request::new(MACS, ends, 7, 3);
             let reply = reply(request.numbered(65_537));
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_the_address_is_told_apart() {
+    fn frames_are_classified_by_kind() {
         let arp = |operation| [&[0xff; 6][..], &[2; 6], &[8, 6, 0, 1, 8, 0, 6, 4, 0, operation]].concat();
         assert_eq!(kind(&arp(1)), Some(Frame::ArpRequest));
         assert_eq!(kind(&arp(2)), Some(Frame::ArpReply));

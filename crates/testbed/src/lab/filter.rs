@@ -18,25 +18,25 @@ const PACKET_OUTGOING: u32 = 4;
 
 /// The class of frames that one socket captures, among those sent with the floating address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Heard {
+pub(super) enum CaptureClass {
     /// Echo replies. They have their own socket, so that the owner's traffic cannot crowd them out.
     Answers,
     /// Everything else.
     Rest,
 }
 
-impl Heard {
+impl CaptureClass {
     fn takes(self, this: Self) -> u32 {
         if self == this { FRAME_BYTES } else { 0 }
     }
 }
 
-pub(super) fn nothing() -> Vec<SockFilter> {
+pub(super) fn drop_all() -> Vec<SockFilter> {
     vec![SockFilter::new(RETURN, 0, 0, 0)]
 }
 
 /// Returns a filter for incoming frames that have this address as their source or that advertise it.
-pub(super) fn sent_by(address: IpAddr, heard: Heard) -> Vec<SockFilter> {
+pub(super) fn sent_by(address: IpAddr, heard: CaptureClass) -> Vec<SockFilter> {
     match address {
         IpAddr::V4(address) => sent_by_v4(address, heard),
         IpAddr::V6(address) => sent_by_v6(address, heard),
@@ -56,7 +56,7 @@ fn give(bytes: u32) -> SockFilter {
     SockFilter::new(RETURN, 0, 0, bytes)
 }
 
-fn sent_by_v4(address: Ipv4Addr, heard: Heard) -> Vec<SockFilter> {
+fn sent_by_v4(address: Ipv4Addr, heard: CaptureClass) -> Vec<SockFilter> {
     let address = u32::from(address);
     vec![
         load(LOAD_WORD, PACKET_TYPE),
@@ -72,14 +72,14 @@ fn sent_by_v4(address: Ipv4Addr, heard: Heard) -> Vec<SockFilter> {
         equal(0, 3, 2),      // an echo reply
         load(LOAD_WORD, 28), // ARP sender address
         equal(address, 0, 2),
-        give(heard.takes(Heard::Rest)),
-        give(heard.takes(Heard::Answers)),
+        give(heard.takes(CaptureClass::Rest)),
+        give(heard.takes(CaptureClass::Answers)),
         give(0),
     ]
 }
 
 /// Also matches neighbour advertisements from any source that have the address as their target.
-fn sent_by_v6(address: Ipv6Addr, heard: Heard) -> Vec<SockFilter> {
+fn sent_by_v6(address: Ipv6Addr, heard: CaptureClass) -> Vec<SockFilter> {
     let bits = address.to_bits();
     let [one, two, three, four] = [96, 64, 32, 0].map(|shift| (bits >> shift) as u32);
     vec![
@@ -111,8 +111,8 @@ fn sent_by_v6(address: Ipv6Addr, heard: Heard) -> Vec<SockFilter> {
         equal(three, 0, 4),
         load(LOAD_WORD, 74),
         equal(four, 0, 2),
-        give(heard.takes(Heard::Rest)),
-        give(heard.takes(Heard::Answers)),
+        give(heard.takes(CaptureClass::Rest)),
+        give(heard.takes(CaptureClass::Answers)),
         give(0),
     ]
 }

@@ -1,6 +1,6 @@
 //! Finds and removes a lab's resources by name: its namespaces and the processes in them.
 
-use super::life::{LOOK_EVERY, Life};
+use super::process_identity::{LOOK_EVERY, ProcessIdentity};
 use super::{NAMES, PREFIX, disk, run};
 use rustix::process::Signal;
 use std::collections::BTreeSet;
@@ -29,7 +29,7 @@ pub fn remove_leftovers() {
 /// Whether this name belongs to a resource of a lab whose process has exited.
 fn is_left(name: &str) -> bool {
     let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split('-').next()?.parse().ok());
-    pid.is_some_and(|pid| Life::of(pid).is_none())
+    pid.is_some_and(|pid| ProcessIdentity::of(pid).is_none())
 }
 
 /// Removes a namespace. A missing one is not an error.
@@ -39,10 +39,10 @@ pub fn remove(namespace: &str) {
 
 /// Kills all other processes in these namespaces, including shells opened there. Returns the PIDs that remain
 /// after some seconds.
-pub fn end_inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
+pub fn kill_processes_in(namespaces: &[String]) -> BTreeSet<u32> {
     let deadline = Instant::now() + DEATH_MAX;
     loop {
-        let mut here = inhabitants(namespaces);
+        let mut here = processes_in(namespaces);
         here.remove(&std::process::id());
         if here.is_empty() || Instant::now() > deadline {
             return here;
@@ -56,22 +56,22 @@ pub fn end_inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
 
 /// Kills a process in these namespaces, unless its PID has been reused.
 fn kill(pid: u32, namespaces: &[String]) {
-    if let Some(life) = Life::of(pid).filter(|_| is_in(pid, &places(namespaces))) {
+    if let Some(life) = ProcessIdentity::of(pid).filter(|_| is_in(pid, &places(namespaces))) {
         // If the kill fails, the next scan finds the process again.
         life.signal(Signal::KILL).ok();
     }
 }
 
 /// Returns the PIDs of the running processes in these namespaces.
-pub fn inhabitants(namespaces: &[String]) -> BTreeSet<u32> {
+pub fn processes_in(namespaces: &[String]) -> BTreeSet<u32> {
     let places = places(namespaces);
     let Ok(processes) = fs::read_dir("/proc") else { return BTreeSet::new() };
     let numbers = processes.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());
-    numbers.filter(|pid| is_in(*pid, &places) && Life::of(*pid).is_some()).collect()
+    numbers.filter(|pid| is_in(*pid, &places) && ProcessIdentity::of(*pid).is_some()).collect()
 }
 
 /// Returns the namespace among these that this process is in, if any.
-pub fn own_place(namespaces: &[String]) -> Option<&String> {
+pub fn own_namespace(namespaces: &[String]) -> Option<&String> {
     let own = identity(Path::new("/proc/self/ns/net"))?;
     namespaces.iter().find(|name| identity(&Path::new(NAMES).join(name)) == Some(own))
 }

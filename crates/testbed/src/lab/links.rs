@@ -99,7 +99,7 @@ impl Drop for Links {
 fn open(
     namespace: &str,
     ways: Vec<Vec<Option<Arc<Direction>>>>,
-) -> Result<(tokio::runtime::Runtime, Carrier), LabError> {
+) -> Result<(tokio::runtime::Runtime, FrameForwarder), LabError> {
     enter(namespace)?;
     // Lease renewals cross these links, and must not wait for the clients of a drill.
     twinsite_machine::raise_thread_priority();
@@ -113,10 +113,10 @@ fn open(
     });
     let taps = taps.collect::<Result<Vec<_>, _>>()?;
     drop(entered);
-    Ok((runtime, Carrier { taps, ways, learned: Arc::default() }))
+    Ok((runtime, FrameForwarder { taps, ways, learned: Arc::default() }))
 }
 
-struct Carrier {
+struct FrameForwarder {
     taps: Vec<Arc<Tun>>,
     /// The directions, indexed by source site and destination site.
     ways: Vec<Vec<Option<Arc<Direction>>>>,
@@ -125,13 +125,13 @@ struct Carrier {
 }
 
 /// The sending end of one direction.
-struct Way {
+struct OutboundLink {
     direction: Arc<Direction>,
     to: usize,
     queue: mpsc::Sender<(Instant, Vec<u8>)>,
 }
 
-impl Carrier {
+impl FrameForwarder {
     /// Forwards frames until stopped. Returns the reason if it fails before that.
     async fn run(self, stopped: oneshot::Receiver<()>) -> Option<String> {
         let mut tasks = tokio::task::JoinSet::new();
@@ -141,9 +141,14 @@ impl Carrier {
                 let Some(direction) = direction else { continue };
                 let (queue, queued) = mpsc::channel(UNDER_WAY_MAX);
                 tasks.spawn(deliver(queued, Arc::clone(&self.taps[to])));
-                open.push(Way { direction: Arc::clone(direction), to, queue });
+                open.push(OutboundLink { direction: Arc::clone(direction), to, queue });
             }
-            tasks.spawn(carry(place, Arc::clone(&self.taps[place]), open, Arc::clone(&self.learned)));
+            tasks.spawn(forward_frames(
+                place,
+                Arc::clone(&self.taps[place]),
+                open,
+                Arc::clone(&self.learned),
+            ));
         }
         tokio::select! {
             _ = stopped => None,
@@ -157,10 +162,10 @@ impl Carrier {
 }
 
 /// Reads a site's outgoing frames and queues them for their destinations.
-async fn carry(
+async fn forward_frames(
     here: usize,
     tap: Arc<Tun>,
-    ways: Vec<Way>,
+    ways: Vec<OutboundLink>,
     learned: Arc<Mutex<BTreeMap<Mac, usize>>>,
 ) -> io::Result<()> {
     let mut buffer = [0; FRAME_MAX];

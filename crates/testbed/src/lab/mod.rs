@@ -19,20 +19,20 @@
 mod disk;
 mod echo;
 mod filter;
-pub mod holding;
+pub mod host_kernel;
 pub mod leftovers;
-pub mod life;
 mod links;
 mod ports;
 mod prober;
+pub mod process_identity;
 #[cfg(test)]
 mod tests;
 
 pub use leftovers::remove_leftovers;
 pub use prober::{PROBE_EVERY, Prober};
 
-use crate::layout::{Family, Layout, alone};
-use crate::wan::{Direction, Shape};
+use crate::layout::{Family, Layout, host_prefix};
+use crate::wan::{Direction, LinkShape};
 pub(crate) use disk::Disk;
 use links::Links;
 use ports::{isolated, port};
@@ -131,18 +131,18 @@ pub enum LabError {
 
 /// The network namespaces of a cluster. Removed on drop.
 #[derive(Debug)]
-pub struct Lab {
+pub struct LabNetwork {
     /// The name of the lab's cluster.
     cluster: ClusterName,
-    hosts: Vec<HostPlace>,
+    hosts: Vec<LabHost>,
     /// Indices of the hosts that are cut off.
     cut: Mutex<BTreeSet<usize>>,
     /// Set from the creation of the namespaces until their removal.
     links: Option<Links>,
 }
 
-impl Lab {
-    /// Creates the network for a layout whose network mode is [`crate::layout::Ground::Lab`].
+impl LabNetwork {
+    /// Creates the network for a layout whose network mode is [`crate::layout::NetworkMode::LabNetwork`].
     pub fn up(layout: &Layout) -> Result<Arc<Self>, LabError> {
         require()?;
         remove_leftovers();
@@ -191,7 +191,8 @@ impl Lab {
             batch(&host.namespace, &commands)?;
             if layout.provider.is_some() && !may_own(layout, &host.name) {
                 // A host that never has the address reaches it as clients do, through the routes that the provider changes.
-                let route = format!("route add {} via {}", alone(layout.floating.ip()), layout.gateway());
+                let route =
+                    format!("route add {} via {}", host_prefix(layout.floating.ip()), layout.gateway());
                 batch(&host.namespace, &[route])?;
             }
             if layout.family == Family::Ipv6 {
@@ -251,13 +252,13 @@ impl Lab {
     }
 
     /// Returns all hosts. The clients' host is last.
-    pub fn hosts(&self) -> &[HostPlace] {
+    pub fn hosts(&self) -> &[LabHost] {
         &self.hosts
     }
 
     /// Removes the leftovers of a killed holder from every host: the address and the rules that block it.
     pub fn clear_hosts(&self, floating: IpAddr) -> Result<(), LabError> {
-        let floating = alone(floating);
+        let floating = host_prefix(floating);
         for host in self.hosts.iter().filter(|host| host.site.is_some()) {
             let address = ["-netns", &host.namespace, "address", "flush", "dev", INTERFACE, "to", &floating];
             run("ip", &address)?;
@@ -267,14 +268,14 @@ impl Lab {
     }
 
     /// Sets the shaping of traffic from one site to another. Clients still reach every host.
-    pub(crate) fn set_link(&self, from: &SiteName, to: &SiteName, shape: Shape) -> Result<(), LabError> {
+    pub(crate) fn set_link(&self, from: &SiteName, to: &SiteName, shape: LinkShape) -> Result<(), LabError> {
         let missing = || LabError::NoLink { from: from.clone(), to: to.clone() };
         self.links.as_ref().ok_or_else(missing)?.direction(from, to)?.set(shape);
         Ok(())
     }
 
     /// Returns the shaping of traffic from one site to another.
-    pub(crate) fn link(&self, from: &SiteName, to: &SiteName) -> Shape {
+    pub(crate) fn link(&self, from: &SiteName, to: &SiteName) -> LinkShape {
         let direction = self.links.as_ref().and_then(|links| links.direction(from, to).ok());
         direction.map(Direction::shape).unwrap_or_default()
     }
@@ -285,7 +286,7 @@ impl Lab {
     }
 }
 
-impl Drop for Lab {
+impl Drop for LabNetwork {
     fn drop(&mut self) {
         self.links = None;
         for host in &self.hosts {
@@ -297,7 +298,7 @@ impl Drop for Lab {
 /// A host of the lab.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct HostPlace {
+pub struct LabHost {
     /// The host's name: that of its node or meeting instance, `redis` or `clients`.
     pub name: String,
     /// The host's site; `None` for the clients.
@@ -309,13 +310,13 @@ pub struct HostPlace {
 }
 
 /// Returns the hosts of this process's lab for a layout. The clients' host is last.
-pub fn places(layout: &Layout) -> Vec<HostPlace> {
+pub fn places(layout: &Layout) -> Vec<LabHost> {
     let nodes = layout.nodes.iter().map(|node| (node.name.as_str(), Some(&node.site), node.ip));
     let instances = layout.instances.iter().filter(|one| one.beside.is_none());
     let instances = instances.map(|one| (one.name.as_str(), Some(&one.site), one.address.ip()));
     let redis = (REDIS, layout.sites.last(), layout.redis().ip());
     let all = nodes.chain(instances).chain([redis, (CLIENTS, None, layout.gateway())]);
-    let place = |(name, site, address): (&str, Option<&SiteName>, _)| HostPlace {
+    let place = |(name, site, address): (&str, Option<&SiteName>, _)| LabHost {
         name: name.to_owned(),
         site: site.cloned(),
         address,

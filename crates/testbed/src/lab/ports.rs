@@ -1,9 +1,9 @@
 //! The hosts' bridge ports. Disabling one silently cuts a host off.
 
-use super::{Lab, LabError, run};
+use super::{LabError, LabNetwork, run};
 use std::sync::PoisonError;
 
-impl Lab {
+impl LabNetwork {
     /// Drops all traffic to and from a host. The host does not notice, because its interface stays up.
     pub fn cut_host(&self, host: &str) -> Result<(), LabError> {
         let place = self.place(host)?;

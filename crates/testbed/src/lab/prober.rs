@@ -11,11 +11,11 @@
 //! On every site's bridge, the prober captures all frames that the site's hosts send with the address as
 //! their source. `measure::hosts` describes the analysis.
 
-use super::echo::{Ends, Mac, Request, answered, kind};
-use super::filter::{FRAME_BYTES, Heard, nothing, sent_by};
+use super::echo::{Mac, ProbeAddresses, Request, answered, kind};
+use super::filter::{CaptureClass, FRAME_BYTES, drop_all, sent_by};
 use super::{CLIENTS, INTERFACE, LabError, enter, namespace, site_bridge};
 use crate::layout::Layout;
-use crate::measure::hosts::{Asked, Probe, Probing};
+use crate::measure::hosts::{HostProbeLog, Probe, ProbeRecording};
 use pnet_datalink::{Channel, ChannelType, Config, NetworkInterface};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -30,7 +30,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
 
-/// Interval between probes of a host. A busy machine may be slower, which [`Probing::apart`] shows.
+/// Interval between probes of a host. A busy machine may be slower, which [`ProbeRecording::apart`] shows.
 pub const PROBE_EVERY: Duration = Duration::from_millis(1);
 /// A probe whose reply takes longer counts as unanswered.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub struct Prober {
     /// Time of each host's last reply, in microseconds since the start; 0 if it never replied.
     heard: Arc<Vec<(NodeName, AtomicU64)>>,
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<io::Result<Probing>>>,
+    thread: Option<JoinHandle<io::Result<ProbeRecording>>>,
 }
 
 impl Prober {
@@ -60,11 +60,11 @@ impl Prober {
     pub(crate) fn start(layout: &Layout, every: Duration) -> Result<Self, LabError> {
         let failed = |problem: String| LabError::Prober(problem);
         let floating = layout.floating.ip();
-        let ends = Ends::new(layout.client(CLIENT), floating);
+        let ends = ProbeAddresses::new(layout.client(CLIENT), floating);
         let ends = ends.ok_or_else(|| failed("the clients' addresses are of another family".to_owned()))?;
         let nodes = layout.nodes.iter().filter(|node| node.kind.serves());
         let places: Vec<_> = nodes
-            .map(|node| Place {
+            .map(|node| ProbedHost {
                 host: node.name.clone(),
                 site: layout.sites.iter().position(|site| *site == node.site).unwrap_or_default(),
                 namespace: namespace(node.name.as_str()),
@@ -78,7 +78,7 @@ impl Prober {
         let (tell, told) = mpsc::sync_channel(1);
         let (stopped, hears) = (Arc::clone(&stop), Arc::clone(&heard));
         let run = move || {
-            let opened = Asking::open(&network, &clients, places, hears, began);
+            let opened = ProbeLoop::open(&network, &clients, places, hears, began);
             match opened {
                 Ok(asking) => {
                     drop(tell.send(Ok(())));
@@ -96,10 +96,10 @@ impl Prober {
         Ok(Self { began, heard, stop, thread: Some(thread) })
     }
 
-    /// Returns the hosts that replied within the last `within`.
-    pub fn answering(&self, within: Duration) -> Vec<NodeName> {
+    /// Returns the hosts that replied within the last `timeout`.
+    pub fn answering(&self, timeout: Duration) -> Vec<NodeName> {
         let now = micros(self.began.elapsed());
-        let recent = |at: u64| at != 0 && now.saturating_sub(at) <= micros(within);
+        let recent = |at: u64| at != 0 && now.saturating_sub(at) <= micros(timeout);
         let heard = self.heard.iter().filter(|(_, at)| recent(at.load(Ordering::Relaxed)));
         heard.map(|(host, _)| host.clone()).collect()
     }
@@ -110,7 +110,7 @@ impl Prober {
     }
 
     /// Stops the prober and returns its results.
-    pub fn finish(mut self) -> Result<Probing, LabError> {
+    pub fn finish(mut self) -> Result<ProbeRecording, LabError> {
         self.stop();
         let ended = self.thread.take().map(JoinHandle::join);
         match ended {
@@ -136,7 +136,7 @@ fn micros(duration: Duration) -> u64 {
 
 /// A host to probe, with its site and namespace.
 #[derive(Debug)]
-struct Place {
+struct ProbedHost {
     host: NodeName,
     /// The index of the host's site.
     site: usize,
@@ -146,20 +146,20 @@ struct Place {
 #[derive(Debug, Clone, Copy)]
 struct Network {
     floating: IpAddr,
-    ends: Ends,
+    ends: ProbeAddresses,
     sites: usize,
 }
 
 /// A probe whose result is not recorded yet.
 #[derive(Debug, Clone, Copy)]
-struct Pending {
+struct PendingProbe {
     number: u64,
     probe: Probe,
 }
 
 /// A capture socket on a site's bridge.
 #[derive(Debug)]
-struct Ear {
+struct ProbeSocket {
     site: usize,
     socket: Socket,
 }
@@ -169,15 +169,15 @@ struct Target {
     mac: Mac,
     site: usize,
     request: Request,
-    pending: VecDeque<Pending>,
-    asked: Asked,
+    pending: VecDeque<PendingProbe>,
+    asked: HostProbeLog,
 }
 
 /// The state of the probing thread.
 #[derive(Debug)]
-struct Asking {
+struct ProbeLoop {
     out: Socket,
-    ears: Vec<Ear>,
+    ears: Vec<ProbeSocket>,
     /// Distinguishes this prober's probes from all others.
     mark: u64,
     targets: Vec<Target>,
@@ -185,12 +185,12 @@ struct Asking {
     began: Instant,
 }
 
-impl Asking {
+impl ProbeLoop {
     /// Opens the sockets. Call it on the probing thread, which it moves into the clients' namespace.
     fn open(
         network: &Network,
         clients: &str,
-        places: Vec<Place>,
+        places: Vec<ProbedHost>,
         heard: Arc<Vec<(NodeName, AtomicU64)>>,
         began: Instant,
     ) -> Result<Self, LabError> {
@@ -203,13 +203,13 @@ impl Asking {
         enter(clients)?;
         let bridge = interface("br0").map_err(failed)?;
         let own = mac(&bridge).map_err(failed)?;
-        let out = packet_socket(&bridge, false, &nothing()).map_err(failed)?;
-        let kinds = [Heard::Answers, Heard::Rest];
+        let out = packet_socket(&bridge, false, &drop_all()).map_err(failed)?;
+        let kinds = [CaptureClass::Answers, CaptureClass::Rest];
         let ears = (0..network.sites).flat_map(|site| kinds.map(|heard| (site, heard)));
         let ears = ears.map(|(site, heard)| {
             let filter = sent_by(network.floating, heard);
             let socket = packet_socket(&interface(&site_bridge(site))?, true, &filter)?;
-            Ok(Ear { site, socket })
+            Ok(ProbeSocket { site, socket })
         });
         let ears = ears.collect::<io::Result<Vec<_>>>().map_err(failed)?;
         let mark = fastrand::u64(..);
@@ -220,18 +220,18 @@ impl Asking {
             site: place.site,
             request: Request::new([own, mac], network.ends, mark, number as u16),
             pending: VecDeque::new(),
-            asked: Asked::new(place.host),
+            asked: HostProbeLog::new(place.host),
         });
         Ok(Self { out, ears, mark, targets: targets.collect(), heard, began })
     }
 
-    fn run(mut self, every: Duration, stopped: &AtomicBool) -> io::Result<Probing> {
+    fn run(mut self, every: Duration, stopped: &AtomicBool) -> io::Result<ProbeRecording> {
         let (mut rounds, mut apart, mut between) = (0, Duration::ZERO, None::<(Instant, Instant)>);
         let mut due = Instant::now();
         while !stopped.load(Ordering::Relaxed) {
             let now = Instant::now();
             if now >= due {
-                self.ask(rounds)?;
+                self.send_probes(rounds)?;
                 if let Some((_, last)) = between {
                     apart = apart.max(now.duration_since(last));
                 }
@@ -249,18 +249,18 @@ impl Asking {
         }
         self.settle(Some(Instant::now()));
         let hosts = self.targets.into_iter().map(|target| target.asked).collect();
-        Ok(Probing { hosts, rounds, between, apart })
+        Ok(ProbeRecording { hosts, rounds, between, apart })
     }
 
-    fn ask(&mut self, number: u64) -> io::Result<()> {
+    fn send_probes(&mut self, number: u64) -> io::Result<()> {
         for target in &mut self.targets {
             let sent = Instant::now();
             match (&self.out).write(target.request.numbered(number)) {
                 Ok(_) => {
-                    target.pending.push_back(Pending { number, probe: Probe { sent, answered: None } });
+                    target.pending.push_back(PendingProbe { number, probe: Probe { sent, answered: None } });
                 }
                 // The probe was not sent, so no reply is expected.
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
@@ -270,7 +270,7 @@ impl Asking {
     /// Records, in order, the probes that were answered or were sent before `before`.
     fn settle(&mut self, before: Option<Instant>) {
         for target in &mut self.targets {
-            let settled = |pending: &Pending| {
+            let settled = |pending: &PendingProbe| {
                 pending.probe.answered.is_some() || before.is_some_and(|before| pending.probe.sent <= before)
             };
             while let Some(pending) = target.pending.front().copied().filter(settled) {
@@ -284,21 +284,22 @@ impl Asking {
     fn listen(&mut self, until: Instant) -> io::Result<()> {
         let left = until.saturating_duration_since(Instant::now());
         let timeout = Timespec { tv_sec: left.as_secs().cast_signed(), tv_nsec: left.subsec_nanos().into() };
-        let mut waits: Vec<_> = self.ears.iter().map(|ear| PollFd::new(&ear.socket, PollFlags::IN)).collect();
+        let mut waits: Vec<_> =
+            self.ears.iter().map(|probe_socket| PollFd::new(&probe_socket.socket, PollFlags::IN)).collect();
         match poll(&mut waits, Some(&timeout)) {
             Ok(0) | Err(Errno::INTR) => return Ok(()),
             Ok(_) => {}
             Err(error) => return Err(error.into()),
         }
         let mut frame = [0; FRAME_BYTES as usize];
-        for ear in 0..self.ears.len() {
+        for probe_socket in 0..self.ears.len() {
             for _ in 0..READ_AT_ONCE {
-                let Ear { site, socket } = &self.ears[ear];
+                let ProbeSocket { site, socket } = &self.ears[probe_socket];
                 let (site, read) = (*site, (&mut &*socket).read(&mut frame));
                 match read {
-                    Ok(length) => self.hear(site, &frame[..length]),
+                    Ok(length) => self.handle_frame(site, &frame[..length]),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    Err(error) if is_passing(&error) => {}
+                    Err(error) if is_transient(&error) => {}
                     Err(error) => return Err(error),
                 }
             }
@@ -306,7 +307,7 @@ impl Asking {
         Ok(())
     }
 
-    fn hear(&mut self, site: usize, frame: &[u8]) {
+    fn handle_frame(&mut self, site: usize, frame: &[u8]) {
         let now = Instant::now();
         let by = frame.get(6..12);
         // Ignore frames from another site, because they were already captured there.
@@ -333,7 +334,7 @@ impl Asking {
 }
 
 /// Whether an error is transient, as when an interface is going down.
-fn is_passing(error: &io::Error) -> bool {
+fn is_transient(error: &io::Error) -> bool {
     let passing = [Errno::NETDOWN, Errno::NOBUFS, Errno::AGAIN, Errno::INTR];
     Errno::from_io_error(error).is_some_and(|errno| passing.contains(&errno))
 }

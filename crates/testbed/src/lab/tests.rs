@@ -1,10 +1,10 @@
 //! Tests on a real lab: its links, with hosts that exchange datagrams, and its prober.
 
 use super::*;
-use crate::layout::{Family, Ground, Shape as Size, Store};
+use crate::layout::{ClusterShape as Size, Family, NetworkMode, StoreChoice};
 use crate::left_out;
-use crate::measure::hosts::{Answering, Period, Share, find};
-use crate::wan::Percent;
+use crate::measure::hosts::{DurationSummary, HostProbeAnalysis, Period, find};
+use crate::wan::LossPercent;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 use twinsite_model::{NodeName, Profile};
@@ -16,14 +16,14 @@ const SOON: Duration = Duration::from_secs(10);
 const SILENCE: Duration = Duration::from_secs(1);
 
 /// Creates a lab. If that is impossible here, records the test as left out.
-fn lab() -> Option<(Arc<Lab>, Layout)> {
+fn lab() -> Option<(Arc<LabNetwork>, Layout)> {
     lab_of(Family::Ipv4)
 }
 
-fn lab_of(family: Family) -> Option<(Arc<Lab>, Layout)> {
+fn lab_of(family: Family) -> Option<(Arc<LabNetwork>, Layout)> {
     let size = Size { family, ..Size::default() };
-    let layout = Layout::on(Ground::Lab, 1, Profile::Lan, &size, Store::Embedded);
-    match Lab::up(&layout) {
+    let layout = Layout::on(NetworkMode::Lab, 1, Profile::Lan, &size, StoreChoice::Embedded);
+    match LabNetwork::up(&layout) {
         Ok(lab) => return Some((lab, layout)),
         Err(LabError::Command { command, problem }) if !command.starts_with("ip netns add") => {
             panic!("{command}: {problem}")
@@ -64,12 +64,12 @@ fn echo(host: &str, ip: IpAddr) -> SocketAddr {
 }
 
 /// A host that sends datagrams to an echo server.
-struct Asker {
+struct EchoClient {
     socket: UdpSocket,
     number: u32,
 }
 
-impl Asker {
+impl EchoClient {
     fn new(host: &str, ip: IpAddr, to: SocketAddr) -> Self {
         let socket = socket(host, SocketAddr::new(ip, 0));
         socket.connect(to).unwrap();
@@ -112,18 +112,18 @@ impl Asker {
 }
 
 #[test]
-fn links_are_slow_narrow_lossy_and_cut_as_told() {
+fn links_apply_delay_rate_loss_and_cuts() {
     let Some((lab, layout)) = lab() else { return };
     let (gra, sbg) = (&layout.sites[0], &layout.sites[1]);
     let ((near, near_ip), (far, far_ip)) = (place(&layout, gra), place(&layout, sbg));
     let address = echo(&far, far_ip);
-    let mut asker = Asker::new(&near, near_ip, address);
-    let mut client = Asker::new(CLIENTS, layout.gateway(), address);
-    let whole = Shape::default();
+    let mut asker = EchoClient::new(&near, near_ip, address);
+    let mut client = EchoClient::new(CLIENTS, layout.gateway(), address);
+    let whole = LinkShape::default();
     asker.comes_through();
     client.comes_through();
 
-    let slow = Shape { delay: Duration::from_millis(60), ..whole };
+    let slow = LinkShape { delay: Duration::from_millis(60), ..whole };
     lab.set_link(gra, sbg, slow).unwrap();
     let one_way = asker.round_trip().unwrap();
     assert!(one_way >= slow.delay, "{one_way:?}");
@@ -133,14 +133,14 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
     lab.set_link(sbg, gra, whole).unwrap();
 
     // At 100 kB/s, twenty datagrams of 1 kB take 0.2 s.
-    lab.set_link(gra, sbg, Shape { rate: Some(100_000), ..whole }).unwrap();
+    lab.set_link(gra, sbg, LinkShape { rate: Some(100_000), ..whole }).unwrap();
     let began = Instant::now();
     let sent: Vec<_> = (0..20).map(|_| asker.send(1_000)).collect();
     let answered: Vec<_> = sent.iter().map_while(|_| asker.answer()).collect();
     assert_eq!(answered, sent, "in order, and none is lost");
     assert!(began.elapsed() >= Duration::from_millis(190), "{:?}", began.elapsed());
 
-    lab.set_link(gra, sbg, Shape { loss: Percent::try_from(50).unwrap(), ..whole }).unwrap();
+    lab.set_link(gra, sbg, LinkShape { loss: LossPercent::try_from(50).unwrap(), ..whole }).unwrap();
     for _ in 0..200 {
         asker.send(100);
     }
@@ -155,7 +155,7 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
         lab.set_link(gra, sbg, whole).unwrap();
         lab.set_link(sbg, gra, whole).unwrap();
         assert!(asker.round_trip().is_some());
-        lab.set_link(from, to, Shape { cut: true, ..whole }).unwrap();
+        lab.set_link(from, to, LinkShape { cut: true, ..whole }).unwrap();
         assert_eq!(asker.round_trip(), None, "{from} -> {to} is cut");
         assert!(client.round_trip().is_some(), "and clients have ways of their own");
     }
@@ -174,7 +174,7 @@ fn links_are_slow_narrow_lossy_and_cut_as_told() {
 }
 
 /// Runs a command on a host and returns its output.
-fn said(host: &str, command: &[&str]) -> String {
+fn output_on(host: &str, command: &[&str]) -> String {
     let mut ip = Command::new("ip");
     let output = ip.args(["netns", "exec", &namespace(host)]).args(command).output().unwrap();
     assert!(output.status.success(), "{command:?}: {output:?}");
@@ -182,19 +182,20 @@ fn said(host: &str, command: &[&str]) -> String {
 }
 
 #[test]
-fn a_host_that_is_cut_off_is_silent_and_is_not_told() {
+fn a_cut_host_is_unreachable_but_its_link_stays_up() {
     let Some((lab, layout)) = lab() else { return };
     let ((near, near_ip), (far, far_ip)) =
         (place(&layout, &layout.sites[0]), place(&layout, &layout.sites[1]));
     let address = echo(&far, far_ip);
-    let mut askers = [Asker::new(&near, near_ip, address), Asker::new(CLIENTS, layout.gateway(), address)];
-    askers.iter_mut().for_each(Asker::comes_through);
+    let mut askers =
+        [EchoClient::new(&near, near_ip, address), EchoClient::new(CLIENTS, layout.gateway(), address)];
+    askers.iter_mut().for_each(EchoClient::comes_through);
     lab.cut_host(&far).unwrap();
-    assert_eq!(askers.each_mut().map(Asker::round_trip), [None, None]);
-    let link = said(&far, &["ip", "-oneline", "link", "show", INTERFACE]);
+    assert_eq!(askers.each_mut().map(EchoClient::round_trip), [None, None]);
+    let link = output_on(&far, &["ip", "-oneline", "link", "show", INTERFACE]);
     assert!(link.contains("LOWER_UP"), "its cable is as it was: {link}");
     lab.heal_hosts().unwrap();
-    askers.iter_mut().for_each(Asker::comes_through);
+    askers.iter_mut().for_each(EchoClient::comes_through);
     assert!(matches!(lab.cut_host("nobody"), Err(LabError::NoHost(_))));
 }
 
@@ -207,15 +208,15 @@ fn a_flushed_packet_filter_has_no_rules_and_the_neighbours_keep_theirs() {
     }
     let [(one, _), (other, _)] = [0, 1].map(|site| place(&layout, &layout.sites[site]));
     for host in [&one, &other] {
-        said(host, &["nft", "add", "table", "inet", "some"]);
+        output_on(host, &["nft", "add", "table", "inet", "some"]);
     }
     flush_firewall(&one).unwrap();
-    assert_eq!(said(&one, &["nft", "list", "ruleset"]), "");
-    assert!(said(&other, &["nft", "list", "ruleset"]).contains("some"));
+    assert_eq!(output_on(&one, &["nft", "list", "ruleset"]), "");
+    assert!(output_on(&other, &["nft", "list", "ruleset"]).contains("some"));
 }
 
 #[test]
-fn a_disk_is_full_as_told_and_nothing_of_it_stays() {
+fn a_disk_is_filled_freed_and_unmounted() {
     let folder = tempfile::tempdir().unwrap();
     let at = folder.path().join("data");
     std::fs::create_dir(&at).unwrap();
@@ -243,7 +244,7 @@ fn a_disk_is_full_as_told_and_nothing_of_it_stays() {
 
 /// Adds the floating address to a host, or removes it.
 fn set_address(layout: &Layout, verb: &str, host: &str) {
-    let (address, namespace) = (alone(layout.floating.ip()), namespace(host));
+    let (address, namespace) = (host_prefix(layout.floating.ip()), namespace(host));
     let mut arguments = vec!["-netns", &namespace, "address", verb, &address, "dev", INTERFACE];
     if layout.family == Family::Ipv6 && verb == "add" {
         arguments.push("nodad");
@@ -270,7 +271,7 @@ fn answer(prober: &Prober, hosts: &[&str]) {
 
 const A_WHILE: Duration = Duration::from_millis(200);
 
-fn found(prober: Prober) -> Answering {
+fn found(prober: Prober) -> HostProbeAnalysis {
     let probing = prober.finish().unwrap();
     let (from, to) = probing.between.unwrap();
     let found = find(&probing, Period { from, to });
@@ -281,14 +282,14 @@ fn found(prober: Prober) -> Answering {
 
 /// The prober detects two answering hosts and measures the overlap. It does not report a clean handover as an overlap.
 #[test]
-fn two_hosts_with_one_address_are_found_and_a_handover_is_not_taken_for_it() {
+fn the_prober_distinguishes_an_overlap_from_a_handover() {
     for family in [Family::Ipv4, Family::Ipv6] {
         let Some((lab, layout)) = lab_of(family) else { return };
         two_hosts_are_found(&lab, &layout);
     }
 }
 
-fn two_hosts_are_found(lab: &Lab, layout: &Layout) {
+fn two_hosts_are_found(lab: &LabNetwork, layout: &Layout) {
     let prober = lab.prober(layout).unwrap();
     answer(&prober, &[]);
     set_address(layout, "add", "gra-1");
@@ -298,7 +299,7 @@ fn two_hosts_are_found(lab: &Lab, layout: &Layout) {
     set_address(layout, "add", "sbg-2");
     answer(&prober, &["sbg-2"]);
     let handover = found(prober);
-    assert_eq!(handover.two_hosts, Share::default(), "{handover:?}");
+    assert_eq!(handover.two_hosts, DurationSummary::default(), "{handover:?}");
     assert_eq!(handover.dark_frames, 0, "{handover:?}");
     assert!(handover.nobody.longest >= A_WHILE, "{handover:?}");
 
@@ -315,7 +316,7 @@ fn two_hosts_are_found(lab: &Lab, layout: &Layout) {
 }
 
 /// Probes a host that ignores echo requests but still sends frames with the address, which would attract the traffic.
-fn what_a_dark_host_says(family: Family, answers_nobody: &'static str) -> Option<Answering> {
+fn probe_leaking_host(family: Family, answers_nobody: &'static str) -> Option<HostProbeAnalysis> {
     let (lab, layout) = lab_of(family)?;
     let darken = move || {
         enter(&namespace("gra-2")).unwrap();
@@ -328,24 +329,24 @@ fn what_a_dark_host_says(family: Family, answers_nobody: &'static str) -> Option
     answer(&prober, &["gra-1"]);
     // No host has that address, so the sender first tries to resolve it.
     let nobody = SocketAddr::new(layout.site_address(&layout.sites[1]), PORT);
-    let mut asker = Asker::new("gra-2", layout.floating.ip(), nobody);
+    let mut asker = EchoClient::new("gra-2", layout.floating.ip(), nobody);
     asker.send(100);
     answer(&prober, &["gra-1"]);
     Some(found(prober))
 }
 
 #[test]
-fn what_a_dark_host_says_with_the_address_is_found() {
+fn ipv4_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv4/icmp_echo_ignore_all";
-    let Some(found) = what_a_dark_host_says(Family::Ipv4, ignore) else { return };
-    assert_eq!((found.dark_frames, found.two_hosts), (1, Share::default()), "{found:?}");
+    let Some(found) = probe_leaking_host(Family::Ipv4, ignore) else { return };
+    assert_eq!((found.dark_frames, found.two_hosts), (1, DurationSummary::default()), "{found:?}");
     assert!(found.evidence[0].line.starts_with("gra-2 sent an ARP request with the address"), "{found:?}");
 }
 
 #[test]
-fn what_a_dark_host_says_with_an_ipv6_address_is_found() {
+fn ipv6_frames_of_a_blocked_host_are_detected() {
     let ignore = "/proc/sys/net/ipv6/icmp/echo_ignore_all";
-    let Some(found) = what_a_dark_host_says(Family::Ipv6, ignore) else { return };
-    assert_eq!((found.dark_frames, found.two_hosts), (1, Share::default()), "{found:?}");
+    let Some(found) = probe_leaking_host(Family::Ipv6, ignore) else { return };
+    assert_eq!((found.dark_frames, found.two_hosts), (1, DurationSummary::default()), "{found:?}");
     assert!(found.evidence[0].line.starts_with("gra-2 sent a packet with the address"), "{found:?}");
 }

@@ -1,6 +1,6 @@
 //! Builds the cluster specification for a layout.
 
-use super::{Ground, HTTPS_PORT, InstancePlace, Layout, NodePlace, PEER_PORT, Store, name};
+use super::{HTTPS_PORT, InstanceLayout, Layout, NetworkMode, NodeLayout, PEER_PORT, StoreChoice, name};
 use crate::lab::INTERFACE;
 use crate::provider::server_name;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use twinsite_model::spec::{
     RedisServerSpec, RedisSpec, RouteSpec, SessionStoreKind, SessionsSpec, SiteSpec, Sticky, UpstreamSpec,
 };
 use twinsite_model::{ClusterSpec, InterfaceName, Profile, SiteName};
-use twinsite_provider_simulator::Provider as Api;
+use twinsite_provider_simulator::SimulatedProvider as Api;
 
 impl Layout {
     /// The cluster's specification.
@@ -22,8 +22,8 @@ impl Layout {
             Profile::Wan => HealthSpec::default(),
         };
         let store = match self.store {
-            Store::Embedded => SessionStoreKind::Embedded,
-            Store::OwnRedis | Store::OtherRedis(_) => SessionStoreKind::Redis,
+            StoreChoice::Embedded => SessionStoreKind::Embedded,
+            StoreChoice::OwnRedis | StoreChoice::OtherRedis(_) => SessionStoreKind::Redis,
         };
         let tls_port = self.https.as_ref().map(|_| HTTPS_PORT);
         ClusterSpec {
@@ -40,16 +40,16 @@ impl Layout {
                 ports: std::iter::once(self.floating.port()).chain(tls_port).collect(),
                 tls_ports: tls_port.into_iter().collect(),
                 provider: match (self.ground, self.provider) {
-                    (Ground::Loopback, _) => ProviderKind::Loopback,
-                    (Ground::Lab, None) => ProviderKind::Netlink,
-                    (Ground::Lab, Some(Api::Ovh)) => ProviderKind::Ovh,
-                    (Ground::Lab, Some(Api::HetznerRobot)) => ProviderKind::HetznerRobot,
+                    (NetworkMode::Loopback, _) => ProviderKind::Loopback,
+                    (NetworkMode::Lab, None) => ProviderKind::Netlink,
+                    (NetworkMode::Lab, Some(Api::Ovh)) => ProviderKind::Ovh,
+                    (NetworkMode::Lab, Some(Api::HetznerRobot)) => ProviderKind::HetznerRobot,
                 },
                 block: None,
                 interface: match self.ground {
-                    Ground::Loopback => None,
-                    Ground::Lab if self.provider.is_some() => Some(interface("lo")),
-                    Ground::Lab => Some(interface(INTERFACE)),
+                    NetworkMode::Loopback => None,
+                    NetworkMode::Lab if self.provider.is_some() => Some(interface("lo")),
+                    NetworkMode::Lab => Some(interface(INTERFACE)),
                 },
                 sites: self.serving_sites().cloned().collect(),
                 failback: twinsite_model::spec::Failback::Manual,
@@ -91,7 +91,7 @@ impl Layout {
         }
     }
 
-    fn node_spec(&self, node: &NodePlace) -> NodeSpec {
+    fn node_spec(&self, node: &NodeLayout) -> NodeSpec {
         let (serves, https) = (node.kind.serves(), SocketAddr::new(node.ip, HTTPS_PORT));
         NodeSpec {
             id: node.id,
@@ -111,7 +111,7 @@ fn certificate(folder: &Path) -> CertificateSpec {
     CertificateSpec { name: name("clients"), chain: folder.join("tls.pem"), key: folder.join("tls.key") }
 }
 
-fn upstream_spec(instance: &InstancePlace) -> UpstreamSpec {
+fn upstream_spec(instance: &InstanceLayout) -> UpstreamSpec {
     UpstreamSpec::new(instance.name.clone(), instance.site.clone(), instance.address.to_string())
 }
 

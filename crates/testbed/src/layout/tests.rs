@@ -2,13 +2,17 @@ use super::*;
 use std::collections::BTreeSet;
 use twinsite_model::dial::DialMap;
 
-fn layout(store: Store) -> Layout {
-    Layout::paired(70, Profile::Lan, &Shape::default(), store)
+fn layout(store: StoreChoice) -> Layout {
+    Layout::paired(70, Profile::Lan, &ClusterShape::default(), store)
 }
 
 #[test]
 fn the_specification_is_valid_and_survives_its_file() {
-    for store in [Store::OwnRedis, Store::Embedded, Store::OtherRedis("redis://127.0.0.1:7/0".into())] {
+    for store in [
+        StoreChoice::OwnRedis,
+        StoreChoice::Embedded,
+        StoreChoice::OtherRedis("redis://127.0.0.1:7/0".into()),
+    ] {
         let spec = layout(store).spec();
         let text = toml::to_string(&spec).unwrap();
         assert_eq!(twinsite_model::spec::from_toml(&text).unwrap(), spec, "{text}");
@@ -17,7 +21,7 @@ fn the_specification_is_valid_and_survives_its_file() {
 
 #[test]
 fn nodes_are_numbered_and_placed_as_agreed() {
-    let layout = layout(Store::OwnRedis);
+    let layout = layout(StoreChoice::OwnRedis);
     let nodes: Vec<_> =
         layout.nodes.iter().map(|node| format!("{}={} {}", node.name, node.id, node.ip)).collect();
     let expected = [
@@ -33,14 +37,14 @@ fn nodes_are_numbered_and_placed_as_agreed() {
 }
 
 #[test]
-fn every_dial_across_sites_meets_a_relay_and_no_relay_has_another_ones_address() {
-    let layout = layout(Store::OwnRedis);
-    let passages = layout.passages();
+fn every_cross_site_dial_reaches_its_own_relay() {
+    let layout = layout(StoreChoice::OwnRedis);
+    let passages = layout.relayed_addresses();
     for passage in &passages {
         let rules = DialMap(layout.dial_rules(&passage.from));
         assert_eq!(rules.resolve(passage.target), passage.via);
     }
-    let floating = layout.floating_passages();
+    let floating = layout.floating_relayed_addresses();
     for passage in &floating {
         let rules = DialMap(layout.dial_rules(&passage.from));
         assert_eq!((rules.resolve(layout.floating), passage.target), (passage.via, layout.floating));
@@ -52,9 +56,9 @@ fn every_dial_across_sites_meets_a_relay_and_no_relay_has_another_ones_address()
 
 /// In a lab all hosts reach each other without a relay, and the floating IP is in their network.
 #[test]
-fn a_lab_has_the_same_places_and_no_relays() {
-    let lab = Layout::on(Ground::Lab, 70, Profile::Lan, &Shape::default(), Store::OwnRedis);
-    assert_eq!((lab.passages(), lab.floating_passages()), (Vec::new(), Vec::new()));
+fn a_lab_has_the_same_numbering_and_no_relays() {
+    let lab = Layout::on(NetworkMode::Lab, 70, Profile::Lan, &ClusterShape::default(), StoreChoice::OwnRedis);
+    assert_eq!((lab.relayed_addresses(), lab.floating_relayed_addresses()), (Vec::new(), Vec::new()));
     assert!(lab.sites.iter().all(|site| lab.dial_rules(site).is_empty()));
     assert_eq!(lab.floating.to_string(), "10.88.0.10:8080");
     assert_eq!(lab.nodes[3].ip.to_string(), "10.88.2.2");
@@ -69,8 +73,8 @@ fn a_lab_has_the_same_places_and_no_relays() {
 
 #[test]
 fn a_lab_of_ipv6_has_no_other_address() {
-    let shape = Shape { family: Family::Ipv6, ..Shape::default() };
-    let lab = Layout::on(Ground::Lab, 70, Profile::Lan, &shape, Store::OwnRedis);
+    let shape = ClusterShape { family: Family::Ipv6, ..ClusterShape::default() };
+    let lab = Layout::on(NetworkMode::Lab, 70, Profile::Lan, &shape, StoreChoice::OwnRedis);
     assert_eq!(lab.floating.to_string(), "[fd88::a]:8080");
     assert_eq!(lab.redis_url().unwrap(), "redis://[fd88::3:9]:6379/0");
     assert_eq!(
@@ -80,13 +84,13 @@ fn a_lab_of_ipv6_has_no_other_address() {
     let text = toml::to_string(&lab.spec()).unwrap();
     assert_eq!(twinsite_model::spec::from_toml(&text).unwrap(), lab.spec(), "{text}");
     assert!(!text.contains("10.88") && !text.contains("127."), "{text}");
-    let loopback = Layout::paired(70, Profile::Lan, &shape, Store::OwnRedis);
+    let loopback = Layout::paired(70, Profile::Lan, &shape, StoreChoice::OwnRedis);
     assert_eq!(loopback.floating.to_string(), "127.70.0.10:8080", "there is one address only, `::1`");
 }
 
 #[test]
 fn clients_have_distinct_addresses_outside_the_cluster() {
-    let layout = layout(Store::Embedded);
+    let layout = layout(StoreChoice::Embedded);
     let clients: BTreeSet<_> = (0..1_000).map(|n| layout.client(n)).collect();
     assert_eq!(clients.len(), 1_000);
     assert!(clients.iter().all(|ip| ip.to_string().starts_with("127.198.")));
@@ -94,7 +98,7 @@ fn clients_have_distinct_addresses_outside_the_cluster() {
 
 #[test]
 fn only_the_owners_site_announces_the_floating_address() {
-    let layout = layout(Store::Embedded);
+    let layout = layout(StoreChoice::Embedded);
     let [gra, sbg] = [&layout.sites[0], &layout.sites[1]];
     assert_eq!(layout.announced(gra, Some(gra)), layout.floating.ip());
     assert_eq!(layout.announced(sbg, Some(gra)), layout.site_address(sbg));

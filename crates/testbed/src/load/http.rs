@@ -1,6 +1,6 @@
 //! The HTTP client of drills. It binds its own source address and asks the node to identify itself.
 
-use crate::measure::Identity;
+use crate::measure::ResponderIdentity;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Request};
 use http_body_util::{BodyExt, Empty, Limited};
@@ -12,7 +12,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::time::timeout;
 
 /// Timeout of one connection attempt, which is the minimum that RFC 8305 recommends. The kernel would
 /// retransmit only after a second, and that wait would not reflect the cluster.
@@ -22,11 +21,11 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 
 /// A complete response.
 #[derive(Debug, Clone)]
-pub struct Answer {
+pub struct ClientResponse {
     /// The HTTP status.
     pub status: u16,
     /// The node that responded, and its token.
-    pub identity: Option<Identity>,
+    pub identity: Option<ResponderIdentity>,
     /// Whether the server will close this connection.
     pub closes: bool,
     /// The body.
@@ -56,11 +55,11 @@ pub enum Failure {
     ServerError,
 }
 
-/// Makes one connection attempt from `from` to `to`. It times out after `within` or [`CONNECT_PATIENCE`],
+/// Makes one connection attempt from `from` to `to`. It times out after `timeout` or [`CONNECT_PATIENCE`],
 /// whichever is shorter.
-pub async fn connect(from: IpAddr, to: SocketAddr, within: Duration) -> Result<TcpStream, Failure> {
+pub async fn connect(from: IpAddr, to: SocketAddr, timeout: Duration) -> Result<TcpStream, Failure> {
     let attempt = async { bound_socket(from)?.connect(to).await };
-    match timeout(within.min(CONNECT_PATIENCE), attempt).await {
+    match tokio::time::timeout(timeout.min(CONNECT_PATIENCE), attempt).await {
         Err(_) => Err(Failure::Unanswered),
         Ok(Err(error)) => Err(match error.kind() {
             io::ErrorKind::ConnectionRefused => Failure::Refused,
@@ -102,24 +101,29 @@ impl Cookies {
 }
 
 /// A keep-alive connection.
-pub struct Connection {
+pub struct KeepAliveConnection {
     sender: http1::SendRequest<Empty<Bytes>>,
     driver: tokio::task::JoinHandle<()>,
     /// Cookies sent with every request.
     pub cookies: Cookies,
 }
 
-impl Drop for Connection {
+impl Drop for KeepAliveConnection {
     fn drop(&mut self) {
         self.driver.abort();
     }
 }
 
-impl Connection {
+impl KeepAliveConnection {
     /// Connects. With `abrupt` the connection closes with a reset and leaves no kernel state. That suits
     /// clients that open hundreds of connections a second.
-    pub async fn open(from: IpAddr, to: SocketAddr, within: Duration, abrupt: bool) -> Result<Self, Failure> {
-        let stream = connect(from, to, within).await?;
+    pub async fn open(
+        from: IpAddr,
+        to: SocketAddr,
+        timeout: Duration,
+        abrupt: bool,
+    ) -> Result<Self, Failure> {
+        let stream = connect(from, to, timeout).await?;
         if abrupt {
             SockRef::from(&stream).set_linger(Some(Duration::ZERO)).ok();
         }
@@ -133,14 +137,19 @@ impl Connection {
     }
 
     /// Sends a traced GET and reads the whole response.
-    pub async fn ask(&mut self, to: SocketAddr, path: &str, within: Duration) -> Result<Answer, Failure> {
-        match timeout(within, self.exchange(to, path)).await {
+    pub async fn get(
+        &mut self,
+        to: SocketAddr,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<ClientResponse, Failure> {
+        match tokio::time::timeout(timeout, self.exchange(to, path)).await {
             Ok(answer) => answer,
             Err(_) => Err(Failure::TimedOut),
         }
     }
 
-    async fn exchange(&mut self, to: SocketAddr, path: &str) -> Result<Answer, Failure> {
+    async fn exchange(&mut self, to: SocketAddr, path: &str) -> Result<ClientResponse, Failure> {
         self.sender.ready().await.map_err(|_| Failure::Closed)?;
         let mut request = Request::get(path)
             .header(http::header::HOST, to.to_string())
@@ -165,31 +174,40 @@ impl Connection {
         }
         let identity = identity(&head.headers).or_else(|| identity_in_body(&body));
         self.cookies.store(&head.headers);
-        Ok(Answer { status: head.status.as_u16(), identity, closes, body })
+        Ok(ClientResponse { status: head.status.as_u16(), identity, closes, body })
     }
 }
 
 /// Returns the responding node's identity from the trace headers.
-pub fn identity(headers: &HeaderMap) -> Option<Identity> {
+pub fn identity(headers: &HeaderMap) -> Option<ResponderIdentity> {
     let text = |name: &str| headers.get(name)?.to_str().ok();
     let node = text("x-twinsite-node")?.parse().ok()?;
     let token = text("x-twinsite-token").and_then(|token| token.parse().ok());
-    Some(Identity { node, token })
+    Some(ResponderIdentity { node, token })
 }
 
 /// Returns the responding node's identity from the body of its identity page.
-fn identity_in_body(body: &Bytes) -> Option<Identity> {
+fn identity_in_body(body: &Bytes) -> Option<ResponderIdentity> {
     #[derive(serde::Deserialize)]
     struct Page {
         node: String,
         token: Option<String>,
     }
     let page: Page = serde_json::from_slice(body).ok()?;
-    Some(Identity { node: page.node.parse().ok()?, token: page.token.and_then(|token| token.parse().ok()) })
+    Some(ResponderIdentity {
+        node: page.node.parse().ok()?,
+        token: page.token.and_then(|token| token.parse().ok()),
+    })
 }
 
 /// Connects, sends one request and closes the connection.
-pub async fn ask_once(from: IpAddr, to: SocketAddr, path: &str, within: Duration) -> Result<Answer, Failure> {
-    let ask = async { Connection::open(from, to, within, true).await?.ask(to, path, within).await };
-    timeout(within, ask).await.unwrap_or(Err(Failure::TimedOut))
+pub async fn get_once(
+    from: IpAddr,
+    to: SocketAddr,
+    path: &str,
+    timeout: Duration,
+) -> Result<ClientResponse, Failure> {
+    let ask =
+        async { KeepAliveConnection::open(from, to, timeout, true).await?.get(to, path, timeout).await };
+    tokio::time::timeout(timeout, ask).await.unwrap_or(Err(Failure::TimedOut))
 }

@@ -50,7 +50,7 @@ pub struct LoadPlan {
     /// The longest pause before a participant reconnects.
     pub reconnect_max: Duration,
     /// The addresses through which participants connect.
-    pub entry: Entry,
+    pub entry: ParticipantEntry,
     /// Whether participants log in before they join a room, and stay logged in.
     pub logins: bool,
 }
@@ -58,7 +58,7 @@ pub struct LoadPlan {
 /// The addresses through which participants connect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Entry {
+pub enum ParticipantEntry {
     /// Through the floating address.
     #[default]
     Floating,
@@ -68,7 +68,7 @@ pub enum Entry {
 
 /// The running clients. They stop on drop.
 #[derive(Debug)]
-pub struct Load {
+pub struct LoadGenerator {
     recorder: Arc<Recorder>,
     stop: CancellationToken,
     tasks: TaskTracker,
@@ -91,7 +91,7 @@ impl Client {
     }
 }
 
-impl Load {
+impl LoadGenerator {
     /// Starts the clients. Needs a tokio runtime.
     pub fn start(plan: &LoadPlan, layout: &Layout) -> Self {
         let client = Client {
@@ -119,7 +119,7 @@ impl Load {
     }
 }
 
-impl Drop for Load {
+impl Drop for LoadGenerator {
     fn drop(&mut self) {
         self.stop.cancel();
     }

@@ -1,8 +1,8 @@
 //! Simulated meeting participants. Each keeps a WebSocket in a room, sends periodic messages and reconnects after a loss.
 
-use super::{Client, Entry, LoadPlan, http};
+use super::{Client, LoadPlan, ParticipantEntry, http};
 use crate::layout::Layout;
-use crate::measure::{Answer, Identity, Kind, Tunnel};
+use crate::measure::{Kind, ResponderIdentity, ResponseRecord, Tunnel};
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ type Socket = WebSocketStream<TcpStream>;
 
 pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
     let mut entries = vec![layout.floating];
-    if plan.entry == Entry::AllNodes {
+    if plan.entry == ParticipantEntry::AllNodes {
         let serving = layout.nodes.iter().filter(|node| node.kind.serves());
         entries.extend(serving.map(|node| layout.own_http(node)));
     }
@@ -49,7 +49,7 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
                 "/socket.io/?EIO=4&transport=websocket&roomId=drill-{meeting:x}-{room}&peerId=p{number}"
             ),
         };
-        client.spawn(participant.attend());
+        client.spawn(participant.run());
     }
 }
 
@@ -78,7 +78,7 @@ enum Login {
 
 /// A message from the meeting instance.
 #[derive(Deserialize)]
-struct Heard {
+struct ServerMessage {
     #[serde(rename = "type")]
     kind: String,
     instance: UpstreamName,
@@ -88,11 +88,11 @@ struct Heard {
 }
 
 /// A WebSocket that has received its welcome message.
-struct Seat {
+struct RoomConnection {
     socket: Socket,
     /// The tunnel's index in the recording.
     tunnel: usize,
-    identity: Option<Identity>,
+    identity: Option<ResponderIdentity>,
     floating: bool,
     me: String,
     /// Messages that await their echo, with their send times.
@@ -101,20 +101,20 @@ struct Seat {
 }
 
 impl Participant {
-    async fn attend(mut self) {
+    async fn run(mut self) {
         // Stagger the start, because real participants do not arrive simultaneously.
         sleep(self.plan.say_every.mul_f64(fastrand::f64())).await;
         let mut pause = self.plan.reconnect;
         while self.login != Login::Rejected {
-            if let Ok(mut seat) = self.sit_down().await {
+            if let Ok(mut seat) = self.join_room().await {
                 pause = self.plan.reconnect;
                 if self.login == Login::Stored {
                     self.complete_login().await;
                 }
-                let ended = self.converse(&mut seat).await;
+                let ended = self.exchange_messages(&mut seat).await;
                 self.client.recorder.tunnel_lost(seat.tunnel, Instant::now());
-                if ended == Ended::Silent {
-                    self.client.spawn(speak_on(self.client.clone(), seat));
+                if ended == DisconnectReason::Silent {
+                    self.client.spawn(probe_abandoned_socket(self.client.clone(), seat));
                 }
             }
             sleep(pause.mul_f64(0.5 + fastrand::f64())).await;
@@ -125,9 +125,9 @@ impl Participant {
     /// Requests a page of the login, with this participant's cookies. Returns the status.
     async fn visit(&mut self, page: &str) -> Result<u16, http::Failure> {
         let timeout = self.plan.silence_max;
-        let mut connection = http::Connection::open(self.source, self.entry, timeout, true).await?;
+        let mut connection = http::KeepAliveConnection::open(self.source, self.entry, timeout, true).await?;
         connection.cookies.clone_from(&self.cookies);
-        let answer = connection.ask(self.entry, &format!("{page}?peerId=p{}", self.number), timeout).await?;
+        let answer = connection.get(self.entry, &format!("{page}?peerId=p{}", self.number), timeout).await?;
         self.cookies.clone_from(&connection.cookies);
         Ok(answer.status)
     }
@@ -140,7 +140,7 @@ impl Participant {
         }
     }
 
-    async fn sit_down(&mut self) -> Result<Seat, WsError> {
+    async fn join_room(&mut self) -> Result<RoomConnection, WsError> {
         if self.plan.logins && self.login == Login::Missing {
             if self.visit("/auth/login").await != Ok(200) {
                 return Err(WsError::ConnectionClosed);
@@ -180,7 +180,7 @@ impl Participant {
             lost: None,
         };
         let tunnel = self.client.recorder.tunnel_opened(tunnel).ok_or(WsError::ConnectionClosed)?;
-        Ok(Seat {
+        Ok(RoomConnection {
             socket,
             tunnel,
             identity,
@@ -191,22 +191,22 @@ impl Participant {
         })
     }
 
-    async fn converse(&self, seat: &mut Seat) -> Ended {
+    async fn exchange_messages(&self, seat: &mut RoomConnection) -> DisconnectReason {
         let mut ticks = interval(self.plan.say_every);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 heard = next(&mut seat.socket) => match heard {
                     Ok(heard) => seat.note(&self.client, &heard),
-                    Err(_) => return Ended::Broken,
+                    Err(_) => return DisconnectReason::Broken,
                 },
                 _ = ticks.tick() => {
                     let oldest = seat.unanswered.front();
                     if oldest.is_some_and(|(_, said)| said.elapsed() > self.plan.silence_max) {
-                        return Ended::Silent;
+                        return DisconnectReason::Silent;
                     }
-                    if seat.say().await.is_err() {
-                        return Ended::Broken;
+                    if seat.send_message().await.is_err() {
+                        return DisconnectReason::Broken;
                     }
                 }
             }
@@ -215,15 +215,15 @@ impl Participant {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ended {
+enum DisconnectReason {
     /// The peer closed the connection, or it broke.
     Broken,
     /// No echo arrived within the timeout.
     Silent,
 }
 
-impl Seat {
-    async fn say(&mut self) -> Result<(), WsError> {
+impl RoomConnection {
+    async fn send_message(&mut self) -> Result<(), WsError> {
         self.said += 1;
         self.unanswered.push_back((self.said, Instant::now()));
         if self.unanswered.len() > UNANSWERED_MAX {
@@ -234,9 +234,9 @@ impl Seat {
         sent.unwrap_or(Ok(()))
     }
 
-    fn note(&mut self, client: &Client, heard: &Heard) {
+    fn note(&mut self, client: &Client, heard: &ServerMessage) {
         let received = Instant::now();
-        client.recorder.tunnel_heard(self.tunnel, received);
+        client.recorder.tunnel_message_received(self.tunnel, received);
         let own = heard.from.as_deref() == Some(&self.me);
         let number = heard.data.as_deref().and_then(|data| data.parse::<u64>().ok()).filter(|_| own);
         let mut sent = None;
@@ -247,7 +247,7 @@ impl Seat {
                 }
             }
         }
-        client.recorder.answer(Answer {
+        client.recorder.answer(ResponseRecord {
             kind: Kind::Tunnel,
             sent,
             received,
@@ -257,11 +257,11 @@ impl Seat {
     }
 }
 
-async fn next(socket: &mut Socket) -> Result<Heard, WsError> {
+async fn next(socket: &mut Socket) -> Result<ServerMessage, WsError> {
     loop {
         match socket.next().await {
             Some(Ok(Message::Text(text))) => {
-                if let Ok(heard) = serde_json::from_str::<Heard>(&text)
+                if let Ok(heard) = serde_json::from_str::<ServerMessage>(&text)
                     && matches!(heard.kind.as_str(), "welcome" | "message" | "rejected")
                 {
                     return Ok(heard);
@@ -275,7 +275,7 @@ async fn next(socket: &mut Socket) -> Result<Heard, WsError> {
 }
 
 /// Keeps sending and receiving on an abandoned WebSocket. No message should arrive there any more.
-async fn speak_on(client: Client, mut seat: Seat) {
+async fn probe_abandoned_socket(client: Client, mut seat: RoomConnection) {
     let mut ticks = interval(SPEAK_ON_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -285,7 +285,7 @@ async fn speak_on(client: Client, mut seat: Seat) {
                 Err(_) => return,
             },
             _ = ticks.tick() => {
-                if seat.say().await.is_err() {
+                if seat.send_message().await.is_err() {
                     return;
                 }
             }

@@ -1,6 +1,6 @@
 //! The HTTP clients: new connections, and browsers with keep-alive.
 
-use super::http::{self, Answer, Connection, Failure};
+use super::http::{self, ClientResponse, Failure, KeepAliveConnection};
 use super::{Client, LoadPlan, PATIENCE};
 use crate::layout::Layout;
 use crate::measure::{self, Kind};
@@ -21,7 +21,7 @@ const PROBE_ADDRESSES: usize = 32;
 
 pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
     let sources: Vec<_> = (0..PROBE_ADDRESSES).map(|n| layout.client(n)).collect();
-    client.spawn(connect_for_ever(client.clone(), sources, plan.connect_every));
+    client.spawn(connect_loop(client.clone(), sources, plan.connect_every));
     for n in 0..plan.http_clients {
         let browser = Browser {
             client: client.clone(),
@@ -33,7 +33,7 @@ pub(super) fn start(client: &Client, plan: &LoadPlan, layout: &Layout) {
     }
 }
 
-async fn connect_for_ever(client: Client, sources: Vec<IpAddr>, every: Duration) {
+async fn connect_loop(client: Client, sources: Vec<IpAddr>, every: Duration) {
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for source in sources.into_iter().cycle() {
@@ -41,7 +41,7 @@ async fn connect_for_ever(client: Client, sources: Vec<IpAddr>, every: Duration)
         let probe = client.clone();
         client.spawn(async move {
             let sent = Instant::now();
-            let outcome = http::ask_once(source, probe.floating, IDENTITY_PATH, PROBE_PATIENCE).await;
+            let outcome = http::get_once(source, probe.floating, IDENTITY_PATH, PROBE_PATIENCE).await;
             if let Ok(answer) = &outcome {
                 note(&probe, Kind::NewConnection, sent, answer);
             }
@@ -50,8 +50,8 @@ async fn connect_for_ever(client: Client, sources: Vec<IpAddr>, every: Duration)
     }
 }
 
-fn note(client: &Client, kind: Kind, sent: Instant, answer: &Answer) {
-    client.recorder.answer(measure::Answer {
+fn note(client: &Client, kind: Kind, sent: Instant, answer: &ClientResponse) {
+    client.recorder.answer(measure::ResponseRecord {
         kind,
         sent: Some(sent),
         received: Instant::now(),
@@ -64,7 +64,7 @@ struct Browser {
     client: Client,
     source: IpAddr,
     path: String,
-    connection: Option<Connection>,
+    connection: Option<KeepAliveConnection>,
 }
 
 impl Browser {
@@ -98,7 +98,7 @@ impl Browser {
         }
         let connection = loop {
             let left = deadline.saturating_duration_since(Instant::now());
-            match Connection::open(self.source, self.client.floating, left, false).await {
+            match KeepAliveConnection::open(self.source, self.client.floating, left, false).await {
                 Ok(connection) => break connection,
                 Err(failure) if left <= CONNECT_AGAIN => return Err(failure),
                 Err(failure) => {
@@ -112,17 +112,21 @@ impl Browser {
     }
 
     /// Sends a request from a separate task, which keeps waiting for the response after the browser has timed out.
-    async fn attempt(&mut self, mut connection: Connection, deadline: Instant) -> Result<(), Failure> {
+    async fn attempt(
+        &mut self,
+        mut connection: KeepAliveConnection,
+        deadline: Instant,
+    ) -> Result<(), Failure> {
         let (client, path) = (self.client.clone(), self.path.clone());
         let (done, outcome) = tokio::sync::oneshot::channel();
         self.client.spawn(async move {
             let sent = Instant::now();
-            let answer = connection.ask(client.floating, &path, Duration::MAX).await;
+            let answer = connection.get(client.floating, &path, Duration::MAX).await;
             if let Ok(answer) = &answer {
                 note(&client, Kind::KeepAlive, sent, answer);
             }
             if let Err((connection, Ok(_))) = done.send((connection, answer)) {
-                ask_on(&client, connection, &path).await;
+                probe_abandoned_connection(&client, connection, &path).await;
             }
         });
         let left = deadline.saturating_duration_since(Instant::now());
@@ -136,11 +140,11 @@ impl Browser {
 }
 
 /// Keeps sending requests on an abandoned connection. No node should respond there any more.
-async fn ask_on(client: &Client, mut connection: Connection, path: &str) {
+async fn probe_abandoned_connection(client: &Client, mut connection: KeepAliveConnection, path: &str) {
     loop {
         sleep(ASK_OLD_EVERY).await;
         let sent = Instant::now();
-        match connection.ask(client.floating, path, Duration::MAX).await {
+        match connection.get(client.floating, path, Duration::MAX).await {
             Ok(answer) => note(client, Kind::KeepAlive, sent, &answer),
             Err(_) => return,
         }

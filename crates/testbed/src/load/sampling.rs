@@ -22,7 +22,7 @@ pub(super) fn start(client: &Client, layout: &Layout) {
             loop {
                 ticks.tick().await;
                 let at = Instant::now();
-                let answer = http::ask_once(source, instance.address, "/announced", ANNOUNCED_PATIENCE).await;
+                let answer = http::get_once(source, instance.address, "/announced", ANNOUNCED_PATIENCE).await;
                 // An instance that is down correctly announces no address.
                 if let Ok(answer) = answer {
                     let address = announced(&answer.body);
@@ -45,8 +45,8 @@ pub(super) fn start(client: &Client, layout: &Layout) {
 fn announced(body: &Bytes) -> Option<IpAddr> {
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
-    struct Announced {
+    struct AnnouncedBody {
         announced_ip: Option<IpAddr>,
     }
-    serde_json::from_slice::<Announced>(body).ok()?.announced_ip
+    serde_json::from_slice::<AnnouncedBody>(body).ok()?.announced_ip
 }

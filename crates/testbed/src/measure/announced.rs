@@ -8,7 +8,7 @@ use twinsite_model::UpstreamName;
 
 /// A period without moves, and the address that each instance should have announced in it.
 #[derive(Debug, Clone)]
-pub struct Settled {
+pub struct SettledPeriod {
     /// Start of the period.
     pub from: Instant,
     /// End of the period.
@@ -19,7 +19,7 @@ pub struct Settled {
 
 /// Returns the longest total time in which one instance announced a wrong address, with a description. A
 /// wrong sample counts until the next sample, and for at least 1 ms.
-pub fn mismatch(samples: &[AnnouncedSample], settled: &[Settled]) -> (Duration, Option<String>) {
+pub fn mismatch(samples: &[AnnouncedSample], settled: &[SettledPeriod]) -> (Duration, Option<String>) {
     let mut by_instance: BTreeMap<&UpstreamName, Vec<&AnnouncedSample>> = BTreeMap::new();
     for sample in samples {
         by_instance.entry(&sample.instance).or_default().push(sample);
@@ -65,7 +65,7 @@ mod tests {
             instance: name.clone(),
             address: Some(address),
         };
-        let settled = |from: u32, to: u32| Settled {
+        let settled = |from: u32, to: u32| SettledPeriod {
             from: start + from * MS,
             to: start + to * MS,
             expected: BTreeMap::from([(name.clone(), right)]),

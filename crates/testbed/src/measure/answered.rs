@@ -1,6 +1,6 @@
 //! Which nodes answered clients through the floating address, and when.
 
-use super::Answer;
+use super::ResponseRecord;
 use super::hosts::Period;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ const TOGETHER: Duration = Duration::from_millis(100);
 const PERIODS_MAX: usize = 10_000;
 
 /// Returns the periods of consecutive responses of each node, up to `until`.
-pub fn by_node(answers: &[Answer], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
+pub fn by_node(answers: &[ResponseRecord], until: Instant) -> BTreeMap<NodeName, Vec<Period>> {
     let mut moments: BTreeMap<&NodeName, Vec<Instant>> = BTreeMap::new();
     for answer in answers.iter().filter(|answer| answer.floating && answer.received <= until) {
         if let Some(identity) = &answer.identity {
@@ -38,18 +38,18 @@ fn periods(mut moments: Vec<Instant>) -> Vec<Period> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Identity, Kind};
+    use super::super::{Kind, ResponderIdentity};
     use super::*;
 
     #[test]
-    fn a_pause_tears_a_row_apart_and_nodes_are_told_apart() {
+    fn periods_are_split_by_pauses_and_by_node() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let answer = |node: &str, ms, floating| Answer {
+        let answer = |node: &str, ms, floating| ResponseRecord {
             kind: Kind::NewConnection,
             sent: None,
             received: at(ms),
-            identity: Some(Identity { node: node.parse().unwrap(), token: None }),
+            identity: Some(ResponderIdentity { node: node.parse().unwrap(), token: None }),
             floating,
         };
         let answers = [
@@ -59,7 +59,7 @@ mod tests {
             answer("sbg-1", 200, true),
             answer("sbg-1", 220, false),
             answer("sbg-1", 900, true),
-            Answer { identity: None, ..answer("gra-1", 195, true) },
+            ResponseRecord { identity: None, ..answer("gra-1", 195, true) },
         ];
         let found = by_node(&answers, at(500));
         let period = |from, to| Period { from: at(from), to: at(to) };

@@ -1,6 +1,6 @@
 //! Detects two owners that respond for the floating address simultaneously, which must never happen.
 
-use super::{Answer, Evidence, Kind};
+use super::{Evidence, Kind, ResponseRecord};
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use twinsite_model::{NodeName, Token};
 
 /// The result of the search for two simultaneous owners.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Dual {
+pub struct OwnerOverlap {
     /// Time in which two owners responded. A single stale response counts as at least 1 ms.
     pub overlap: Duration,
     /// The first few offending responses.
@@ -20,7 +20,7 @@ pub struct Dual {
 const EVIDENCE_MAX: usize = 8;
 const OVERLAP_MIN: Duration = Duration::from_millis(1);
 
-struct Tenure {
+struct TokenPeriod {
     node: NodeName,
     first: Instant,
     last: Instant,
@@ -31,17 +31,18 @@ struct Tenure {
 /// A response is certainly stale if its request was sent after a newer token had been seen. A response to an
 /// earlier request may have been delayed in this process. It is stale only if it arrived more than `slack`
 /// after the newer token. `slack` must exceed this process's worst scheduling delay.
-pub fn find(answers: &[Answer], slack: Duration) -> Dual {
+pub fn find(answers: &[ResponseRecord], slack: Duration) -> OwnerOverlap {
     let mut in_order: Vec<_> = answers.iter().filter(|answer| answer.floating).collect();
     in_order.sort_by_key(|answer| answer.received);
-    let mut tenures: BTreeMap<Token, Tenure> = BTreeMap::new();
-    let mut dual = Dual::default();
+    let mut tenures: BTreeMap<Token, TokenPeriod> = BTreeMap::new();
+    let mut dual = OwnerOverlap::default();
     for answer in in_order {
         let Some(identity) = &answer.identity else { continue };
         let Some(token) = identity.token else { continue };
         dual.traced += 1;
         let newer = tenures.range((Bound::Excluded(token), Bound::Unbounded));
-        if let Some((newer, since)) = newer.map(|(newer, tenure)| (*newer, tenure.first)).min_by_key(|n| n.1)
+        if let Some((newer, since)) =
+            newer.map(|(newer, leader_term)| (*newer, leader_term.first)).min_by_key(|n| n.1)
         {
             let late = answer.received.duration_since(since);
             if answer.sent.is_some_and(|sent| sent >= since) || late > slack {
@@ -57,14 +58,17 @@ pub fn find(answers: &[Answer], slack: Duration) -> Dual {
         }
         match tenures.get_mut(&token) {
             None => {
-                let tenure =
-                    Tenure { node: identity.node.clone(), first: answer.received, last: answer.received };
-                tenures.insert(token, tenure);
+                let leader_term = TokenPeriod {
+                    node: identity.node.clone(),
+                    first: answer.received,
+                    last: answer.received,
+                };
+                tenures.insert(token, leader_term);
             }
-            Some(tenure) if tenure.node == identity.node => tenure.last = answer.received,
-            Some(tenure) => {
-                let overlap = answer.received.duration_since(tenure.first);
-                let other = tenure.node.clone();
+            Some(leader_term) if leader_term.node == identity.node => leader_term.last = answer.received,
+            Some(leader_term) => {
+                let overlap = answer.received.duration_since(leader_term.first);
+                let other = leader_term.node.clone();
                 dual.note(overlap, answer.received, || {
                     format!("{} and {other} both answered under {token}", identity.node)
                 });
@@ -74,7 +78,7 @@ pub fn find(answers: &[Answer], slack: Duration) -> Dual {
     dual
 }
 
-impl Dual {
+impl OwnerOverlap {
     fn note(&mut self, overlap: Duration, at: Instant, line: impl FnOnce() -> String) {
         self.overlap = self.overlap.max(overlap).max(OVERLAP_MIN);
         if self.evidence.len() < EVIDENCE_MAX {
@@ -93,7 +97,7 @@ fn kind_word(kind: Kind) -> &'static str {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Identity;
+    use super::super::ResponderIdentity;
     use super::*;
 
     const MS: Duration = Duration::from_millis(1);
@@ -102,19 +106,29 @@ mod tests {
     struct Clock(Instant);
 
     impl Clock {
-        fn answer(&self, kind: Kind, node: &str, epoch: u64, sent: Option<u32>, received: u32) -> Answer {
-            Answer {
+        fn answer(
+            &self,
+            kind: Kind,
+            node: &str,
+            epoch: u64,
+            sent: Option<u32>,
+            received: u32,
+        ) -> ResponseRecord {
+            ResponseRecord {
                 kind,
                 sent: sent.map(|ms| self.0 + ms * MS),
                 received: self.0 + received * MS,
-                identity: Some(Identity { node: node.parse().unwrap(), token: Some(Token::new(1, epoch)) }),
+                identity: Some(ResponderIdentity {
+                    node: node.parse().unwrap(),
+                    token: Some(Token::new(1, epoch)),
+                }),
                 floating: true,
             }
         }
     }
 
     #[test]
-    fn an_orderly_change_shows_nothing() {
+    fn an_orderly_change_shows_no_overlap() {
         let clock = Clock(Instant::now());
         let seen = [
             clock.answer(Kind::NewConnection, "gra-1", 1, Some(0), 1),
@@ -127,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_owner_that_answers_what_was_asked_after_the_change_is_seen() {
+    fn an_old_owner_that_answers_a_new_request_is_detected() {
         let clock = Clock(Instant::now());
         for kind in [Kind::NewConnection, Kind::KeepAlive, Kind::Tunnel] {
             let seen = [
@@ -140,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thawed_owner_that_answers_an_old_question_is_seen() {
+    fn a_thawed_owner_that_answers_an_old_request_is_detected() {
         let clock = Clock(Instant::now());
         let seen = [
             clock.answer(Kind::NewConnection, "sbg-1", 2, Some(300), 301),
@@ -161,27 +175,27 @@ mod tests {
     }
 
     #[test]
-    fn answers_through_a_nodes_own_address_are_no_owners() {
+    fn responses_through_a_nodes_own_address_are_ignored() {
         let clock = Clock(Instant::now());
         let seen = [
             clock.answer(Kind::NewConnection, "sbg-1", 2, Some(0), 1),
-            Answer { floating: false, ..clock.answer(Kind::KeepAlive, "gra-1", 1, Some(50), 51) },
+            ResponseRecord { floating: false, ..clock.answer(Kind::KeepAlive, "gra-1", 1, Some(50), 51) },
         ];
         assert_eq!(find(&seen, SLACK).overlap, Duration::ZERO);
     }
 
     #[test]
-    fn answers_that_do_not_say_who_gave_them_prove_nothing() {
+    fn responses_without_an_identity_are_not_counted() {
         let clock = Clock(Instant::now());
         let answer = clock.answer(Kind::KeepAlive, "gra-1", 1, Some(0), 1);
-        assert_eq!(find(&[Answer { identity: None, ..answer }], SLACK).traced, 0);
+        assert_eq!(find(&[ResponseRecord { identity: None, ..answer }], SLACK).traced, 0);
     }
 
     proptest::proptest! {
         /// Consecutive owners with an outage of at least 1 ms between them show no overlap, for any read
         /// delay within the slack. A later response of an earlier owner is always detected.
         #[test]
-        fn tenures_that_do_not_overlap_show_nothing_and_any_stale_answer_shows(
+        fn consecutive_owners_pass_and_any_stale_response_is_detected(
             tenures in proptest::collection::vec((1_u32..200, 1_u32..100), 2..6),
             lateness in proptest::collection::vec(0_u32..20, 1..40),
             stale in 0_usize..5,

@@ -1,7 +1,7 @@
 //! How long clients got no answer.
 
 use super::hosts::Period;
-use super::{Answer, Kind, Tunnel};
+use super::{Kind, ResponseRecord, Tunnel};
 use std::time::{Duration, Instant};
 
 /// Returns the longest period without a response that touches the window. `moments` are the times of all
@@ -24,14 +24,14 @@ pub fn longest(moments: impl IntoIterator<Item = Instant>, from: Instant, to: In
 }
 
 /// Returns the longest period in which no HTTP client of this kind got a response.
-pub fn http(answers: &[Answer], kind: Kind, from: Instant, to: Instant) -> Option<Period> {
+pub fn http(answers: &[ResponseRecord], kind: Kind, from: Instant, to: Instant) -> Option<Period> {
     let mut moments = answers.iter().filter(|answer| answer.kind == kind && answer.floating).peekable();
     moments.peek()?;
     Some(longest(moments.map(|answer| answer.received), from, to))
 }
 
 /// Returns the longest period in which no participant got an echo of its messages.
-pub fn websocket(answers: &[Answer], from: Instant, to: Instant) -> Option<Period> {
+pub fn websocket(answers: &[ResponseRecord], from: Instant, to: Instant) -> Option<Period> {
     let answers = answers.iter().filter(|answer| answer.kind == Kind::Tunnel && answer.sent.is_some());
     let mut moments = answers.map(|answer| answer.received).peekable();
     moments.peek()?;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_participant_is_without_from_its_last_message_to_the_next_welcome() {
+    fn a_disconnection_lasts_from_last_message_to_next_welcome() {
         let start = Instant::now();
         let at = |ms: u32| start + ms * MS;
         let tunnel = |participant, opened, last, lost: Option<u32>| Tunnel {

@@ -5,7 +5,7 @@
 //! invariant "No double answer" in `docs/how-it-works.md`).
 
 use super::Evidence;
-use crate::lab::holding::Holding;
+use crate::lab::host_kernel::HostAddressState;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 use twinsite_model::NodeName;
@@ -18,12 +18,12 @@ pub struct HolderPeriod {
     /// End of the period.
     pub to: Instant,
     /// The hosts that have the address on an interface.
-    pub holders: BTreeMap<NodeName, Holding>,
+    pub holders: BTreeMap<NodeName, HostAddressState>,
 }
 
 impl HolderPeriod {
     /// Starts a period at `at`.
-    pub fn beginning(at: Instant, holders: BTreeMap<NodeName, Holding>) -> Self {
+    pub fn beginning(at: Instant, holders: BTreeMap<NodeName, HostAddressState>) -> Self {
         Self { from: at, to: at, holders }
     }
 
@@ -52,10 +52,10 @@ pub fn doubly_answered(periods: &[HolderPeriod]) -> (Duration, Vec<Evidence>) {
 /// Queries every kernel once. If several hosts answer, queries the earlier ones again, because the address
 /// may have moved between two queries. A host that still answers then also answered when the last one was
 /// queried.
-pub(super) fn look<K, E>(
+pub(super) fn query_holders<K, E>(
     hosts: &mut [(NodeName, K)],
-    mut ask: impl FnMut(&mut K) -> Result<Holding, E>,
-) -> Result<BTreeMap<NodeName, Holding>, E> {
+    mut ask: impl FnMut(&mut K) -> Result<HostAddressState, E>,
+) -> Result<BTreeMap<NodeName, HostAddressState>, E> {
     let mut seen = hosts.iter_mut().map(|(_, kernel)| ask(kernel)).collect::<Result<Vec<_>, _>>()?;
     let answering: Vec<_> = (0..seen.len()).filter(|at| seen[*at].answers()).collect();
     if let Some((_, earlier)) = answering.split_last() {
@@ -70,27 +70,27 @@ pub(super) fn look<K, E>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::holding::Gate;
+    use crate::lab::host_kernel::FirewallState;
     use std::collections::VecDeque;
 
-    fn holding(present: bool, gate: Gate) -> Holding {
-        Holding { present, gate, listening: None }
+    fn holding(present: bool, gate: FirewallState) -> HostAddressState {
+        HostAddressState { present, gate, listening: None }
     }
 
-    fn host(name: &str, answers: &[Holding]) -> (NodeName, VecDeque<Holding>) {
+    fn host(name: &str, answers: &[HostAddressState]) -> (NodeName, VecDeque<HostAddressState>) {
         (name.parse().unwrap(), answers.iter().copied().collect())
     }
 
-    fn seen(mut hosts: Vec<(NodeName, VecDeque<Holding>)>) -> BTreeMap<NodeName, Holding> {
-        let seen = look(&mut hosts, |answers| answers.pop_front().ok_or("asked too often")).unwrap();
+    fn seen(mut hosts: Vec<(NodeName, VecDeque<HostAddressState>)>) -> BTreeMap<NodeName, HostAddressState> {
+        let seen = query_holders(&mut hosts, |answers| answers.pop_front().ok_or("asked too often")).unwrap();
         assert!(hosts.iter().all(|(_, answers)| answers.is_empty()), "asked too seldom");
         seen
     }
 
     #[test]
-    fn an_address_that_moves_between_two_questions_is_on_one_host() {
-        let (light, dark) = (holding(true, Gate::Light), holding(true, Gate::Dark));
-        let absent = holding(false, Gate::Dark);
+    fn an_address_that_moves_between_queries_is_on_one_host() {
+        let (light, dark) = (holding(true, FirewallState::Light), holding(true, FirewallState::Dark));
+        let absent = holding(false, FirewallState::Dark);
         let moved = seen(vec![host("gra-1", &[light, absent]), host("sbg-1", &[light])]);
         assert_eq!(moved, BTreeMap::from([("sbg-1".parse().unwrap(), light)]));
         let twice = seen(vec![host("gra-1", &[light, light]), host("sbg-1", &[light])]);
@@ -100,16 +100,17 @@ mod tests {
     }
 
     #[test]
-    fn only_two_that_answer_are_one_too_many() {
+    fn only_two_answering_hosts_are_a_violation() {
         let from = Instant::now();
-        let period = |hosts: &[(&str, Gate)]| HolderPeriod {
+        let period = |hosts: &[(&str, FirewallState)]| HolderPeriod {
             from,
             to: from + Duration::from_millis(30),
             holders: hosts.iter().map(|(name, gate)| (name.parse().unwrap(), holding(true, *gate))).collect(),
         };
-        let legal = [period(&[]), period(&[("gra-1", Gate::Dark), ("sbg-1", Gate::Light)])];
+        let legal = [period(&[]), period(&[("gra-1", FirewallState::Dark), ("sbg-1", FirewallState::Light)])];
         assert_eq!(doubly_answered(&legal), (Duration::ZERO, Vec::new()));
-        let (lasted, lines) = doubly_answered(&[period(&[("gra-1", Gate::Missing), ("sbg-1", Gate::Light)])]);
+        let (lasted, lines) =
+            doubly_answered(&[period(&[("gra-1", FirewallState::Missing), ("sbg-1", FirewallState::Light)])]);
         assert_eq!(lasted, Duration::from_millis(30));
         assert!(lines[0].line.contains("gra-1 and sbg-1"), "{lines:?}");
     }

@@ -86,12 +86,12 @@ impl fmt::Display for Frame {
 struct Span {
     /// Send times of the first and the last probe.
     sent: (Instant, Instant),
-    light: Option<Light>,
+    light: Option<ReplyTimes>,
 }
 
 /// The reply times of a span of answered probes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Light {
+struct ReplyTimes {
     /// Time of the first reply.
     first: Instant,
     /// Time of the last reply.
@@ -117,7 +117,7 @@ struct Frames {
 
 /// The probe results of one host.
 #[derive(Debug, Clone)]
-pub struct Asked {
+pub struct HostProbeLog {
     host: NodeName,
     spans: Vec<Span>,
     frames: BTreeMap<Frame, Vec<Frames>>,
@@ -126,7 +126,7 @@ pub struct Asked {
     overflow: bool,
 }
 
-impl Asked {
+impl HostProbeLog {
     /// Returns an empty record for a host.
     pub fn new(host: NodeName) -> Self {
         let frames = BTreeMap::new();
@@ -152,7 +152,7 @@ impl Asked {
                 }
             }
             (_, answered) => {
-                let light = answered.map(|answered| Light {
+                let light = answered.map(|answered| ReplyTimes {
                     first: answered,
                     last: answered,
                     tightest: (probe.sent, answered),
@@ -178,7 +178,7 @@ impl Asked {
     }
 
     /// Returns the periods without replies: from the first unanswered probe to the next answered one, if there is one.
-    fn dark(&self) -> impl Iterator<Item = (Instant, Instant)> {
+    fn silent_periods(&self) -> impl Iterator<Item = (Instant, Instant)> {
         let next = self.spans.iter().skip(1).map(Some).chain([None]);
         let dark = self.spans.iter().zip(next).filter(|(span, _)| span.light.is_none());
         dark.map(|(span, next)| (span.sent.0, next.map_or(span.sent.1, |next| next.sent.0)))
@@ -204,9 +204,9 @@ impl Asked {
 
 /// The probe results of all hosts.
 #[derive(Debug, Clone)]
-pub struct Probing {
+pub struct ProbeRecording {
     /// Each host.
-    pub hosts: Vec<Asked>,
+    pub hosts: Vec<HostProbeLog>,
     /// Number of probe rounds.
     pub rounds: u64,
     /// Times of the first and the last round; `None` if there was none.
@@ -233,7 +233,7 @@ impl Period {
 
 /// The longest and the total duration of a condition.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Share {
+pub struct DurationSummary {
     /// The longest continuous duration.
     pub longest: Duration,
     /// The total duration.
@@ -255,13 +255,13 @@ pub struct HostAnswers {
 
 /// The analysis of the probes: which hosts answered, and when.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Answering {
+pub struct HostProbeAnalysis {
     /// Each host.
     pub hosts: Vec<HostAnswers>,
     /// A lower bound on the time in which two hosts answered simultaneously.
-    pub two_hosts: Share,
+    pub two_hosts: DurationSummary,
     /// The observed time in which no host answered.
-    pub nobody: Share,
+    pub nobody: DurationSummary,
     /// Number of times that a blocked host sent frames with the address.
     pub dark_frames: u64,
     /// Mean interval between probe rounds.
@@ -275,15 +275,15 @@ pub struct Answering {
 }
 
 /// Analyses the probes. Time in which no host answered is counted only within `window`.
-pub fn find(probing: &Probing, window: Period) -> Answering {
-    let mut found = Answering { apart: probing.apart, ..Answering::default() };
+pub fn find(probing: &ProbeRecording, window: Period) -> HostProbeAnalysis {
+    let mut found = HostProbeAnalysis { apart: probing.apart, ..HostProbeAnalysis::default() };
     if let Some((first, last)) = probing.between {
         found.every = last.duration_since(first).div_f64(probing.rounds.saturating_sub(1).max(1) as f64);
     }
     let mut together = Vec::new();
     for (number, one) in probing.hosts.iter().enumerate() {
         for other in &probing.hosts[number + 1..] {
-            let at_once = at_once(&one.spans, &other.spans);
+            let at_once = overlaps(&one.spans, &other.spans);
             for (from, to) in at_once.iter().take(EVIDENCE_MAX.saturating_sub(found.evidence.len())) {
                 let long = to.duration_since(*from).max(OVERLAP_MIN);
                 let line = format!("{} and {} both answered probes for {long:?}", one.host, other.host);
@@ -291,12 +291,12 @@ pub fn find(probing: &Probing, window: Period) -> Answering {
             }
             together.extend(at_once);
         }
-        let (times, first) = frames_in_the_dark(one, FRAME_LATE + probing.apart);
+        let (times, first) = frames_while_blocked(one, FRAME_LATE + probing.apart);
         found.dark_frames += times;
         found.evidence.extend(first);
     }
     found.two_hosts = share(joined(together), OVERLAP_MIN);
-    found.nobody = share(nobody(&probing.hosts, window), Duration::ZERO);
+    found.nobody = share(periods_without_replies(&probing.hosts, window), Duration::ZERO);
     let answers: u64 = probing.hosts.iter().map(|host| host.answers).sum();
     found.unproven = answers == 0 || probing.hosts.iter().any(|host| host.overflow);
     found.hosts = probing
@@ -313,7 +313,7 @@ pub fn find(probing: &Probing, window: Period) -> Answering {
 }
 
 /// Returns the periods in which two hosts were both unblocked. An overlap of unknown length has length zero.
-fn at_once(one: &[Span], other: &[Span]) -> Vec<(Instant, Instant)> {
+fn overlaps(one: &[Span], other: &[Span]) -> Vec<(Instant, Instant)> {
     let mut found = Vec::new();
     let (mut left, mut right) = (one.iter().peekable(), other.iter().peekable());
     while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
@@ -350,8 +350,8 @@ fn joined(mut times: Vec<(Instant, Instant)>) -> Vec<(Instant, Instant)> {
     joined
 }
 
-fn share(times: Vec<(Instant, Instant)>, min: Duration) -> Share {
-    let mut share = Share::default();
+fn share(times: Vec<(Instant, Instant)>, min: Duration) -> DurationSummary {
+    let mut share = DurationSummary::default();
     for (from, to) in times {
         let long = to.duration_since(from).max(min);
         share.longest = share.longest.max(long);
@@ -361,12 +361,12 @@ fn share(times: Vec<(Instant, Instant)>, min: Duration) -> Share {
 }
 
 /// Returns the periods in which no host answered.
-fn nobody(hosts: &[Asked], window: Period) -> Vec<(Instant, Instant)> {
+fn periods_without_replies(hosts: &[HostProbeLog], window: Period) -> Vec<(Instant, Instant)> {
     let within = |(from, to): (Instant, Instant)| (from.max(window.from), to.min(window.to));
     let mut all = vec![(window.from, window.to)];
     for host in hosts {
         let mut left = Vec::new();
-        let mut dark = host.dark().map(within).filter(|(from, to)| from < to).peekable();
+        let mut dark = host.silent_periods().map(within).filter(|(from, to)| from < to).peekable();
         let mut before = all.into_iter().peekable();
         while let (Some(a), Some(b)) = (before.peek(), dark.peek()) {
             let both = (a.0.max(b.0), a.1.min(b.1));
@@ -385,7 +385,7 @@ fn nobody(hosts: &[Asked], window: Period) -> Vec<(Instant, Instant)> {
 }
 
 /// Counts the blocked periods in which a host sent frames with the address, and describes the first one.
-fn frames_in_the_dark(asked: &Asked, late: Duration) -> (u64, Option<Evidence>) {
+fn frames_while_blocked(asked: &HostProbeLog, late: Duration) -> (u64, Option<Evidence>) {
     let mut evidence = None;
     let mut times = 0;
     for span in asked.spans.iter().filter(|span| span.light.is_none()) {

@@ -3,7 +3,7 @@
 use super::Recorder;
 use super::holders::{self, HolderPeriod};
 use super::recorder::OwnerPeriod;
-use crate::lab::holding::HostKernel;
+use crate::lab::host_kernel::HostKernel;
 use crate::process::PidTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -153,7 +153,7 @@ fn sample_hosts(mut hosts: Vec<(NodeName, HostKernel)>, recorder: &Recorder, sto
     while !stopped.load(Ordering::Relaxed) {
         let now = Instant::now();
         period.to = now;
-        match holders::look(&mut hosts, HostKernel::look) {
+        match holders::query_holders(&mut hosts, HostKernel::address_state) {
             Ok(seen) if seen != period.holders => {
                 recorder.holders(std::mem::replace(&mut period, HolderPeriod::beginning(now, seen)));
             }
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn two_owners_at_once_are_counted() {
+    fn two_simultaneous_listeners_are_counted() {
         let from = Instant::now();
         let period = |owners: &[&str]| OwnerPeriod {
             from,

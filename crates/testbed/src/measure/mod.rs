@@ -22,7 +22,7 @@ pub mod kernel;
 mod recorder;
 pub mod rooms;
 
-pub use recorder::{Counts, Recorder, Recording, SoFar};
+pub use recorder::{ClientRequestCounts, ClientTotals, Recorder, Recording};
 
 use std::net::IpAddr;
 use std::time::Instant;
@@ -30,7 +30,7 @@ use twinsite_model::{NodeName, Token, UpstreamName};
 
 /// The node and token behind a response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Identity {
+pub struct ResponderIdentity {
     /// The node.
     pub node: NodeName,
     /// The token under which it answers for the floating address.
@@ -59,7 +59,7 @@ pub enum Kind {
 
 /// One recorded response, or one message from a WebSocket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct ResponseRecord {
     /// The kind of connection.
     pub kind: Kind,
     /// Send time of the request; `None` for unsolicited messages.
@@ -67,7 +67,7 @@ pub struct Answer {
     /// Time at which the response was complete.
     pub received: Instant,
     /// The identity that the response states. For a WebSocket it comes from the upgrade response.
-    pub identity: Option<Identity>,
+    pub identity: Option<ResponderIdentity>,
     /// Whether the response came through the floating address rather than a node's own.
     pub floating: bool,
 }

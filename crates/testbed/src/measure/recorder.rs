@@ -1,7 +1,7 @@
 //! Records the clients' observations during a drill.
 
 use super::holders::HolderPeriod;
-use super::{AnnouncedSample, Answer, Tunnel};
+use super::{AnnouncedSample, ResponseRecord, Tunnel};
 use crate::load::http::Failure;
 use crate::process::ProcessName;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ const RECORDS_MAX: usize = 4_000_000;
 
 /// Request counts by outcome.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Counts {
+pub struct ClientRequestCounts {
     /// Requests that got a response.
     pub ok: u64,
     /// Successful requests that needed a retry or a wait for a listener, as in a browser.
@@ -26,7 +26,7 @@ pub struct Counts {
     pub hidden: BTreeMap<Failure, u64>,
 }
 
-impl Counts {
+impl ClientRequestCounts {
     /// Returns the total number of failed requests.
     pub fn failures(&self) -> u64 {
         self.failed.values().sum()
@@ -34,12 +34,12 @@ impl Counts {
 
     /// Returns the number of attempts that were refused or got no reply to the connection attempt.
     pub fn refused(&self) -> u64 {
-        self.attempts().filter(|(failure, _)| found_nobody(*failure)).map(|(_, count)| count).sum()
+        self.attempts().filter(|(failure, _)| is_connect_failure(*failure)).map(|(_, count)| count).sum()
     }
 
     /// Returns the attempts that connected but got no good response, by reason. A reason may appear twice.
     pub fn broken(&self) -> impl Iterator<Item = (Failure, u64)> {
-        self.attempts().filter(|(failure, _)| !found_nobody(*failure))
+        self.attempts().filter(|(failure, _)| !is_connect_failure(*failure))
     }
 
     fn attempts(&self) -> impl Iterator<Item = (Failure, u64)> {
@@ -47,7 +47,7 @@ impl Counts {
     }
 }
 
-fn found_nobody(failure: Failure) -> bool {
+fn is_connect_failure(failure: Failure) -> bool {
     matches!(failure, Failure::Refused | Failure::Unanswered)
 }
 
@@ -55,13 +55,13 @@ fn found_nobody(failure: Failure) -> bool {
 #[derive(Debug, Clone, Default)]
 pub struct Recording {
     /// Every answer, roughly in the order of reception.
-    pub answers: Vec<Answer>,
+    pub answers: Vec<ResponseRecord>,
     /// Requests of the keep-alive clients.
-    pub requests: Counts,
+    pub requests: ClientRequestCounts,
     /// Times and reasons of keep-alive requests that failed despite retries.
     pub failures: Vec<(Instant, Failure)>,
     /// The new connections.
-    pub connects: Counts,
+    pub connects: ClientRequestCounts,
     /// The record of every WebSocket. The index is its number.
     pub tunnels: Vec<Tunnel>,
     /// Times at which a participant lost its login.
@@ -82,7 +82,7 @@ pub struct Recording {
 
 /// The clients' running totals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct SoFar {
+pub struct ClientTotals {
     /// Requests that got a response.
     pub answers: u64,
     /// Requests of patient clients that failed despite retries.
@@ -99,7 +99,7 @@ impl Recorder {
     }
 
     /// Records a response.
-    pub fn answer(&self, answer: Answer) {
+    pub fn answer(&self, answer: ResponseRecord) {
         let recording = &mut *self.lock();
         push(&mut recording.answers, answer, &mut recording.overflow);
     }
@@ -141,7 +141,7 @@ impl Recorder {
     }
 
     /// Records that a message arrived on a WebSocket.
-    pub fn tunnel_heard(&self, number: usize, at: Instant) {
+    pub fn tunnel_message_received(&self, number: usize, at: Instant) {
         if let Some(tunnel) = self.lock().tunnels.get_mut(number) {
             tunnel.last = tunnel.last.max(at);
         }
@@ -191,9 +191,9 @@ impl Recorder {
     }
 
     /// Returns the number of responses so far, and of failed requests of patient clients.
-    pub fn so_far(&self) -> SoFar {
+    pub fn totals(&self) -> ClientTotals {
         let recording = self.lock();
-        SoFar {
+        ClientTotals {
             answers: recording.requests.ok + recording.connects.ok,
             failed: recording.requests.failures(),
         }
@@ -235,7 +235,7 @@ impl Recorder {
     }
 
     /// Returns the time and identity of the last response through the floating address that names its node.
-    pub fn last_identity(&self) -> Option<(Instant, super::Identity)> {
+    pub fn last_identity(&self) -> Option<(Instant, super::ResponderIdentity)> {
         let recording = self.lock();
         let mut newest = recording.answers.iter().rev().filter(|answer| answer.floating);
         newest.find_map(|answer| Some((answer.received, answer.identity.clone()?)))

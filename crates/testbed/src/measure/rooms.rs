@@ -7,18 +7,18 @@ use twinsite_model::UpstreamName;
 
 /// A room that was on two instances simultaneously.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Split {
+pub struct SplitRoom {
     /// The room's number.
     pub room: usize,
     /// A lower bound on the length of the overlap.
     pub overlap: Duration,
     /// The two overlapping visits, the earlier one first.
-    pub places: [Place; 2],
+    pub places: [RoomVisit; 2],
 }
 
 /// One participant's stay in a room on one instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct RoomVisit {
     /// The participant's number.
     pub participant: usize,
     /// The meeting instance.
@@ -29,7 +29,7 @@ pub struct Place {
     pub to: Instant,
 }
 
-impl Place {
+impl RoomVisit {
     fn of(tunnel: &Tunnel) -> Self {
         Self {
             participant: tunnel.participant,
@@ -42,7 +42,7 @@ impl Place {
 
 /// Finds every room that was on two instances for longer than `slack`, once each, with its longest overlap. A
 /// tunnel counts from its welcome to its last message, so an undetected dead tunnel does not count.
-pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<Split> {
+pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<SplitRoom> {
     let mut rooms: BTreeMap<usize, Vec<&Tunnel>> = BTreeMap::new();
     for tunnel in tunnels {
         rooms.entry(tunnel.room).or_default().push(tunnel);
@@ -55,7 +55,7 @@ pub fn splits(tunnels: &[Tunnel], slack: Duration) -> Vec<Split> {
         if let Some((overlap, a, b)) = overlaps.max_by_key(|(overlap, ..)| *overlap)
             && overlap > slack
         {
-            found.push(Split { room, overlap, places: [Place::of(a), Place::of(b)] });
+            found.push(SplitRoom { room, overlap, places: [RoomVisit::of(a), RoomVisit::of(b)] });
         }
     }
     found

@@ -35,7 +35,7 @@ impl Logins {
     }
 
     /// Returns the session's user, if one is logged in, and extends the session.
-    pub(super) async fn who(&self, session: &str) -> redis::RedisResult<Option<String>> {
+    pub(super) async fn user_of(&self, session: &str) -> redis::RedisResult<Option<String>> {
         let mut connection = self.0.clone();
         let person: Option<String> = connection.get(key(session)).await?;
         if person.is_some() {

@@ -14,17 +14,17 @@
 //! * `GET /auth/callback?peerId=P`: completes a login during a meeting. 409 if the participant is not on this instance.
 //! * any other path: one static page that needs no session, also at `/socket.io/socket.io.js`.
 //!
-//! A file can make the instance respond as broken servers do ([`Answers`]). `/announced` and `/rooms` are never broken.
+//! A file can make the instance respond as broken servers do ([`ResponseMode`]). `/announced` and `/rooms` are never broken.
 //!
 //! Rooms exist only in the instance's memory, which is why room affinity is necessary.
 
-mod answers;
 mod logins;
+mod response_mode;
 mod room_socket;
 mod rooms;
 mod routes;
 
-pub use answers::Answers;
+pub use response_mode::ResponseMode;
 pub use rooms::{PEERS_PER_ROOM_MAX, ROOMS_MAX};
 
 use futures_util::future::BoxFuture;
@@ -58,7 +58,7 @@ pub struct MeetingConfig {
     pub name: UpstreamName,
     /// The file with the address to announce. It is read at every join.
     pub announced_file: PathBuf,
-    /// The file with the response mode ([`Answers`]). It is read at every request. Without a file the
+    /// The file with the response mode ([`ResponseMode`]). It is read at every request. Without a file the
     /// instance responds normally.
     pub answers_file: Option<PathBuf>,
     /// The Redis that stores login sessions. Without one, login is not available.

@@ -1,7 +1,7 @@
 //! One participant's WebSocket: welcome, relay, heartbeat.
 
 use super::Instance;
-use super::rooms::Presence;
+use super::rooms::RoomMembership;
 use futures_util::{SinkExt, StreamExt};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -23,7 +23,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(15);
 const STALL_MAX: Duration = Duration::from_secs(10);
 
 /// Serves one participant from the upgrade until the connection ends. Always removes the participant from the room.
-pub(super) async fn converse(participant: Participant, mut presence: Presence, upgrade: OnUpgrade) {
+pub(super) async fn serve_participant(
+    participant: Participant,
+    mut presence: RoomMembership,
+    upgrade: OnUpgrade,
+) {
     let seat = presence.seat;
     if let Ok(Ok(upgraded)) = timeout(STALL_MAX, upgrade).await {
         let config = WebSocketConfig::default()
@@ -60,7 +64,7 @@ impl Participant {
     async fn relay(
         &self,
         mut socket: WebSocketStream<TokioIo<hyper::upgrade::Upgraded>>,
-        presence: &mut Presence,
+        presence: &mut RoomMembership,
     ) -> Result<(), WsError> {
         send(&mut socket, Message::text(self.welcome(&presence.others).await)).await?;
         let mut heartbeat = interval(HEARTBEAT);
@@ -71,7 +75,7 @@ impl Participant {
                 message = socket.next() => {
                     heard = Instant::now();
                     match message {
-                        Some(Ok(Message::Text(text))) => self.instance.rooms.tell(&self.room, &self.wrap(&text)),
+                        Some(Ok(Message::Text(text))) => self.instance.rooms.broadcast(&self.room, &self.wrap(&text)),
                         Some(Ok(Message::Close(_))) | None => return Ok(()),
                         Some(Ok(_)) => {}
                         Some(Err(error)) => return Err(error),

@@ -15,7 +15,7 @@ pub(super) const QUEUE_MAX: usize = 256;
 
 /// Identifies one connection of a participant. A participant that reconnects gets a new ID.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Seat(u64);
+pub(super) struct ConnectionId(u64);
 
 #[derive(Debug)]
 struct Peer {
@@ -24,18 +24,18 @@ struct Peer {
 }
 
 #[derive(Debug, Default)]
-struct Inner {
+struct RoomTable {
     next_seat: u64,
-    rooms: BTreeMap<String, BTreeMap<Seat, Peer>>,
+    rooms: BTreeMap<String, BTreeMap<ConnectionId, Peer>>,
 }
 
 /// All rooms of an instance.
 #[derive(Debug, Default)]
-pub(super) struct Rooms(Mutex<Inner>);
+pub(super) struct Rooms(Mutex<RoomTable>);
 
 /// The limit that prevents a participant from joining.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum CapacityError {
     /// The instance has the maximum number of rooms.
     Rooms,
     /// The room has the maximum number of participants.
@@ -44,47 +44,47 @@ pub(super) enum Full {
 
 /// A participant's membership in a room.
 #[derive(Debug)]
-pub(super) struct Presence {
-    pub(super) seat: Seat,
+pub(super) struct RoomMembership {
+    pub(super) seat: ConnectionId,
     pub(super) inbox: mpsc::Receiver<Utf8Bytes>,
     /// The participants that were already in the room.
     pub(super) others: Vec<String>,
 }
 
 impl Rooms {
-    fn lock(&self) -> std::sync::MutexGuard<'_, Inner> {
+    fn lock(&self) -> std::sync::MutexGuard<'_, RoomTable> {
         // Every change below is a single insertion or removal, so a poisoned map is still consistent.
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a participant to a room. The first participant creates the room.
-    pub(super) fn enter(&self, room: &str, peer: &str) -> Result<Presence, Full> {
+    pub(super) fn enter(&self, room: &str, peer: &str) -> Result<RoomMembership, CapacityError> {
         let mut inner = self.lock();
         if inner.rooms.len() >= ROOMS_MAX && !inner.rooms.contains_key(room) {
-            return Err(Full::Rooms);
+            return Err(CapacityError::Rooms);
         }
-        let seat = Seat(inner.next_seat);
+        let seat = ConnectionId(inner.next_seat);
         inner.next_seat += 1;
         let peers = inner.rooms.entry(room.to_owned()).or_default();
         if peers.len() >= PEERS_PER_ROOM_MAX {
-            return Err(Full::Peers);
+            return Err(CapacityError::Peers);
         }
         let others = peers.values().map(|other| other.id.clone()).collect();
         let (outbox, inbox) = mpsc::channel(QUEUE_MAX);
         peers.insert(seat, Peer { id: peer.to_owned(), outbox });
-        Ok(Presence { seat, inbox, others })
+        Ok(RoomMembership { seat, inbox, others })
     }
 
     /// Sends a message to all participants of the room. A participant whose queue is full is removed, which
     /// closes its connection. It can reconnect, whereas waiting for it would stall the whole room.
-    pub(super) fn tell(&self, room: &str, message: &Utf8Bytes) {
+    pub(super) fn broadcast(&self, room: &str, message: &Utf8Bytes) {
         if let Some(peers) = self.lock().rooms.get_mut(room) {
             peers.retain(|_, peer| peer.outbox.try_send(message.clone()).is_ok());
         }
     }
 
     /// Removes a participant. The room is removed with its last participant.
-    pub(super) fn leave(&self, room: &str, seat: Seat) {
+    pub(super) fn leave(&self, room: &str, seat: ConnectionId) {
         let mut inner = self.lock();
         if let Some(peers) = inner.rooms.get_mut(room) {
             peers.remove(&seat);
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_room_lives_as_long_as_somebody_is_in_it() {
+    fn a_room_exists_while_it_has_participants() {
         let rooms = Rooms::default();
         let anna = rooms.enter("board", "anna").unwrap();
         let bert = rooms.enter("board", "bert").unwrap();
@@ -129,12 +129,12 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_that_does_not_read_loses_its_seat_and_nobody_else_does() {
+    fn only_the_slow_reader_is_removed_from_the_room() {
         let rooms = Rooms::default();
         let mut quick = rooms.enter("board", "quick").unwrap();
         let _slow = rooms.enter("board", "slow").unwrap();
         for n in 0..=QUEUE_MAX {
-            rooms.tell("board", &Utf8Bytes::from(n.to_string()));
+            rooms.broadcast("board", &Utf8Bytes::from(n.to_string()));
             assert_eq!(quick.inbox.try_recv().unwrap().as_str(), n.to_string());
         }
         assert_eq!(rooms.counts(), (1, 1));
@@ -145,7 +145,7 @@ mod tests {
         let rooms = Rooms::default();
         let seats: Vec<_> =
             (0..PEERS_PER_ROOM_MAX).map(|n| rooms.enter("board", &n.to_string()).unwrap()).collect();
-        assert_eq!(rooms.enter("board", "one-more").unwrap_err(), Full::Peers);
+        assert_eq!(rooms.enter("board", "one-more").unwrap_err(), CapacityError::Peers);
         rooms.leave("board", seats[0].seat);
         assert!(rooms.enter("board", "one-more").is_ok());
     }

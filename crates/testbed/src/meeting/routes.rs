@@ -1,8 +1,8 @@
 //! The instance's HTTP routes.
 
-use super::answers::{Answers, Body};
+use super::response_mode::{Body, ResponseMode};
 use super::room_socket::Participant;
-use super::rooms::Full;
+use super::rooms::CapacityError;
 use super::{Instance, room_socket};
 use bytes::Bytes;
 use http::header::{
@@ -19,7 +19,7 @@ use std::time::SystemTime;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use twinsite_model::ClusterName;
 
-pub(super) type Answer = Response<FullBody<Bytes>>;
+pub(super) type FullResponse = Response<FullBody<Bytes>>;
 
 /// The longest name of a room or of a participant, in bytes.
 const NAME_BYTES_MAX: usize = 256;
@@ -35,13 +35,13 @@ pub(super) async fn answer(
     let session = Session::of(request.headers());
     // Drills take their measurements from these paths, so they are never broken.
     let answers = match request.uri().path() {
-        "/announced" | "/rooms" => Answers::Well,
+        "/announced" | "/rooms" => ResponseMode::Well,
         _ => match &instance.answers_file {
-            Some(file) => Answers::told_by(file).await,
-            None => Answers::Well,
+            Some(file) => ResponseMode::read_from(file).await,
+            None => ResponseMode::Well,
         },
     };
-    let mut answer = match answers.instead().await {
+    let mut answer = match answers.override_response().await {
         Some(answer) => answer,
         None => route(&instance, request, answers, &session.id).await,
     };
@@ -54,9 +54,9 @@ pub(super) async fn answer(
 async fn route(
     instance: &Arc<Instance>,
     request: Request<Incoming>,
-    answers: Answers,
+    answers: ResponseMode,
     session: &str,
-) -> Answer {
+) -> FullResponse {
     match request.uri().path() {
         "/health" => {
             if user(instance, session).await.is_err() {
@@ -69,7 +69,7 @@ async fn route(
         "/announced" => json_answer(&json!({"announcedIp": instance.announced().await})),
         "/rooms" => json_answer(&rooms_by_key(instance)),
         // In the truncated mode, WebSocket upgrades fail too.
-        "/socket.io/" | "/ws" if answers != Answers::Truncated => {
+        "/socket.io/" | "/ws" if answers != ResponseMode::Truncated => {
             if asks_for_websocket(request.headers()) {
                 join(instance, request, session).await
             } else {
@@ -91,7 +91,7 @@ async fn route(
 /// The user of a session, if one is logged in.
 async fn user(instance: &Instance, session: &str) -> redis::RedisResult<Option<String>> {
     match &instance.logins {
-        Some(logins) => logins.who(session).await,
+        Some(logins) => logins.user_of(session).await,
         None => Ok(None),
     }
 }
@@ -111,7 +111,7 @@ fn parameter(request: &Request<Incoming>, name: &str) -> Option<String> {
     found.map(|(_, value)| value.into_owned())
 }
 
-async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str) -> Answer {
+async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str) -> FullResponse {
     let Some(logins) = &instance.logins else {
         return refuse(StatusCode::NOT_FOUND, "this instance has no Redis, so nobody logs in");
     };
@@ -127,7 +127,7 @@ async fn log_in(instance: &Instance, request: &Request<Incoming>, session: &str)
 
 /// Adds the participant to the room and responds with the upgrade. Refusals come before the upgrade, where
 /// proxies and operators can read them.
-async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session: &str) -> Answer {
+async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session: &str) -> FullResponse {
     let (Some(room), Some(peer)) = (parameter(&request, "roomId"), parameter(&request, "peerId")) else {
         return refuse(StatusCode::BAD_REQUEST, "roomId and peerId are required");
     };
@@ -144,16 +144,16 @@ async fn join(instance: &Arc<Instance>, mut request: Request<Incoming>, session:
     };
     let presence = match instance.rooms.enter(&room, &peer) {
         Ok(presence) => presence,
-        Err(Full::Rooms) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "no further room fits"),
-        Err(Full::Peers) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "this room is full"),
+        Err(CapacityError::Rooms) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "no further room fits"),
+        Err(CapacityError::Peers) => return refuse(StatusCode::SERVICE_UNAVAILABLE, "this room is full"),
     };
     let upgrade = hyper::upgrade::on(&mut request);
     let participant = Participant { instance: Arc::clone(instance), room, peer, user };
-    tokio::spawn(room_socket::converse(participant, presence, upgrade));
+    tokio::spawn(room_socket::serve_participant(participant, presence, upgrade));
     switch_protocols(&accept)
 }
 
-fn switch_protocols(accept: &str) -> Answer {
+fn switch_protocols(accept: &str) -> FullResponse {
     let mut answer = Response::new(FullBody::default());
     *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
     let headers = answer.headers_mut();
@@ -200,21 +200,21 @@ impl Session {
     }
 }
 
-fn json_answer(value: &serde_json::Value) -> Answer {
+fn json_answer(value: &serde_json::Value) -> FullResponse {
     let mut answer =
         with_type(Response::new(FullBody::new(Bytes::from(value.to_string()))), "application/json");
     answer.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     answer
 }
 
-fn refuse(status: StatusCode, why: &'static str) -> Answer {
+fn refuse(status: StatusCode, why: &'static str) -> FullResponse {
     let mut answer =
         with_type(Response::new(FullBody::new(Bytes::from_static(why.as_bytes()))), "text/plain");
     *answer.status_mut() = status;
     answer
 }
 
-fn with_type(mut answer: Answer, content_type: &'static str) -> Answer {
+fn with_type(mut answer: FullResponse, content_type: &'static str) -> FullResponse {
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     answer
 }

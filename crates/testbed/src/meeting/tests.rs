@@ -79,7 +79,7 @@ async fn health_counts_rooms_and_participants() {
 }
 
 #[tokio::test]
-async fn participants_of_a_room_hear_each_other_and_nobody_else_does() {
+async fn messages_reach_only_the_senders_room() {
     let server = server().await;
     let (mut anna, welcome) = server.join("board", "anna").await;
     assert_eq!(welcome["instance"], "gra-meet-1");
@@ -132,7 +132,7 @@ async fn a_session_cookie_is_given_once_and_is_secure_behind_https() {
 }
 
 #[tokio::test]
-async fn what_is_malformed_is_refused_before_the_upgrade() {
+async fn malformed_requests_are_rejected_before_the_upgrade() {
     let server = server().await;
     let upgrade =
         "Upgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZQ==\r\n";
@@ -173,7 +173,7 @@ async fn an_address_in_use_is_an_error_that_names_it() {
 }
 
 #[tokio::test]
-async fn it_answers_as_broken_servers_do_when_it_is_told_to() {
+async fn the_mode_file_selects_broken_responses() {
     let server = server().await;
     let tell = |word: &str| std::fs::write(server.directory.path().join("answers"), word).unwrap();
     server.announce("192.0.2.1");

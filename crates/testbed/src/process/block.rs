@@ -6,7 +6,7 @@ use std::os::unix::net::{SocketAddr, UnixListener};
 
 /// A claimed block. The kernel releases it when this value is dropped or the process exits.
 #[derive(Debug)]
-pub struct Block {
+pub struct LoopbackBlock {
     number: u8,
     _claim: UnixListener,
 }
@@ -17,13 +17,13 @@ pub struct Block {
     "all {} blocks of loopback addresses are in use by other demos or drills; end one of them first",
     BLOCKS.count()
 )]
-pub struct NoBlock;
+pub struct NoFreeBlockError;
 
-impl Block {
+impl LoopbackBlock {
     /// Claims a free block by binding an abstract socket. Only one socket can have the name, and the kernel
     /// frees it when the socket closes.
-    pub fn claim() -> Result<Self, NoBlock> {
-        BLOCKS.into_iter().find_map(Self::claim_number).ok_or(NoBlock)
+    pub fn claim() -> Result<Self, NoFreeBlockError> {
+        BLOCKS.into_iter().find_map(Self::claim_number).ok_or(NoFreeBlockError)
     }
 
     fn claim_number(number: u8) -> Option<Self> {
@@ -44,12 +44,12 @@ mod tests {
 
     #[test]
     fn a_block_is_claimed_once_and_given_back() {
-        let first = Block::claim().unwrap();
-        let second = Block::claim().unwrap();
+        let first = LoopbackBlock::claim().unwrap();
+        let second = LoopbackBlock::claim().unwrap();
         assert_ne!(first.number(), second.number());
         let number = second.number();
-        assert!(Block::claim_number(number).is_none());
+        assert!(LoopbackBlock::claim_number(number).is_none());
         drop(second);
-        assert!(Block::claim_number(number).is_some());
+        assert!(LoopbackBlock::claim_number(number).is_some());
     }
 }

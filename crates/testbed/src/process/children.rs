@@ -92,7 +92,7 @@ impl PidTable {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningChild {
     child: Child,
     log: PathBuf,
     /// Kept open, because the process exits when it is closed.
@@ -102,7 +102,7 @@ struct Running {
     since: Option<Instant>,
 }
 
-impl Running {
+impl RunningChild {
     fn pid(&self) -> Option<Pid> {
         self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?))
     }
@@ -111,9 +111,9 @@ impl Running {
 /// The processes of a cluster.
 #[derive(Debug)]
 pub struct Children {
-    reaper: Running,
+    reaper: RunningChild,
     group: Pid,
-    running: BTreeMap<ProcessName, Running>,
+    running: BTreeMap<ProcessName, RunningChild>,
     pids: PidTable,
 }
 
@@ -126,7 +126,7 @@ impl Children {
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0);
         let mut child = command.spawn()?;
         let stdin = child.stdin.take();
-        let reaper = Running { child, log: PathBuf::new(), stdin, since: None };
+        let reaper = RunningChild { child, log: PathBuf::new(), stdin, since: None };
         let group = reaper.pid().ok_or_else(|| io::Error::other("the reaper ended at once"))?;
         Ok(Self { reaper, group, running: BTreeMap::new(), pids: PidTable::default() })
     }
@@ -159,7 +159,7 @@ impl Children {
         if let Some(pid) = child.id() {
             self.pids.insert(name.clone(), pid);
         }
-        let running = Running { child, log: log.to_owned(), stdin, since: Some(Instant::now()) };
+        let running = RunningChild { child, log: log.to_owned(), stdin, since: Some(Instant::now()) };
         self.running.insert(name.clone(), running);
         Ok(())
     }
@@ -191,8 +191,8 @@ impl Children {
     }
 
     /// Returns all processes that exited on their own, with their exit statuses.
-    pub(super) fn ended_by_themselves(&mut self) -> Vec<(ProcessName, ExitStatus)> {
-        let ended = |(name, running): (&ProcessName, &mut Running)| {
+    pub(super) fn exited_processes(&mut self) -> Vec<(ProcessName, ExitStatus)> {
+        let ended = |(name, running): (&ProcessName, &mut RunningChild)| {
             let status = running.child.try_wait().ok()??;
             Some((name.clone(), status))
         };
@@ -202,7 +202,7 @@ impl Children {
     /// Sets the nice value of a new process and its later threads, relative to that of this thread. Has no effect without the
     /// permission.
     pub(super) fn change_nice(&self, name: &ProcessName, step: i32) {
-        if let Some(pid) = self.running.get(name).and_then(Running::pid) {
+        if let Some(pid) = self.running.get(name).and_then(RunningChild::pid) {
             getpriority_process(None).and_then(|own| setpriority_process(Some(pid), own + step)).ok();
         }
     }
@@ -225,20 +225,20 @@ impl Children {
         self.end(name, Signal::KILL, DEATH_TIMEOUT).await.map(drop)
     }
 
-    /// Sends a signal and waits for the process to exit. Kills it if that takes longer than `within`. Returns
+    /// Sends a signal and waits for the process to exit. Kills it if that takes longer than `timeout`. Returns
     /// the exit status.
     pub(super) async fn end(
         &mut self,
         name: &ProcessName,
         signal: Signal,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<Option<ExitStatus>, ProcessError> {
         if !self.running.contains_key(name) {
             return Ok(None);
         }
         self.signal(name, signal)?;
         let Some(mut running) = self.running.remove(name) else { return Ok(None) };
-        let waited = timeout(within, running.child.wait()).await;
+        let waited = tokio::time::timeout(timeout, running.child.wait()).await;
         self.pids.change(|table| {
             table.remove(name);
         });

@@ -5,14 +5,14 @@ mod hosts;
 
 use super::children::{Children, PidTable};
 use super::files::Files;
-use super::{Block, FilesError, Launcher, ProcessError, ProcessName, Progress, readiness};
-use crate::lab::holding::{self, HostKernel};
-use crate::lab::{self, Disk, Lab, LabError, Prober};
-use crate::layout::{Ground, Layout, Shape, Store};
+use super::{FilesError, Launcher, LoopbackBlock, ProcessError, ProcessName, StartupProgress, readiness};
+use crate::lab::host_kernel::{self, HostKernel};
+use crate::lab::{self, Disk, LabError, LabNetwork, Prober};
+use crate::layout::{ClusterShape, Layout, NetworkMode, StoreChoice};
 use crate::measure::kernel;
-use crate::meeting::Answers;
-use crate::provider::Provider;
-use crate::wan::{self, Holder, Wan};
+use crate::meeting::ResponseMode;
+use crate::provider::LabProvider;
+use crate::wan::{self, HolderLookup, Wan};
 use rustix::process::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -50,23 +50,23 @@ pub struct ClusterOptions {
     /// The timings.
     pub profile: Profile,
     /// The cluster's size and features.
-    pub shape: Shape,
+    pub shape: ClusterShape,
     /// Where session placement is kept.
-    pub store: Store,
+    pub store: StoreChoice,
     /// The lab to run in; `None` for loopback addresses.
-    pub lab: Option<Arc<Lab>>,
+    pub lab: Option<Arc<LabNetwork>>,
 }
 
 /// A process that exited on its own and was restarted.
 #[derive(Debug, Clone)]
-pub struct Restarted {
+pub struct RestartedProcess {
     /// The process.
     pub process: ProcessName,
     /// The previous exit status.
     pub ended: ExitStatus,
 }
 
-impl fmt::Display for Restarted {
+impl fmt::Display for RestartedProcess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({})", self.process, self.ended)
     }
@@ -97,12 +97,12 @@ pub struct Cluster {
     /// Nodes whose client-facing certificate was replaced with an expired one, with the affected PID.
     ended_certificates: BTreeMap<NodeName, u32>,
     wan: Wan,
-    lab: Option<Arc<Lab>>,
+    lab: Option<Arc<LabNetwork>>,
     /// The simulated provider that routes the floating address, if any.
-    provider: Option<Provider>,
+    provider: Option<LabProvider>,
     /// The nodes' own disks, if any. Declared before their folder, so that they are unmounted first.
     disks: BTreeMap<NodeName, Disk>,
-    _block: Arc<Block>,
+    _block: Arc<LoopbackBlock>,
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -110,10 +110,10 @@ impl Cluster {
     /// Claims addresses, writes files, starts everything and waits until all is healthy.
     pub async fn start(
         options: ClusterOptions,
-        progress: &mut (dyn FnMut(Progress) + Send),
+        progress: &mut (dyn FnMut(StartupProgress) + Send),
     ) -> Result<Self, ProcessError> {
-        let block = Arc::new(Block::claim()?);
-        let ground = if options.lab.is_some() { Ground::Lab } else { Ground::Loopback };
+        let block = Arc::new(LoopbackBlock::claim()?);
+        let ground = if options.lab.is_some() { NetworkMode::Lab } else { NetworkMode::Loopback };
         let mut layout = Layout::on(ground, block.number(), options.profile, &options.shape, options.store);
         if let Some(lab) = &options.lab {
             layout.cluster = lab.cluster().clone();
@@ -136,17 +136,18 @@ impl Cluster {
             layout.https = Some(root.unwrap_or_else(|_| files.root().to_owned()));
         }
         let provider = match (&options.lab, &options.shape.provider) {
-            (Some(lab), Some(plan)) => Some(Provider::start(plan, &layout, lab).await?),
+            (Some(lab), Some(plan)) => Some(LabProvider::start(plan, &layout, lab).await?),
             _ => None,
         };
-        files.write(&layout, provider.as_ref().map(Provider::access).as_ref())?;
+        files.write(&layout, provider.as_ref().map(LabProvider::access).as_ref())?;
         let disks = match (&options.lab, options.shape.disk_mib) {
             (Some(_), Some(mib)) => disks(&layout, &files, mib)?,
             _ => BTreeMap::new(),
         };
         let children = Children::new().map_err(ProcessError::Reaper)?;
         let holder = holder(&layout, children.pids().clone());
-        let wan = Wan::start(&layout.passages(), &layout.floating_passages(), &holder, &block)?;
+        let wan =
+            Wan::start(&layout.relayed_addresses(), &layout.floating_relayed_addresses(), &holder, &block)?;
         let mut cluster = Self {
             layout,
             files,
@@ -167,7 +168,10 @@ impl Cluster {
         Ok(cluster)
     }
 
-    async fn bring_up(&mut self, progress: &mut (dyn FnMut(Progress) + Send)) -> Result<(), ProcessError> {
+    async fn bring_up(
+        &mut self,
+        progress: &mut (dyn FnMut(StartupProgress) + Send),
+    ) -> Result<(), ProcessError> {
         for process in self.processes() {
             self.start_process(&process)?;
         }
@@ -179,7 +183,7 @@ impl Cluster {
 
     /// Returns all processes of the cluster in start order, dependencies first.
     pub fn processes(&self) -> Vec<ProcessName> {
-        let redis = (self.layout.store == Store::OwnRedis).then_some(ProcessName::Redis);
+        let redis = (self.layout.store == StoreChoice::OwnRedis).then_some(ProcessName::Redis);
         let instances = self.layout.instances.iter().map(|one| ProcessName::Instance(one.name.clone()));
         let nodes = self.layout.nodes.iter().map(|node| &node.name);
         let nodes =
@@ -230,11 +234,11 @@ impl Cluster {
     /// because a routed address is on all hosts.
     pub fn kernels(&self) -> Result<Vec<(NodeName, HostKernel)>, LabError> {
         let lab = self.lab.as_ref().filter(|_| self.provider.is_none());
-        lab.map_or(Ok(Vec::new()), |lab| holding::of_owners(&self.layout, lab.hosts()))
+        lab.map_or(Ok(Vec::new()), |lab| host_kernel::of_owners(&self.layout, lab.hosts()))
     }
 
     /// The provider that routes the floating address, if one does.
-    pub fn provider(&self) -> Option<&Provider> {
+    pub fn provider(&self) -> Option<&LabProvider> {
         self.provider.as_ref()
     }
 
@@ -251,28 +255,28 @@ impl Cluster {
     }
 
     /// Waits until everything visible from outside is healthy. Restarts processes that exit meanwhile.
-    pub async fn wait_healthy(&mut self, patience: Duration) -> Result<(), ProcessError> {
+    pub async fn wait_healthy(&mut self, timeout: Duration) -> Result<(), ProcessError> {
         let (layout, logs) = (self.layout.clone(), self.files.root().to_owned());
-        readiness::wait(&layout, &logs, patience, &mut || self.tend().map(drop), &mut |_| ()).await
+        readiness::wait(&layout, &logs, timeout, &mut || self.tend().map(drop), &mut |_| ()).await
     }
 
     /// Restarts processes that exited on their own, such as a node that its guardian killed, and returns
     /// them. Like the units in `deploy/systemd`, it waits a second and honours the exit status that prevents
     /// a restart. Processes stopped on purpose stay down. So do nodes with a full disk, which would exit
     /// again every second. Full disks are kept full.
-    pub fn tend(&mut self) -> Result<Vec<Restarted>, ProcessError> {
+    pub fn tend(&mut self) -> Result<Vec<RestartedProcess>, ProcessError> {
         for node in self.disks.iter().filter(|(_, disk)| disk.is_full()).map(|(node, _)| node) {
             self.set_disk_full(node, true)?;
         }
         let mut started = Vec::new();
-        for (process, status) in self.children.ended_by_themselves() {
+        for (process, status) in self.children.exited_processes() {
             if status.code() == Some(NOT_AGAIN) || self.has_full_disk(&process) {
                 continue;
             }
             let noticed = *self.ended.entry(process.clone()).or_insert_with(Instant::now);
             if noticed.elapsed() >= RESTART_AFTER {
                 self.start_process(&process)?;
-                started.push(Restarted { process, ended: status });
+                started.push(RestartedProcess { process, ended: status });
             }
         }
         Ok(started)
@@ -357,7 +361,7 @@ impl Cluster {
     }
 
     /// Returns the traffic shaping of one direction between two sites.
-    pub fn link(&self, from: &SiteName, to: &SiteName) -> wan::Shape {
+    pub fn link(&self, from: &SiteName, to: &SiteName) -> wan::LinkShape {
         match &self.lab {
             None => self.wan.shape_of(from, to),
             Some(lab) => lab.link(from, to),
@@ -365,7 +369,12 @@ impl Cluster {
     }
 
     /// Sets the traffic shaping of one direction between two sites.
-    pub fn set_link(&self, from: &SiteName, to: &SiteName, shape: wan::Shape) -> Result<(), ProcessError> {
+    pub fn set_link(
+        &self,
+        from: &SiteName,
+        to: &SiteName,
+        shape: wan::LinkShape,
+    ) -> Result<(), ProcessError> {
         match &self.lab {
             None => Ok(self.wan.shape(from, to, shape)?),
             Some(lab) => Ok(lab.set_link(from, to, shape)?),
@@ -377,8 +386,8 @@ impl Cluster {
         self.wan.heal()?;
         let pairs =
             self.layout.sites.iter().flat_map(|from| self.layout.sites.iter().map(move |to| (from, to)));
-        for (from, to) in pairs.filter(|(from, to)| self.link(from, to) != wan::Shape::default()) {
-            self.set_link(from, to, wan::Shape::default())?;
+        for (from, to) in pairs.filter(|(from, to)| self.link(from, to) != wan::LinkShape::default()) {
+            self.set_link(from, to, wan::LinkShape::default())?;
         }
         if let Some(lab) = &self.lab {
             lab.heal_hosts()?;
@@ -397,7 +406,7 @@ impl Cluster {
             self.set_disk_full(node, false)?;
         }
         for instance in &self.layout.instances {
-            self.set_answers(&instance.name, Answers::Well)?;
+            self.set_answers(&instance.name, ResponseMode::Well)?;
         }
         Ok(())
     }
@@ -413,7 +422,7 @@ impl Cluster {
         Ok(lab::flush_firewall(node.as_str())?)
     }
 
-    fn in_lab(&self, fault: &'static str) -> Result<&Lab, ProcessError> {
+    fn in_lab(&self, fault: &'static str) -> Result<&LabNetwork, ProcessError> {
         self.lab.as_deref().ok_or(ProcessError::NoLab(fault))
     }
 
@@ -425,8 +434,8 @@ impl Cluster {
     }
 
     /// Sets how an instance responds from now on.
-    pub fn set_answers(&self, instance: &UpstreamName, answers: Answers) -> Result<(), ProcessError> {
-        Ok(self.files.tell_answers(instance, answers)?)
+    pub fn set_answers(&self, instance: &UpstreamName, answers: ResponseMode) -> Result<(), ProcessError> {
+        Ok(self.files.write_response_mode(instance, answers)?)
     }
 
     fn known_node<'a>(
@@ -438,7 +447,7 @@ impl Cluster {
     }
 
     fn own_redis(&self) -> Result<(), ProcessError> {
-        if self.layout.store == Store::OwnRedis { Ok(()) } else { Err(ProcessError::NotOurRedis) }
+        if self.layout.store == StoreChoice::OwnRedis { Ok(()) } else { Err(ProcessError::NotOurRedis) }
     }
 
     /// Sends SIGKILL and waits for the process to exit.
@@ -482,7 +491,7 @@ impl Cluster {
 
     /// Empties the cluster's own Redis.
     pub async fn flush_redis(&self) -> Result<(), ProcessError> {
-        self.tell_redis(&redis::cmd("FLUSHALL")).await
+        self.run_redis_command(&redis::cmd("FLUSHALL")).await
     }
 
     /// Makes the cluster's own Redis a replica without a reachable primary, or makes it writable again. A
@@ -495,10 +504,10 @@ impl Cluster {
         } else {
             command.arg("NO").arg("ONE");
         }
-        self.tell_redis(&command).await
+        self.run_redis_command(&command).await
     }
 
-    async fn tell_redis(&self, command: &redis::Cmd) -> Result<(), ProcessError> {
+    async fn run_redis_command(&self, command: &redis::Cmd) -> Result<(), ProcessError> {
         self.own_redis()?;
         let client = redis::Client::open(format!("redis://{}/0", self.layout.redis()))?;
         let mut connection = client.get_multiplexed_async_connection().await?;
@@ -531,7 +540,10 @@ impl Cluster {
     }
 
     /// Kills all processes, deletes all data and starts a new cluster at the same addresses.
-    pub async fn rebuild(&mut self, progress: &mut (dyn FnMut(Progress) + Send)) -> Result<(), ProcessError> {
+    pub async fn rebuild(
+        &mut self,
+        progress: &mut (dyn FnMut(StartupProgress) + Send),
+    ) -> Result<(), ProcessError> {
         let all = self.processes();
         self.kill_all(&all).await?;
         self.mend()?;
@@ -547,13 +559,14 @@ impl Cluster {
 
 /// A small disk for the data of each node.
 fn disks(layout: &Layout, files: &Files, mib: u32) -> Result<BTreeMap<NodeName, Disk>, ProcessError> {
-    let mount =
-        |node: &crate::layout::NodePlace| Ok((node.name.clone(), Disk::mount(&files.data(&node.name), mib)?));
+    let mount = |node: &crate::layout::NodeLayout| {
+        Ok((node.name.clone(), Disk::mount(&files.data(&node.name), mib)?))
+    };
     layout.nodes.iter().map(mount).collect()
 }
 
 /// Finds the site that holds the floating address, in the kernel's table of sockets.
-fn holder(layout: &Layout, pids: PidTable) -> Holder {
+fn holder(layout: &Layout, pids: PidTable) -> HolderLookup {
     let layout = layout.clone();
     // The same sockets have the same holder, and finding it walks every descriptor of every process.
     let known: Mutex<(BTreeSet<u64>, Option<SiteName>)> = Mutex::default();

@@ -1,8 +1,8 @@
 //! The files of a cluster: one folder for each process, and the specification and certificates that they share.
 
-use super::ended_certificate;
-use crate::layout::{Layout, METRICS_PORT, NodePlace};
-use crate::meeting::Answers;
+use super::expired_certificate;
+use crate::layout::{Layout, METRICS_PORT, NodeLayout};
+use crate::meeting::ResponseMode;
 use crate::provider::Access;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use twinsite_certificates::{Authority, CertificateError, Identity};
+use twinsite_certificates::{CertificateAuthority, IssuanceError, IssuedCertificate};
 use twinsite_model::dial::DialRule;
 use twinsite_model::{NameError, NodeName, PersonName, Role, UpstreamName};
 
@@ -34,7 +34,7 @@ pub enum FilesError {
     },
     /// A certificate cannot be made.
     #[error(transparent)]
-    Certificate(#[from] CertificateError),
+    Certificate(#[from] IssuanceError),
     /// A name is invalid, which is a bug in this program.
     #[error(transparent)]
     Name(#[from] NameError),
@@ -128,7 +128,11 @@ impl Files {
     }
 
     /// Writes an instance's response mode atomically.
-    pub(super) fn tell_answers(&self, instance: &UpstreamName, answers: Answers) -> Result<(), FilesError> {
+    pub(super) fn write_response_mode(
+        &self,
+        instance: &UpstreamName,
+        answers: ResponseMode,
+    ) -> Result<(), FilesError> {
         let path = self.answers(instance);
         let new = path.with_extension("new");
         write(&new, &answers.to_string())?;
@@ -158,7 +162,7 @@ impl Files {
             .map_err(|source| FilesError::Toml { what: "cluster.toml", source })?;
         write(&self.root.join("cluster.toml"), &spec)?;
 
-        let authority = Authority::new(&layout.cluster)?;
+        let authority = CertificateAuthority::new(&layout.cluster)?;
         write(&self.root.join("ca.pem"), authority.pem())?;
         let operator = authority.person(Role::Admin, &PersonName::new("demo")?)?;
         write_identity(&self.root, "operator", &operator)?;
@@ -184,9 +188,9 @@ impl Files {
     fn write_node(
         &self,
         layout: &Layout,
-        node: &NodePlace,
+        node: &NodeLayout,
         spec: &str,
-        authority: &Authority,
+        authority: &CertificateAuthority,
         provider: Option<&Access>,
     ) -> Result<(), FilesError> {
         let home = self.of(node.name.as_str());
@@ -219,7 +223,7 @@ impl Files {
 
     /// Writes `ended.pem` and `ended.key` into a node's folder.
     pub(super) fn write_ended_certificate(&self, node: &NodeName) -> Result<(), FilesError> {
-        write_identity(&self.of(node.as_str()), "ended", &ended_certificate::make("localhost")?)
+        write_identity(&self.of(node.as_str()), "ended", &expired_certificate::make("localhost")?)
     }
 
     /// Deletes all data that the cluster has written, so that it can start from scratch.
@@ -256,7 +260,7 @@ fn write(path: &Path, text: &str) -> Result<(), FilesError> {
     fs::write(path, text).map_err(|source| FilesError::Write { path: path.to_owned(), source })
 }
 
-fn write_identity(home: &Path, name: &str, identity: &Identity) -> Result<(), FilesError> {
+fn write_identity(home: &Path, name: &str, identity: &IssuedCertificate) -> Result<(), FilesError> {
     write(&home.join(format!("{name}.pem")), &identity.certificate)?;
     write_secret(&home.join(format!("{name}.key")), &identity.key)
 }

@@ -1,7 +1,7 @@
 //! The commands that start the cluster's programs.
 
 use super::MeetingProgram;
-use crate::layout::InstancePlace;
+use crate::layout::InstanceLayout;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
@@ -53,7 +53,7 @@ impl Launcher {
     /// The command that starts a meeting instance.
     pub fn meeting(
         &self,
-        instance: &InstancePlace,
+        instance: &InstanceLayout,
         announced_file: &Path,
         answers_file: &Path,
         redis: Option<SocketAddr>,

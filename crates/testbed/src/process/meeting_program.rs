@@ -13,7 +13,7 @@ pub enum MeetingProgram {
     /// FILE`, and `--redis ADDRESS:PORT` if the cluster manages one.
     Other {
         /// The program and its arguments.
-        words: Words,
+        words: ProgramCommand,
         /// The working directory, so that relative paths mean what the user expects.
         folder: PathBuf,
     },
@@ -21,14 +21,14 @@ pub enum MeetingProgram {
 
 /// A program and its arguments, split as a shell would split them.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Words {
+pub struct ProgramCommand {
     first: String,
     rest: Vec<String>,
 }
 
 /// A line is not a valid command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum WordsError {
+pub enum ProgramCommandError {
     /// The line is empty.
     #[error("name a program, as in 'node server.js'")]
     Empty,
@@ -37,7 +37,7 @@ pub enum WordsError {
     Open,
 }
 
-impl Words {
+impl ProgramCommand {
     /// The program.
     pub fn first(&self) -> &str {
         &self.first
@@ -49,13 +49,13 @@ impl Words {
     }
 }
 
-impl std::str::FromStr for Words {
-    type Err = WordsError;
+impl std::str::FromStr for ProgramCommand {
+    type Err = ProgramCommandError;
 
     /// Splits a line at blanks, except those that are quoted or escaped. Variables and pipes are not interpreted.
-    fn from_str(line: &str) -> Result<Self, WordsError> {
-        let mut words = shlex::split(line).ok_or(WordsError::Open)?.into_iter();
-        let first = words.next().filter(|first| !first.is_empty()).ok_or(WordsError::Empty)?;
+    fn from_str(line: &str) -> Result<Self, ProgramCommandError> {
+        let mut words = shlex::split(line).ok_or(ProgramCommandError::Open)?.into_iter();
+        let first = words.next().filter(|first| !first.is_empty()).ok_or(ProgramCommandError::Empty)?;
         Ok(Self { first, rest: words.collect() })
     }
 }
@@ -65,12 +65,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_parted_as_a_shell_parts_it() {
-        let words: Words = "node 'my server.js' --port $PORT|x".parse().unwrap();
+    fn a_line_is_split_as_in_a_shell() {
+        let words: ProgramCommand = "node 'my server.js' --port $PORT|x".parse().unwrap();
         assert_eq!((words.first(), words.rest().len()), ("node", 3));
         assert_eq!(words.rest(), ["my server.js", "--port", "$PORT|x"]);
-        assert_eq!("  ".parse::<Words>(), Err(WordsError::Empty));
-        assert_eq!("'' x".parse::<Words>(), Err(WordsError::Empty));
-        assert_eq!("node 'x".parse::<Words>(), Err(WordsError::Open));
+        assert_eq!("  ".parse::<ProgramCommand>(), Err(ProgramCommandError::Empty));
+        assert_eq!("'' x".parse::<ProgramCommand>(), Err(ProgramCommandError::Empty));
+        assert_eq!("node 'x".parse::<ProgramCommand>(), Err(ProgramCommandError::Open));
     }
 }

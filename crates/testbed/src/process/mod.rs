@@ -7,20 +7,20 @@
 mod block;
 mod children;
 mod cluster;
-mod ended_certificate;
+mod expired_certificate;
 mod files;
 mod launcher;
 mod meeting_program;
 mod readiness;
 
-pub use block::{Block, NoBlock};
+pub use block::{LoopbackBlock, NoFreeBlockError};
 pub use children::Children;
 pub use children::{PidTable, ProcessName};
-pub use cluster::{Cluster, ClusterOptions, Log, Restarted};
+pub use cluster::{Cluster, ClusterOptions, Log, RestartedProcess};
 pub use files::FilesError;
 pub use launcher::Launcher;
-pub use meeting_program::{MeetingProgram, Words, WordsError};
-pub use readiness::Progress;
+pub use meeting_program::{MeetingProgram, ProgramCommand, ProgramCommandError};
+pub use readiness::StartupProgress;
 
 use std::io;
 use std::path::PathBuf;
@@ -31,7 +31,7 @@ use std::time::Duration;
 pub enum ProcessError {
     /// No free block of loopback addresses.
     #[error(transparent)]
-    NoBlock(#[from] NoBlock),
+    NoBlock(#[from] NoFreeBlockError),
     /// The cluster's files cannot be written.
     #[error(transparent)]
     Files(#[from] FilesError),
@@ -57,7 +57,7 @@ pub enum ProcessError {
     },
     /// The provider of the floating address cannot be simulated.
     #[error(transparent)]
-    Provider(#[from] crate::provider::ProviderError),
+    Provider(#[from] crate::provider::LabProviderError),
     /// A program cannot be started.
     #[error("cannot start {process} ({program}): {source}; check that the program exists and may be run")]
     Spawn {

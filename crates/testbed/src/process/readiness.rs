@@ -1,7 +1,7 @@
 //! Waiting until a cluster is healthy, seen from outside, with visible progress.
 
 use super::ProcessError;
-use crate::layout::{Layout, PEER_PORT, Store};
+use crate::layout::{Layout, PEER_PORT, StoreChoice};
 use crate::load::http;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// A progress update while waiting for a cluster to become ready.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Progress {
+pub struct StartupProgress {
     /// A short name of the current stage.
     pub stage: &'static str,
     /// Number of this stage's checks that have passed.
@@ -26,14 +26,14 @@ const POLL: Duration = Duration::from_millis(25);
 
 /// A check of a cluster's readiness.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Sign {
+enum ReadinessCheck {
     /// The address accepts connections.
     Listens(SocketAddr),
     /// The path is answered with 200 through this address.
     Answers(SocketAddr, &'static str),
 }
 
-impl fmt::Display for Sign {
+impl fmt::Display for ReadinessCheck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Listens(address) => write!(f, "nothing listens on {address}"),
@@ -42,17 +42,18 @@ impl fmt::Display for Sign {
     }
 }
 
-fn signs(layout: &Layout) -> Vec<(&'static str, Vec<Sign>)> {
-    let redis = (layout.store == Store::OwnRedis).then(|| Sign::Listens(layout.redis()));
-    let instances = layout.instances.iter().map(|instance| Sign::Answers(instance.address, "/health"));
-    let nodes = layout.nodes.iter().map(|node| Sign::Listens(SocketAddr::new(node.ip, PEER_PORT)));
+fn readiness_checks(layout: &Layout) -> Vec<(&'static str, Vec<ReadinessCheck>)> {
+    let redis = (layout.store == StoreChoice::OwnRedis).then(|| ReadinessCheck::Listens(layout.redis()));
+    let instances =
+        layout.instances.iter().map(|instance| ReadinessCheck::Answers(instance.address, "/health"));
+    let nodes = layout.nodes.iter().map(|node| ReadinessCheck::Listens(SocketAddr::new(node.ip, PEER_PORT)));
     let proxies = layout.nodes.iter().filter(|node| node.kind.serves());
-    let proxies = proxies.map(|node| Sign::Answers(layout.own_http(node), "/health"));
+    let proxies = proxies.map(|node| ReadinessCheck::Answers(layout.own_http(node), "/health"));
     vec![
         ("session store", redis.into_iter().collect()),
         ("meeting instances", instances.collect()),
         ("nodes", nodes.collect()),
-        ("floating address", vec![Sign::Answers(layout.floating, "/.well-known/twinsite")]),
+        ("floating address", vec![ReadinessCheck::Answers(layout.floating, "/.well-known/twinsite")]),
         ("requests through every proxy", proxies.collect()),
     ]
 }
@@ -63,29 +64,29 @@ pub(super) async fn wait(
     logs: &Path,
     patience: Duration,
     look: &mut (dyn FnMut() -> Result<(), ProcessError> + Send),
-    progress: &mut (dyn FnMut(Progress) + Send),
+    progress: &mut (dyn FnMut(StartupProgress) + Send),
 ) -> Result<(), ProcessError> {
     let start = Instant::now();
     let client = layout.client(15_999);
-    for (stage, signs) in signs(layout).into_iter().filter(|(_, signs)| !signs.is_empty()) {
+    for (stage, signs) in readiness_checks(layout).into_iter().filter(|(_, signs)| !signs.is_empty()) {
         let of = signs.len();
         let mut missing = signs;
-        progress(Progress { stage, done: 0, of });
+        progress(StartupProgress { stage, done: 0, of });
         while !missing.is_empty() {
             look()?;
             if start.elapsed() > patience {
-                let addresses: Vec<_> = missing.iter().map(Sign::to_string).collect();
+                let addresses: Vec<_> = missing.iter().map(ReadinessCheck::to_string).collect();
                 let waiting_for = format!("{stage}: {}", addresses.join(", "));
                 return Err(ProcessError::NotReady { after: patience, waiting_for, logs: logs.to_owned() });
             }
             let mut still_missing = Vec::new();
             for sign in missing {
-                if !is_there(&sign, client).await {
+                if !passes(&sign, client).await {
                     still_missing.push(sign);
                 }
             }
             missing = still_missing;
-            progress(Progress { stage, done: of - missing.len(), of });
+            progress(StartupProgress { stage, done: of - missing.len(), of });
             if !missing.is_empty() {
                 sleep(POLL).await;
             }
@@ -94,13 +95,13 @@ pub(super) async fn wait(
     Ok(())
 }
 
-async fn is_there(sign: &Sign, client: IpAddr) -> bool {
+async fn passes(sign: &ReadinessCheck, client: IpAddr) -> bool {
     match sign {
-        Sign::Listens(address) => {
+        ReadinessCheck::Listens(address) => {
             matches!(timeout(ASK_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
         }
-        Sign::Answers(address, path) => {
-            let answer = http::ask_once(client, *address, path, ASK_TIMEOUT).await;
+        ReadinessCheck::Answers(address, path) => {
+            let answer = http::get_once(client, *address, path, ASK_TIMEOUT).await;
             answer.is_ok_and(|answer| answer.status == 200)
         }
     }

@@ -1,6 +1,6 @@
 use super::children::Children;
 use super::*;
-use crate::layout::{Layout, Shape, Store};
+use crate::layout::{ClusterShape, Layout, StoreChoice};
 use rustix::process::Signal;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Instant;
 use tokio::process::Command;
-use twinsite_certificates::Authority;
+use twinsite_certificates::CertificateAuthority;
 use twinsite_model::{NodeId, Profile};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -92,7 +92,7 @@ async fn a_process_that_does_not_end_when_asked_is_killed() {
 }
 
 #[tokio::test]
-async fn a_program_that_fails_is_reported_with_its_last_words() {
+async fn a_failed_program_is_reported_with_its_last_output() {
     let folder = tempfile::tempdir().unwrap();
     let program = folder.path().join("twinsite");
     fs::write(&program, "#!/bin/sh\necho cannot do that >&2\nexit 3\n").unwrap();
@@ -112,17 +112,17 @@ async fn start(program: &Path, folder: &Path) -> Result<Cluster, ProcessError> {
         launcher: Launcher::new(program),
         directory: Some(folder.join("cluster")),
         profile: Profile::Lan,
-        shape: Shape::default(),
-        store: Store::Embedded,
+        shape: ClusterShape::default(),
+        store: StoreChoice::Embedded,
         lab: None,
     };
     Cluster::start(options, &mut |_| ()).await
 }
 
 #[test]
-fn files_are_complete_and_say_what_the_layout_says() {
+fn files_are_complete_and_match_the_layout() {
     let folder = tempfile::tempdir().unwrap();
-    let layout = Layout::paired(70, Profile::Wan, &Shape::default(), Store::OwnRedis);
+    let layout = Layout::paired(70, Profile::Wan, &ClusterShape::default(), StoreChoice::OwnRedis);
     let files = files::Files::new(folder.path().to_owned());
     files.write(&layout, None).unwrap();
     let text = fs::read_to_string(folder.path().join("sbg-1/node.toml")).unwrap();
@@ -150,8 +150,8 @@ fn files_are_complete_and_say_what_the_layout_says() {
 
 #[test]
 fn certificates_name_the_node_and_every_address_at_which_it_is_reached() {
-    let layout = Layout::paired(70, Profile::Lan, &Shape::default(), Store::Embedded);
-    let authority = Authority::new(&layout.cluster).unwrap();
+    let layout = Layout::paired(70, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
+    let authority = CertificateAuthority::new(&layout.cluster).unwrap();
     let place = &layout.nodes[2];
     let identity = authority.node(place.id, &layout.addresses_of(place)).unwrap();
     let der = CertificateDer::from_pem_slice(identity.certificate.as_bytes()).unwrap();

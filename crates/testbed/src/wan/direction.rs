@@ -13,34 +13,34 @@ const BUFFER: Duration = Duration::from_millis(500);
 /// A percentage from 0 to 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
-pub struct Percent(u8);
+pub struct LossPercent(u8);
 
 /// A percentage is above 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0} is more than 100 percent")]
-pub struct TooMuch(u8);
+pub struct PercentRangeError(u8);
 
-impl TryFrom<u8> for Percent {
-    type Error = TooMuch;
+impl TryFrom<u8> for LossPercent {
+    type Error = PercentRangeError;
 
-    fn try_from(percent: u8) -> Result<Self, TooMuch> {
-        if percent <= 100 { Ok(Self(percent)) } else { Err(TooMuch(percent)) }
+    fn try_from(percent: u8) -> Result<Self, PercentRangeError> {
+        if percent <= 100 { Ok(Self(percent)) } else { Err(PercentRangeError(percent)) }
     }
 }
 
-impl From<Percent> for u8 {
-    fn from(percent: Percent) -> Self {
+impl From<LossPercent> for u8 {
+    fn from(percent: LossPercent) -> Self {
         percent.0
     }
 }
 
-impl fmt::Display for Percent {
+impl fmt::Display for LossPercent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} %", self.0)
     }
 }
 
-impl Percent {
+impl LossPercent {
     /// Zero percent.
     pub const ZERO: Self = Self(0);
 
@@ -52,7 +52,7 @@ impl Percent {
 
 /// The traffic shaping of one direction. The default passes all traffic without delay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Shape {
+pub struct LinkShape {
     /// Whether all traffic is dropped.
     pub cut: bool,
     /// The one-way delay.
@@ -62,10 +62,10 @@ pub struct Shape {
     /// Bytes per second, all connections together; none for no limit.
     pub rate: Option<u64>,
     /// Packet loss. Lab only, because the TCP relay handles streams.
-    pub loss: Percent,
+    pub loss: LossPercent,
 }
 
-impl fmt::Display for Shape {
+impl fmt::Display for LinkShape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let duration = |what: &str, duration: Duration| {
             (!duration.is_zero()).then(|| format!("{what} {}", humantime::format_duration(duration)))
@@ -75,7 +75,7 @@ impl fmt::Display for Shape {
             duration("later by", self.delay),
             duration("and up to", self.jitter),
             self.rate.map(|rate| format!("{rate} bytes a second")),
-            (self.loss != Percent::ZERO).then(|| format!("{} lost", self.loss)),
+            (self.loss != LossPercent::ZERO).then(|| format!("{} lost", self.loss)),
         ];
         let parts: Vec<_> = parts.into_iter().flatten().collect();
         f.write_str(if parts.is_empty() { "whole" } else { "" })?;
@@ -86,19 +86,19 @@ impl fmt::Display for Shape {
 /// One direction, shared by all connections that use it.
 #[derive(Debug)]
 pub(crate) struct Direction {
-    shape: watch::Sender<Shape>,
+    shape: watch::Sender<LinkShape>,
     /// Time at which the last accepted byte has left a rate-limited link.
     busy_until: Mutex<Option<Instant>>,
 }
 
 impl Default for Direction {
     fn default() -> Self {
-        Self { shape: watch::Sender::new(Shape::default()), busy_until: Mutex::new(None) }
+        Self { shape: watch::Sender::new(LinkShape::default()), busy_until: Mutex::new(None) }
     }
 }
 
 impl Direction {
-    pub(crate) fn set(&self, shape: Shape) {
+    pub(crate) fn set(&self, shape: LinkShape) {
         let before = self.shape.send_replace(shape);
         if before.rate != shape.rate {
             // The backlog of the old rate does not carry over to the new one.
@@ -106,11 +106,11 @@ impl Direction {
         }
     }
 
-    pub(crate) fn shape(&self) -> Shape {
+    pub(crate) fn shape(&self) -> LinkShape {
         *self.shape.borrow()
     }
 
-    pub(super) fn subscribe(&self) -> watch::Receiver<Shape> {
+    pub(super) fn subscribe(&self) -> watch::Receiver<LinkShape> {
         self.shape.subscribe()
     }
 
@@ -124,7 +124,7 @@ impl Direction {
     }
 
     /// Returns the arrival time of a chunk that is sent now.
-    pub(crate) fn arrival(&self, shape: &Shape, now: Instant, bytes: usize) -> Instant {
+    pub(crate) fn arrival(&self, shape: &LinkShape, now: Instant, bytes: usize) -> Instant {
         let sent = match shape.rate {
             None => now,
             Some(rate) => {

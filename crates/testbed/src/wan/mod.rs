@@ -20,7 +20,7 @@ mod direction;
 mod relay;
 
 pub(crate) use direction::Direction;
-pub use direction::{Percent, Shape, TooMuch};
+pub use direction::{LinkShape, LossPercent, PercentRangeError};
 
 use relay::{Relay, Route};
 use std::collections::BTreeMap;
@@ -34,7 +34,7 @@ use twinsite_model::SiteName;
 
 /// One relayed address. Connections from nodes of `from` to `via` are forwarded to `target` in site `to`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Passage {
+pub struct RelayedAddress {
     /// The site that dials.
     pub from: SiteName,
     /// The site of the target.
@@ -48,7 +48,7 @@ pub struct Passage {
 /// A relayed address that moves between sites. Connections from nodes of `from` to `via` are forwarded to
 /// `target`, over the link to the site that currently holds it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FloatingPassage {
+pub struct FloatingRelayedAddress {
     /// The site that dials.
     pub from: SiteName,
     /// Where the relay listens.
@@ -58,7 +58,7 @@ pub struct FloatingPassage {
 }
 
 /// Returns the site that currently holds the floating address. May read files.
-pub type Holder = Arc<dyn Fn() -> Option<SiteName> + Send + Sync>;
+pub type HolderLookup = Arc<dyn Fn() -> Option<SiteName> + Send + Sync>;
 
 /// Why the WAN cannot be set up or changed.
 #[derive(Debug, thiserror::Error)]
@@ -121,9 +121,9 @@ impl Wan {
     /// Starts a relay for each relayed address. Needs a tokio runtime. `held` is released when the last relay
     /// has closed its address, shortly after this value is dropped.
     pub fn start(
-        passages: &[Passage],
-        floating: &[FloatingPassage],
-        holder: &Holder,
+        passages: &[RelayedAddress],
+        floating: &[FloatingRelayedAddress],
+        holder: &HolderLookup,
         held: &Arc<impl Send + Sync + 'static>,
     ) -> Result<Self, WanError> {
         let mut directions: BTreeMap<Pair, Arc<Direction>> = BTreeMap::new();
@@ -184,8 +184,8 @@ impl Wan {
     }
 
     /// Sets the traffic shaping of one direction.
-    pub fn shape(&self, from: &SiteName, to: &SiteName, shape: Shape) -> Result<(), WanError> {
-        if shape.loss != Percent::ZERO {
+    pub fn shape(&self, from: &SiteName, to: &SiteName, shape: LinkShape) -> Result<(), WanError> {
+        if shape.loss != LossPercent::ZERO {
             return Err(WanError::NoPackets);
         }
         self.direction(from, to)?.set(shape);
@@ -195,7 +195,7 @@ impl Wan {
         for pair in [&pair, &back] {
             let dark = self.is_cut(&pair.0, &pair.1) || self.is_cut(&pair.1, &pair.0);
             for relay in self.listeners.get(pair).into_iter().flatten() {
-                relay.set_dark(dark).map_err(|source| WanError::Filter {
+                relay.set_blocked(dark).map_err(|source| WanError::Filter {
                     from: pair.0.clone(),
                     to: pair.1.clone(),
                     source,
@@ -208,19 +208,19 @@ impl Wan {
     /// Cuts one direction and keeps its other settings.
     pub fn cut(&self, from: &SiteName, to: &SiteName) -> Result<(), WanError> {
         let shape = self.shape_of(from, to);
-        self.shape(from, to, Shape { cut: true, ..shape })
+        self.shape(from, to, LinkShape { cut: true, ..shape })
     }
 
     /// Restores every direction, without delay or rate limit.
     pub fn heal(&self) -> Result<(), WanError> {
         for (from, to) in self.directions.keys() {
-            self.shape(from, to, Shape::default())?;
+            self.shape(from, to, LinkShape::default())?;
         }
         Ok(())
     }
 
     /// Returns the current traffic shaping of one direction.
-    pub fn shape_of(&self, from: &SiteName, to: &SiteName) -> Shape {
+    pub fn shape_of(&self, from: &SiteName, to: &SiteName) -> LinkShape {
         let direction = self.directions.get(&(from.clone(), to.clone()));
         direction.map(|direction| direction.shape()).unwrap_or_default()
     }

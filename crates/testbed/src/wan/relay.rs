@@ -1,7 +1,7 @@
 //! One relayed address, and the connections through it.
 
-use super::direction::{Direction, Shape};
-use super::{Holder, Pair};
+use super::direction::{Direction, LinkShape};
+use super::{HolderLookup, Pair};
 use bytes::{Bytes, BytesMut};
 use socket2::{Domain, SockFilter, SockRef, Socket, Type};
 use std::collections::{BTreeMap, VecDeque};
@@ -41,7 +41,7 @@ pub(super) enum Route {
         /// All directions.
         directions: Arc<BTreeMap<Pair, Arc<Direction>>>,
         /// Finds the site that holds the address.
-        holder: Holder,
+        holder: HolderLookup,
     },
 }
 
@@ -97,7 +97,7 @@ impl Relay {
     }
 
     /// Starts or stops dropping connection attempts.
-    pub(super) fn set_dark(&self, dark: bool) -> io::Result<()> {
+    pub(super) fn set_blocked(&self, dark: bool) -> io::Result<()> {
         if self.dark.swap(dark, Ordering::AcqRel) == dark {
             return Ok(());
         }
@@ -157,9 +157,9 @@ fn reset(stream: &TcpStream) {
 }
 
 /// The connection must be reset: one end is gone, or it lost bytes and the path has healed.
-struct Broken;
+struct BrokenConnection;
 
-impl From<io::Error> for Broken {
+impl From<io::Error> for BrokenConnection {
     fn from(_: io::Error) -> Self {
         Self
     }
@@ -171,7 +171,7 @@ async fn pump(
     mut to: WriteHalf<'_>,
     direction: &Direction,
     opposite: &Direction,
-) -> Result<(), Broken> {
+) -> Result<(), BrokenConnection> {
     let mut changes = direction.subscribe();
     let mut on_the_way: VecDeque<(Instant, Bytes)> = VecDeque::new();
     let mut in_flight = 0;
@@ -185,7 +185,7 @@ async fn pump(
             on_the_way.clear();
             in_flight = 0;
         } else if lost {
-            return Err(Broken);
+            return Err(BrokenConnection);
         } else if ended && on_the_way.is_empty() {
             to.shutdown().await?;
             return Ok(());
@@ -193,7 +193,7 @@ async fn pump(
         let due = on_the_way.front().map(|(due, _)| *due);
         buffer.reserve(READ_SIZE);
         tokio::select! {
-            changed = changes.changed() => changed.map_err(|_| Broken)?,
+            changed = changes.changed() => changed.map_err(|_| BrokenConnection)?,
             () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {
                 if let Some((_, piece)) = on_the_way.pop_front() {
                     in_flight -= piece.len();
@@ -229,7 +229,7 @@ async fn pump(
 
 fn arrival_in_order(
     direction: &Direction,
-    shape: &Shape,
+    shape: &LinkShape,
     now: Instant,
     bytes: usize,
     on_the_way: &VecDeque<(Instant, Bytes)>,
@@ -239,12 +239,16 @@ fn arrival_in_order(
 }
 
 /// Writes a chunk that has arrived. A stalled receiver blocks only its own connection.
-async fn deliver(to: &mut WriteHalf<'_>, piece: &Bytes, opposite: &Direction) -> Result<(), Broken> {
+async fn deliver(
+    to: &mut WriteHalf<'_>,
+    piece: &Bytes,
+    opposite: &Direction,
+) -> Result<(), BrokenConnection> {
     if to.write_all(piece).await.is_ok() {
         return Ok(());
     }
     // The receiver is gone. The reset travels in the opposite direction, so it waits while that is cut.
     let mut changes = opposite.subscribe();
     changes.wait_for(|shape| !shape.cut).await.ok();
-    Err(Broken)
+    Err(BrokenConnection)
 }

@@ -12,7 +12,7 @@ fn site(name: &str) -> SiteName {
     SiteName::new(name).unwrap()
 }
 
-fn nobody() -> Holder {
+fn no_holder() -> HolderLookup {
     Arc::new(|| None)
 }
 
@@ -25,13 +25,13 @@ struct Bench {
 impl Bench {
     async fn new() -> Self {
         let target = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let passage = Passage {
+        let passage = RelayedAddress {
             from: site("gra"),
             to: site("sbg"),
             via: "127.0.0.1:0".parse().unwrap(),
             target: target.local_addr().unwrap(),
         };
-        let wan = Wan::start(&[passage], &[], &nobody(), &Arc::new(())).unwrap();
+        let wan = Wan::start(&[passage], &[], &no_holder(), &Arc::new(())).unwrap();
         let via = wan.listeners[&(site("gra"), site("sbg"))][0].address().unwrap();
         Self { wan, via, target }
     }
@@ -42,7 +42,7 @@ impl Bench {
         (near, far)
     }
 
-    fn shape(&self, from: &str, to: &str, shape: Shape) {
+    fn shape(&self, from: &str, to: &str, shape: LinkShape) {
         self.wan.shape(&site(from), &site(to), shape).unwrap();
     }
 
@@ -71,7 +71,7 @@ async fn is_reset(stream: &mut TcpStream) {
 }
 
 #[tokio::test]
-async fn a_whole_path_carries_both_ways_and_ends_in_order() {
+async fn a_healthy_path_forwards_both_ways_and_closes_cleanly() {
     let bench = Bench::new().await;
     let (mut near, mut far) = bench.connect().await;
     arrives(&mut near, &mut far, "hello").await;
@@ -87,7 +87,7 @@ async fn a_whole_path_carries_both_ways_and_ends_in_order() {
 }
 
 #[tokio::test]
-async fn a_cut_is_silent_and_healing_resets_what_lost_bytes() {
+async fn healing_a_cut_resets_connections_that_lost_bytes() {
     let bench = Bench::new().await;
     let (mut near, mut far) = bench.connect().await;
     let (mut idle_near, mut idle_far) = bench.connect().await;
@@ -129,7 +129,7 @@ async fn connection_attempts_over_a_cut_get_no_answer_until_it_heals() {
 }
 
 #[tokio::test]
-async fn the_end_of_one_side_is_not_heard_over_a_cut() {
+async fn a_close_does_not_cross_a_cut() {
     let bench = Bench::new().await;
     let (near, mut far) = bench.connect().await;
     bench.cut("gra", "sbg");
@@ -145,7 +145,7 @@ async fn delay_applies_to_one_direction_and_keeps_the_order() {
     let bench = Bench::new().await;
     let (mut near, mut far) = bench.connect().await;
     let ms = Duration::from_millis;
-    bench.shape("gra", "sbg", Shape { delay: ms(150), jitter: ms(50), ..Shape::default() });
+    bench.shape("gra", "sbg", LinkShape { delay: ms(150), jitter: ms(50), ..LinkShape::default() });
     let start = Instant::now();
     for piece in ["a", "b", "c", "d"] {
         near.write_all(piece.as_bytes()).await.unwrap();
@@ -165,7 +165,7 @@ async fn a_rate_is_held_over_all_connections_together() {
     let bench = Bench::new().await;
     let (mut one, mut one_far) = bench.connect().await;
     let (mut two, mut two_far) = bench.connect().await;
-    bench.shape("gra", "sbg", Shape { rate: Some(200_000), ..Shape::default() });
+    bench.shape("gra", "sbg", LinkShape { rate: Some(200_000), ..LinkShape::default() });
     let start = Instant::now();
     let piece = vec![7; 40_000];
     one.write_all(&piece).await.unwrap();
@@ -212,15 +212,15 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
     // Use a port that was just free, because a floating relay does not expose its port.
     let via = unused.local_addr().unwrap();
     drop(unused);
-    let passage = |to: &str| Passage {
+    let passage = |to: &str| RelayedAddress {
         from: site("wit"),
         to: site(to),
         via: "127.0.0.1:0".parse().unwrap(),
         target: target.local_addr().unwrap(),
     };
-    let floating = FloatingPassage { from: site("wit"), via, target: target.local_addr().unwrap() };
+    let floating = FloatingRelayedAddress { from: site("wit"), via, target: target.local_addr().unwrap() };
     let held_by = Arc::new(std::sync::Mutex::new(site("gra")));
-    let holder: Holder = {
+    let holder: HolderLookup = {
         let held_by = Arc::clone(&held_by);
         Arc::new(move || Some(held_by.lock().unwrap().clone()))
     };
@@ -243,10 +243,10 @@ async fn an_address_that_moves_is_cut_with_the_site_that_holds_it() {
 }
 
 #[tokio::test]
-async fn streams_lose_nothing_and_say_so() {
+async fn the_relay_rejects_packet_loss() {
     let bench = Bench::new().await;
-    let lossy = Shape { loss: Percent::try_from(1).unwrap(), ..Shape::default() };
+    let lossy = LinkShape { loss: LossPercent::try_from(1).unwrap(), ..LinkShape::default() };
     let refused = bench.wan.shape(&site("gra"), &site("sbg"), lossy);
     assert!(matches!(refused, Err(WanError::NoPackets)), "{refused:?}");
-    assert_eq!(bench.wan.shape_of(&site("gra"), &site("sbg")), Shape::default());
+    assert_eq!(bench.wan.shape_of(&site("gra"), &site("sbg")), LinkShape::default());
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 /// Returns a process and all its descendants.
-pub(crate) fn family(root: u32) -> io::Result<BTreeSet<u32>> {
+pub(crate) fn process_tree(root: u32) -> io::Result<BTreeSet<u32>> {
     let mut parents = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?.file_name().to_str().and_then(|name| name.parse::<u32>().ok()) else {
@@ -35,7 +35,7 @@ fn parent(stat: &str) -> Option<u32> {
 }
 
 /// Returns the CPU time (user and system) of all threads of these processes.
-pub(crate) fn on_processor(processes: &BTreeSet<u32>) -> Duration {
+pub(crate) fn cpu_time(processes: &BTreeSet<u32>) -> Duration {
     let threads = processes.iter().filter_map(|pid| fs::read_dir(format!("/proc/{pid}/task")).ok()).flatten();
     let times = threads.flatten().filter_map(|thread| {
         let text = fs::read_to_string(thread.path().join("schedstat")).ok()?;
@@ -76,9 +76,9 @@ mod tests {
     }
 
     #[test]
-    fn children_belong_to_the_family() {
+    fn the_process_tree_includes_children() {
         let mut child = Command::new("sleep").arg("10").spawn().unwrap();
-        let family = family(id()).unwrap();
+        let family = process_tree(id()).unwrap();
         assert!(family.contains(&child.id()) && family.contains(&id()));
         child.kill().unwrap();
         child.wait().unwrap();
@@ -95,11 +95,11 @@ mod tests {
     #[test]
     fn time_and_memory_are_of_this_process() {
         let own = BTreeSet::from([id()]);
-        let (before, began) = (on_processor(&own), Instant::now());
+        let (before, began) = (cpu_time(&own), Instant::now());
         while began.elapsed() < Duration::from_millis(50) {
             std::hint::spin_loop();
         }
-        assert!(on_processor(&own) > before);
+        assert!(cpu_time(&own) > before);
         assert!(memory(&own) > 100 * 1024);
     }
 }

@@ -1,10 +1,10 @@
 //! The benchmark cases that every proxy runs.
 
-use crate::accounting::{memory, on_processor};
+use crate::accounting::{cpu_time, memory};
 use crate::error::BenchError;
-use crate::load::{Answered, Requests, Speaks, as_fast_as_possible, at_a_rate};
-use crate::peers::{OTHER_PROCESSOR, Peer, Places, Running};
-use crate::sockets::Echoed;
+use crate::load::{ClientProtocol, LoadResult, Requests, as_fast_as_possible, at_a_rate};
+use crate::proxies::{ListenAddresses, OTHER_PROCESSOR, ProxyKind, ProxyProcess};
+use crate::sockets::EchoResult;
 use serde::Serialize;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
@@ -17,12 +17,12 @@ pub(crate) struct Case {
     pub(crate) name: &'static str,
     /// Description for the report.
     pub(crate) says: &'static str,
-    pub(crate) what: What,
+    pub(crate) what: Workload,
 }
 
 /// The workload of a case.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum What {
+pub(crate) enum Workload {
     Requests(Requests),
     /// Requests at half of the proxy's maximum rate.
     Half(Requests),
@@ -44,70 +44,78 @@ pub(crate) const CASES: [Case; 14] = [
     Case {
         name: "small",
         says: "small request",
-        what: What::Requests(requests("/small", 32, Speaks::Http1)),
+        what: Workload::Requests(requests("/small", 32, ClientProtocol::Http1)),
     },
     Case {
         name: "small-half",
         says: "the slowest of 100 at half of the most",
-        what: What::Half(requests("/small", 32, Speaks::Http1)),
+        what: Workload::Half(requests("/small", 32, ClientProtocol::Http1)),
     },
-    Case { name: "64k", says: "answer of 64 KiB", what: What::Requests(requests("/64k", 16, Speaks::Http1)) },
-    Case { name: "10m", says: "answer of 10 MiB", what: What::Requests(requests("/10m", 4, Speaks::Http1)) },
+    Case {
+        name: "64k",
+        says: "answer of 64 KiB",
+        what: Workload::Requests(requests("/64k", 16, ClientProtocol::Http1)),
+    },
+    Case {
+        name: "10m",
+        says: "answer of 10 MiB",
+        what: Workload::Requests(requests("/10m", 4, ClientProtocol::Http1)),
+    },
     Case {
         name: "small-tls",
         says: "small request, TLS 1.3",
-        what: What::Requests(requests("/small", 32, Speaks::Tls)),
+        what: Workload::Requests(requests("/small", 32, ClientProtocol::Tls)),
     },
     Case {
         name: "64k-tls",
         says: "answer of 64 KiB, TLS 1.3",
-        what: What::Requests(requests("/64k", 16, Speaks::Tls)),
+        what: Workload::Requests(requests("/64k", 16, ClientProtocol::Tls)),
     },
     Case {
         name: "small-h2",
         says: "small request, HTTP/2",
-        what: What::Requests(requests("/small", 8, Speaks::Http2)),
+        what: Workload::Requests(requests("/small", 8, ClientProtocol::Http2)),
     },
-    Case { name: "handshakes", says: "TLS 1.3 handshake", what: What::Handshakes },
+    Case { name: "handshakes", says: "TLS 1.3 handshake", what: Workload::Handshakes },
     Case {
         name: "ws-64",
         says: "WebSocket message of 64 bytes",
-        what: What::Messages { bytes: 64, connections: 64, tls: false },
+        what: Workload::Messages { bytes: 64, connections: 64, tls: false },
     },
     Case {
         name: "ws-16k",
         says: "WebSocket message of 16 KiB",
-        what: What::Messages { bytes: 16 * 1024, connections: 16, tls: false },
+        what: Workload::Messages { bytes: 16 * 1024, connections: 16, tls: false },
     },
     Case {
         name: "ws-64-tls",
         says: "WebSocket message of 64 bytes, TLS 1.3",
-        what: What::Messages { bytes: 64, connections: 64, tls: true },
+        what: Workload::Messages { bytes: 64, connections: 64, tls: true },
     },
     Case {
         name: "ws-idle-5000",
         says: "memory of an idle WebSocket, of 5,000",
-        what: What::Idle { connections: 5_000, tls: false },
+        what: Workload::Idle { connections: 5_000, tls: false },
     },
     Case {
         name: "ws-idle-9000",
         says: "memory of an idle WebSocket, of 9,000",
-        what: What::Idle { connections: 9_000, tls: false },
+        what: Workload::Idle { connections: 9_000, tls: false },
     },
     Case {
         name: "ws-idle-5000-tls",
         says: "memory of an idle WebSocket, of 5,000, TLS 1.3",
-        what: What::Idle { connections: 5_000, tls: true },
+        what: Workload::Idle { connections: 5_000, tls: true },
     },
 ];
 
-const fn requests(path: &'static str, connections: u32, speaks: Speaks) -> Requests {
+const fn requests(path: &'static str, connections: u32, speaks: ClientProtocol) -> Requests {
     Requests { path, connections, speaks }
 }
 
 /// One measurement.
 #[derive(Debug, Clone, Copy, Serialize)]
-pub(crate) struct Measured {
+pub(crate) struct ProxyMeasurement {
     /// CPU time per response, message or (for idle connections) handshake, in microseconds.
     pub(crate) cpu_us: f64,
     /// Responses or messages per second.
@@ -125,16 +133,16 @@ pub(crate) struct Measured {
 /// Starts a proxy and measures one case.
 pub(crate) fn measure(
     case: Case,
-    peer: Peer,
+    peer: ProxyKind,
     programs: &Programs<'_>,
-    places: &Places,
+    places: &ListenAddresses,
     lasts: Duration,
-) -> Result<Measured, BenchError> {
-    let running = Running::start(peer, programs.twinsite, places, programs.folder)?;
+) -> Result<ProxyMeasurement, BenchError> {
+    let running = ProxyProcess::start(peer, programs.twinsite, places, programs.folder)?;
     let processes = running.processes()?;
-    let before = on_processor(&processes);
+    let before = cpu_time(&processes);
     let per = |count: u64| {
-        let used = on_processor(&processes).saturating_sub(before);
+        let used = cpu_time(&processes).saturating_sub(before);
         used.as_secs_f64() * 1e6 / count.max(1) as f64
     };
     let check = |failed: u64, of: u64| {
@@ -144,44 +152,50 @@ pub(crate) fn measure(
         Err(BenchError::Failures { proxy: peer.to_string(), case: case.name.to_owned(), failed, of })
     };
     match case.what {
-        What::Requests(requests) => {
+        Workload::Requests(requests) => {
             let answered = as_fast_as_possible(requests, places, lasts)?;
             let cpu_us = per(answered.good);
             check(answered.bad, answered.good + answered.bad)?;
-            Ok(Measured { cpu_us, per_second: answered.per_second, p50_us: None, p99_us: None, memory: None })
+            Ok(ProxyMeasurement {
+                cpu_us,
+                per_second: answered.per_second,
+                p50_us: None,
+                p99_us: None,
+                memory: None,
+            })
         }
-        What::Half(requests) => {
+        Workload::Half(requests) => {
             let most = as_fast_as_possible(requests, places, lasts)?;
-            let before = on_processor(&processes);
+            let before = cpu_time(&processes);
             let answered = at_a_rate(requests, places, lasts, most.per_second / 2.0, programs.folder)?;
-            let used = on_processor(&processes).saturating_sub(before);
+            let used = cpu_time(&processes).saturating_sub(before);
             let cpu_us = used.as_secs_f64() * 1e6 / answered.good.max(1) as f64;
             check(answered.bad, answered.good + answered.bad)?;
-            let Answered { per_second, p50_us, p99_us, .. } = answered;
-            Ok(Measured { cpu_us, per_second, p50_us, p99_us, memory: None })
+            let LoadResult { per_second, p50_us, p99_us, .. } = answered;
+            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
         }
-        What::Handshakes => {
+        Workload::Handshakes => {
             let mut generator = Generator::start("handshakes", places, &[lasts.as_secs().to_string()])?;
-            let shaken: Echoed = generator.line()?;
+            let shaken: EchoResult = generator.line()?;
             let cpu_us = per(shaken.good);
             check(shaken.lost, shaken.good)?;
             let per_second = shaken.good as f64 / shaken.seconds;
             let (p50_us, p99_us) = (Some(shaken.p50_us), Some(shaken.p99_us));
-            Ok(Measured { cpu_us, per_second, p50_us, p99_us, memory: None })
+            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
         }
-        What::Messages { bytes, connections, tls } => {
+        Workload::Messages { bytes, connections, tls } => {
             let mut arguments =
                 [connections, bytes, lasts.as_secs() as usize].map(|number| number.to_string()).to_vec();
             arguments.extend(tls.then(|| "--tls".to_owned()));
             let mut generator = Generator::start("echo", places, &arguments)?;
-            let echoed: Echoed = generator.line()?;
+            let echoed: EchoResult = generator.line()?;
             let cpu_us = per(echoed.good);
             check(echoed.lost, echoed.good)?;
             let per_second = echoed.good as f64 / echoed.seconds;
             let (p50_us, p99_us) = (Some(echoed.p50_us), Some(echoed.p99_us));
-            Ok(Measured { cpu_us, per_second, p50_us, p99_us, memory: None })
+            Ok(ProxyMeasurement { cpu_us, per_second, p50_us, p99_us, memory: None })
         }
-        What::Idle { connections, tls } => {
+        Workload::Idle { connections, tls } => {
             let empty = memory(&processes);
             let mut arguments = vec![connections.to_string()];
             arguments.extend(tls.then(|| "--tls".to_owned()));
@@ -191,7 +205,7 @@ pub(crate) fn measure(
             // Let the proxy free the memory that only the handshakes needed.
             std::thread::sleep(Duration::from_secs(1));
             let memory = memory(&processes).saturating_sub(empty) / open.max(1) as u64;
-            Ok(Measured { cpu_us, per_second: 0.0, p50_us: None, p99_us: None, memory: Some(memory) })
+            Ok(ProxyMeasurement { cpu_us, per_second: 0.0, p50_us: None, p99_us: None, memory: Some(memory) })
         }
     }
 }
@@ -206,7 +220,11 @@ pub(crate) struct Programs<'a> {
 pub(crate) struct Generator(Child);
 
 impl Generator {
-    pub(crate) fn start(role: &str, places: &Places, arguments: &[String]) -> Result<Self, BenchError> {
+    pub(crate) fn start(
+        role: &str,
+        places: &ListenAddresses,
+        arguments: &[String],
+    ) -> Result<Self, BenchError> {
         let start = |source| BenchError::Start { program: role.to_owned(), source };
         let mut command = Command::new("taskset");
         command.args(["--cpu-list", OTHER_PROCESSOR]).arg(std::env::current_exe().map_err(start)?).arg(role);

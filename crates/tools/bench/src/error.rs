@@ -25,7 +25,7 @@ pub(crate) enum BenchError {
     NotAll(u32),
     /// Generating certificates failed.
     #[error(transparent)]
-    Certificate(#[from] twinsite_certificates::CertificateError),
+    Certificate(#[from] twinsite_certificates::IssuanceError),
 }
 
 impl BenchError {

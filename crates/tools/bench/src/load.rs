@@ -1,7 +1,7 @@
 //! HTTP load generation with `h2load`.
 
 use crate::error::BenchError;
-use crate::peers::{OTHER_PROCESSOR, Places};
+use crate::proxies::{ListenAddresses, OTHER_PROCESSOR};
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use std::time::Duration;
 pub(crate) struct Requests {
     pub(crate) path: &'static str,
     pub(crate) connections: u32,
-    pub(crate) speaks: Speaks,
+    pub(crate) speaks: ClientProtocol,
 }
 
 /// The protocol between client and proxy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum ClientProtocol {
     /// Plain HTTP/1.1.
     Http1,
     /// HTTP/1.1 over TLS 1.3.
@@ -27,7 +27,7 @@ pub(crate) enum Speaks {
 
 /// The result of an `h2load` run.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Answered {
+pub(crate) struct LoadResult {
     pub(crate) good: u64,
     pub(crate) bad: u64,
     pub(crate) per_second: f64,
@@ -39,20 +39,20 @@ pub(crate) struct Answered {
 /// Sends requests at the maximum rate for the given duration.
 pub(crate) fn as_fast_as_possible(
     requests: Requests,
-    places: &Places,
+    places: &ListenAddresses,
     lasts: Duration,
-) -> Result<Answered, BenchError> {
+) -> Result<LoadResult, BenchError> {
     run(requests, places, lasts, None)
 }
 
 /// Sends requests at a fixed rate and logs each latency to a file in `folder`.
 pub(crate) fn at_a_rate(
     requests: Requests,
-    places: &Places,
+    places: &ListenAddresses,
     lasts: Duration,
     per_second: f64,
     folder: &Path,
-) -> Result<Answered, BenchError> {
+) -> Result<LoadResult, BenchError> {
     let each = format!("{:.0}", (per_second / f64::from(requests.connections)).max(1.0));
     let log = folder.join("h2load.log");
     // Remove the log of an earlier run, or it would be read again.
@@ -68,17 +68,21 @@ pub(crate) fn at_a_rate(
 
 fn run(
     requests: Requests,
-    places: &Places,
+    places: &ListenAddresses,
     lasts: Duration,
     paced: Option<(String, &Path)>,
-) -> Result<Answered, BenchError> {
+) -> Result<LoadResult, BenchError> {
     let mut command = Command::new("taskset");
     command.args(["--cpu-list", OTHER_PROCESSOR, "h2load", "--threads=1"]);
     let (at, scheme) = match requests.speaks {
-        Speaks::Http1 => (places.proxy, "http"),
-        Speaks::Tls | Speaks::Http2 => (places.tls(), "https"),
+        ClientProtocol::Http1 => (places.proxy, "http"),
+        ClientProtocol::Tls | ClientProtocol::Http2 => (places.tls(), "https"),
     };
-    command.arg(if requests.speaks == Speaks::Http2 { "--max-concurrent-streams=10" } else { "--h1" });
+    command.arg(if requests.speaks == ClientProtocol::Http2 {
+        "--max-concurrent-streams=10"
+    } else {
+        "--h1"
+    });
     if let Some((each, log)) = paced {
         command.arg(format!("--rps={each}")).arg(format!("--log-file={}", log.display()));
     }
@@ -92,19 +96,19 @@ fn run(
     if !output.status.success() {
         return Err(failed(String::from_utf8_lossy(&output.stderr).trim().to_owned()));
     }
-    answered(&text).ok_or_else(|| failed(format!("it said something unknown: {text}")))
+    parse_output(&text).ok_or_else(|| failed(format!("it said something unknown: {text}")))
 }
 
 /// Parses the output of `h2load`: `finished in 5.00s, 12345.60 req/s, 1.2MB/s` and `requests: 9 total, 9
 /// started, 9 done, 8 succeeded, 1 failed, ...`.
-fn answered(text: &str) -> Option<Answered> {
+fn parse_output(text: &str) -> Option<LoadResult> {
     let finished = text.lines().find_map(|line| line.strip_prefix("finished in "))?;
     let per_second = finished.split(", ").nth(1)?.strip_suffix(" req/s")?.parse().ok()?;
     let requests = text.lines().find_map(|line| line.strip_prefix("requests: "))?;
     let number = |word: &str| -> Option<u64> {
         requests.split(", ").find_map(|part| part.strip_suffix(word)?.trim().parse().ok())
     };
-    Some(Answered {
+    Some(LoadResult {
         good: number("succeeded")?,
         bad: number("failed")?,
         per_second,
@@ -118,15 +122,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_h2load_says_is_understood() {
+    fn h2load_output_is_parsed() {
         let text = "\nfinished in 5.00s, 35012.40 req/s, 8.61MB/s\n\
                     requests: 175062 total, 175094 started, 175062 done, 175060 succeeded, 2 failed, 0 errored, 0 timeout\n\
                     status codes: 175062 2xx, 0 3xx, 0 4xx, 0 5xx\n";
         let (p50_us, p99_us) = (None, None);
         assert_eq!(
-            answered(text),
-            Some(Answered { good: 175_060, bad: 2, per_second: 35_012.4, p50_us, p99_us })
+            parse_output(text),
+            Some(LoadResult { good: 175_060, bad: 2, per_second: 35_012.4, p50_us, p99_us })
         );
-        assert_eq!(answered("nothing"), None);
+        assert_eq!(parse_output("nothing"), None);
     }
 }

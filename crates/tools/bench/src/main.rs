@@ -4,7 +4,7 @@ mod accounting;
 mod cases;
 mod error;
 mod load;
-mod peers;
+mod proxies;
 mod redis;
 mod report;
 mod sockets;
@@ -13,7 +13,7 @@ mod upstream;
 use cases::{CASES, Generator, Programs, measure};
 use clap::{Parser, Subcommand};
 use error::BenchError;
-use peers::{Peer, Places};
+use proxies::{ListenAddresses, ProxyKind};
 use report::Report;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::PathBuf;
@@ -72,7 +72,7 @@ struct Comparison {
     seconds: u64,
     /// Only this proxy; may be given several times
     #[arg(long, value_enum)]
-    proxy: Vec<Peer>,
+    proxy: Vec<ProxyKind>,
     /// Only this case; may be given several times
     #[arg(long, value_parser = CASES.map(|case| case.name))]
     case: Vec<String>,
@@ -114,7 +114,7 @@ fn main() -> ExitCode {
 
 fn compare(comparison: &Comparison) -> Result<(), BenchError> {
     let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
-    let places = places()?;
+    let places = free_addresses()?;
     let programs = Programs { twinsite: &comparison.twinsite, folder: folder.path() };
     let _upstreams = Generator::start("upstream", &places, &[])?;
     let (mut report, mut failed) = (Report::default(), 0);
@@ -123,7 +123,7 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
             if !comparison.case.is_empty() && !comparison.case.iter().any(|name| name == case.name) {
                 continue;
             }
-            for peer in Peer::ALL {
+            for peer in ProxyKind::ALL {
                 if !comparison.proxy.is_empty() && !comparison.proxy.contains(&peer) {
                     continue;
                 }
@@ -160,11 +160,11 @@ fn compare(comparison: &Comparison) -> Result<(), BenchError> {
 }
 
 /// Finds free ports: three consecutive ones for the proxy, because twinsite has further listeners, and one for TLS.
-fn places() -> Result<Places, BenchError> {
+fn free_addresses() -> Result<ListenAddresses, BenchError> {
     let free = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     let at = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
     let mut blocks = (0..100).map(|block| 21_000 + 10 * block).filter(|first| (*first..*first + 7).all(free));
     let first: u16 =
         blocks.next().ok_or_else(|| BenchError::io("ports")(std::io::ErrorKind::AddrInUse.into()))?;
-    Ok(Places { proxy: at(first), upstreams: [at(first + 3), at(first + 4), at(first + 5)] })
+    Ok(ListenAddresses { proxy: at(first), upstreams: [at(first + 3), at(first + 4), at(first + 5)] })
 }

@@ -5,9 +5,9 @@
 //! therefore measured twice: with normal scheduling, and with a reserved CPU share for each process (the
 //! kernel's `SCHED_DEADLINE`). The second models a slower host with one processor per process.
 
-use crate::accounting::{ended_children, on_processor};
+use crate::accounting::{cpu_time, ended_children};
 use crate::error::BenchError;
-use crate::peers::end;
+use crate::proxies::end;
 use serde::Serialize;
 use std::array::from_fn;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +66,7 @@ pub(crate) struct Comparison {
 /// An access path to the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Way {
+enum AccessPath {
     Direct,
     Haproxy,
     Twinsite,
@@ -74,14 +74,14 @@ enum Way {
     Socket,
 }
 
-impl Way {
+impl AccessPath {
     const ALL: [Self; 4] = [Self::Direct, Self::Haproxy, Self::Twinsite, Self::Socket];
 }
 
 /// The metric that is measured for each access path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-enum Question {
+enum RedisMetric {
     /// Commands per second, with a reserved CPU share for each process.
     Shares,
     /// Commands per second, with normal scheduling.
@@ -93,7 +93,7 @@ enum Question {
 /// A command and its pipeline depth.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 struct Case {
-    question: Question,
+    question: RedisMetric,
     command: &'static str,
     depth: u32,
 }
@@ -105,23 +105,23 @@ impl Case {
                 move |depth: &u32| ["SET", "GET"].map(|command| Self { question, command, depth: *depth });
             depths.iter().flat_map(of)
         };
-        with(Question::Shares, &[1, 16])
-            .chain(with(Question::Free, &[1, 16]))
-            .chain(with(Question::Latency, &[1]))
+        with(RedisMetric::Shares, &[1, 16])
+            .chain(with(RedisMetric::Free, &[1, 16]))
+            .chain(with(RedisMetric::Latency, &[1]))
             .collect()
     }
 
     const fn clients(self) -> u32 {
         match self.question {
-            Question::Shares | Question::Free => CLIENTS,
-            Question::Latency => 1,
+            RedisMetric::Shares | RedisMetric::Free => CLIENTS,
+            RedisMetric::Latency => 1,
         }
     }
 }
 
 /// One measurement of one access path.
 #[derive(Debug, Clone, Copy, Serialize)]
-struct Measured {
+struct RedisMeasurement {
     per_second: f64,
     /// The 99th percentile of the latency.
     p99_ms: f64,
@@ -130,14 +130,14 @@ struct Measured {
 }
 
 /// All rounds, by case and access path.
-type Results = BTreeMap<(Case, Way), Vec<Measured>>;
+type Results = BTreeMap<(Case, AccessPath), Vec<RedisMeasurement>>;
 
 /// A child process, stopped on drop.
 struct Process(Child);
 
 impl Process {
-    fn on_processor(&self) -> Duration {
-        on_processor(&BTreeSet::from([self.0.id()]))
+    fn cpu_time(&self) -> Duration {
+        cpu_time(&BTreeSet::from([self.0.id()]))
     }
 }
 
@@ -188,21 +188,21 @@ fn ports() -> Result<[SocketAddr; 3], BenchError> {
 }
 
 /// The address that clients connect to.
-enum At {
+enum RedisAddress {
     Port(SocketAddr),
     Socket(PathBuf),
 }
 
 /// A server with all its access paths.
-struct Ways {
-    at: [At; 4],
+struct RedisSetup {
+    at: [RedisAddress; 4],
     server: Process,
     haproxy: Option<Process>,
     endpoint: Process,
     _folder: TempDir,
 }
 
-impl Ways {
+impl RedisSetup {
     fn start(comparison: &Comparison, shares: bool) -> Result<Self, BenchError> {
         let folder = tempfile::tempdir().map_err(BenchError::io("a folder for the configurations"))?;
         let [direct, haproxy, endpoint] = ports()?;
@@ -210,8 +210,12 @@ impl Ways {
         server.args(["--bind", "127.0.0.1", "--save", "", "--appendonly", "no"]);
         server.args(["--port", &direct.port().to_string()]);
         let server = start(server, direct)?;
-        let at =
-            [At::Port(direct), At::Port(haproxy), At::Port(endpoint), At::Socket(folder.path().join(SOCKET))];
+        let at = [
+            RedisAddress::Port(direct),
+            RedisAddress::Port(haproxy),
+            RedisAddress::Port(endpoint),
+            RedisAddress::Socket(folder.path().join(SOCKET)),
+        ];
         let haproxy = (!comparison.endpoint_only)
             .then(|| start(behind_haproxy(folder.path(), haproxy, direct, shares)?, haproxy))
             .transpose()?;
@@ -221,29 +225,29 @@ impl Ways {
     }
 
     /// Returns the CPU time of the exited clients, of this path's proxy, and of the server.
-    fn on_processor(&self, way: Way) -> Result<[Duration; 3], BenchError> {
+    fn cpu_time(&self, way: AccessPath) -> Result<[Duration; 3], BenchError> {
         let between = match way {
-            Way::Direct => None,
-            Way::Haproxy => self.haproxy.as_ref(),
-            Way::Twinsite | Way::Socket => Some(&self.endpoint),
+            AccessPath::Direct => None,
+            AccessPath::Haproxy => self.haproxy.as_ref(),
+            AccessPath::Twinsite | AccessPath::Socket => Some(&self.endpoint),
         };
         let clients = ended_children().map_err(BenchError::io("/proc/self/stat"))?;
-        let between = between.map_or(Duration::ZERO, Process::on_processor);
-        Ok([clients, between, self.server.on_processor()])
+        let between = between.map_or(Duration::ZERO, Process::cpu_time);
+        Ok([clients, between, self.server.cpu_time()])
     }
 }
 
 /// Measures all access paths and prints the results.
 pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
-    let free = Ways::start(comparison, false)?;
-    let with_shares = (!comparison.endpoint_only).then(|| Ways::start(comparison, true)).transpose()?;
+    let free = RedisSetup::start(comparison, false)?;
+    let with_shares = (!comparison.endpoint_only).then(|| RedisSetup::start(comparison, true)).transpose()?;
     let mut measured = Results::new();
     for round in 1..=comparison.rounds {
         for case in Case::all() {
-            let ways = if case.question == Question::Shares { with_shares.as_ref() } else { Some(&free) };
+            let ways = if case.question == RedisMetric::Shares { with_shares.as_ref() } else { Some(&free) };
             let Some(ways) = ways else { continue };
-            for (way, at) in Way::ALL.into_iter().zip(&ways.at) {
-                if comparison.endpoint_only && matches!(way, Way::Direct | Way::Haproxy) {
+            for (way, at) in AccessPath::ALL.into_iter().zip(&ways.at) {
+                if comparison.endpoint_only && matches!(way, AccessPath::Direct | AccessPath::Haproxy) {
                     continue;
                 }
                 let Case { question, command, depth } = case;
@@ -251,7 +255,7 @@ pub(crate) fn compare(comparison: &Comparison) -> Result<(), BenchError> {
                 anstream::eprintln!(
                     "round {round}/{rounds}: {question:?}, {command} at depth {depth}, {way:?}"
                 );
-                let on_processor = || ways.on_processor(way);
+                let on_processor = || ways.cpu_time(way);
                 let result = measure(case, at, comparison.requests, on_processor)?;
                 measured.entry((case, way)).or_default().push(result);
             }
@@ -323,11 +327,11 @@ fn behind_endpoint(
 
 fn measure(
     case: Case,
-    at: &At,
+    at: &RedisAddress,
     requests: u32,
     on_processor: impl Fn() -> Result<[Duration; 3], BenchError>,
-) -> Result<Measured, BenchError> {
-    let mut command = program("redis-benchmark", case.question == Question::Shares);
+) -> Result<RedisMeasurement, BenchError> {
+    let mut command = program("redis-benchmark", case.question == RedisMetric::Shares);
     let name = case.command;
     // Send fewer requests without pipelining, because each takes much longer.
     let requests = if case.depth == 1 { requests / 4 } else { requests };
@@ -337,8 +341,8 @@ fn measure(
         command.args([option, &number.to_string()]);
     }
     match at {
-        At::Port(at) => command.args(["-h", "127.0.0.1", "-p", &at.port().to_string()]),
-        At::Socket(path) => command.arg("-s").arg(path),
+        RedisAddress::Port(at) => command.args(["-h", "127.0.0.1", "-p", &at.port().to_string()]),
+        RedisAddress::Socket(path) => command.arg("-s").arg(path),
     };
     let before = on_processor()?;
     let output = command
@@ -357,7 +361,7 @@ fn measure(
         .filter_map(|field| field.trim_matches('"').parse().ok())
         .collect();
     match fields[..] {
-        [per_second, _, _, _, _, p99_ms, _] => Ok(Measured { per_second, p99_ms, processor_us }),
+        [per_second, _, _, _, _, p99_ms, _] => Ok(RedisMeasurement { per_second, p99_ms, processor_us }),
         _ => {
             let why = format!("it says {text:?}, and {:?}", String::from_utf8_lossy(&output.stderr));
             Err(BenchError::Load { program: "redis-benchmark".to_owned(), why })
@@ -367,7 +371,12 @@ fn measure(
 
 /// Returns the median over all rounds of a function of two access paths. The paths are compared within a
 /// round, because the machine's speed varies.
-fn median(measured: &Results, case: Case, ways: [Way; 2], of: impl Fn(&Measured, &Measured) -> f64) -> f64 {
+fn median(
+    measured: &Results,
+    case: Case,
+    ways: [AccessPath; 2],
+    of: impl Fn(&RedisMeasurement, &RedisMeasurement) -> f64,
+) -> f64 {
     let [one, other] = ways.map(|way| measured.get(&(case, way)).map_or(&[][..], Vec::as_slice));
     let mut all: Vec<_> = one.iter().zip(other).map(|(one, other)| of(one, other)).collect();
     all.sort_by(f64::total_cmp);
@@ -377,8 +386,8 @@ fn median(measured: &Results, case: Case, ways: [Way; 2], of: impl Fn(&Measured,
 fn tables(measured: &Results) -> String {
     let mut text = String::new();
     for (question, title) in [
-        (Question::Shares, "each process has 0.3 of a processor that no other can take"),
-        (Question::Free, "as it comes: whatever is between clients and server takes time from both"),
+        (RedisMetric::Shares, "each process has 0.3 of a processor that no other can take"),
+        (RedisMetric::Free, "as it comes: whatever is between clients and server takes time from both"),
     ] {
         text.push_str(&format!(
             "Commands a second of {CLIENTS} clients, {title}:\n\n\
@@ -390,10 +399,15 @@ fn tables(measured: &Results) -> String {
             let to = |way, other| {
                 median(measured, case, [way, other], |way, other| way.per_second / other.per_second)
             };
-            let [endpoint, socket] = [Way::Twinsite, Way::Socket].map(|way| {
-                format!("{:.0} | {:.2} | {:.2}", rate(way), to(way, Way::Direct), to(way, Way::Haproxy))
+            let [endpoint, socket] = [AccessPath::Twinsite, AccessPath::Socket].map(|way| {
+                format!(
+                    "{:.0} | {:.2} | {:.2}",
+                    rate(way),
+                    to(way, AccessPath::Direct),
+                    to(way, AccessPath::Haproxy)
+                )
             });
-            let (direct, haproxy) = (rate(Way::Direct), rate(Way::Haproxy));
+            let (direct, haproxy) = (rate(AccessPath::Direct), rate(AccessPath::Haproxy));
             let Case { command, depth, .. } = case;
             text.push_str(&format!(
                 "| {command} at depth {depth} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"
@@ -405,11 +419,11 @@ fn tables(measured: &Results) -> String {
         "How many microseconds of a processor a command takes, as it comes, from clients + what is between + server:\n\n\
          | | direct | HAProxy | endpoint | by its socket |\n|---|---|---|---|---|\n",
     );
-    for case in Case::all().into_iter().filter(|case| case.question == Question::Free) {
-        let [direct, haproxy, endpoint, socket] = Way::ALL.map(|way| {
+    for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Free) {
+        let [direct, haproxy, endpoint, socket] = AccessPath::ALL.map(|way| {
             let took = |part: usize| median(measured, case, [way, way], |way, _| way.processor_us[part]);
             match way {
-                Way::Direct => format!("{:.2} + {:.2}", took(0), took(2)),
+                AccessPath::Direct => format!("{:.2} + {:.2}", took(0), took(2)),
                 _ => format!("{:.2} + {:.2} + {:.2}", took(0), took(1), took(2)),
             }
         });
@@ -423,14 +437,16 @@ fn tables(measured: &Results) -> String {
         "How long the slowest of a hundred commands takes for a client that is alone, in microseconds:\n\n\
          | | direct | HAProxy | endpoint | added | by its socket | added |\n|---|---|---|---|---|---|---|\n",
     );
-    for case in Case::all().into_iter().filter(|case| case.question == Question::Latency) {
+    for case in Case::all().into_iter().filter(|case| case.question == RedisMetric::Latency) {
         let slowest = |way| median(measured, case, [way, way], |way, _| way.p99_ms * 1e3);
         let added = |way| {
-            median(measured, case, [way, Way::Direct], |way, direct| (way.p99_ms - direct.p99_ms) * 1e3)
+            median(measured, case, [way, AccessPath::Direct], |way, direct| {
+                (way.p99_ms - direct.p99_ms) * 1e3
+            })
         };
-        let [endpoint, socket] =
-            [Way::Twinsite, Way::Socket].map(|way| format!("{:.0} | {:.0}", slowest(way), added(way)));
-        let (direct, haproxy) = (slowest(Way::Direct), slowest(Way::Haproxy));
+        let [endpoint, socket] = [AccessPath::Twinsite, AccessPath::Socket]
+            .map(|way| format!("{:.0} | {:.0}", slowest(way), added(way)));
+        let (direct, haproxy) = (slowest(AccessPath::Direct), slowest(AccessPath::Haproxy));
         let command = case.command;
         text.push_str(&format!("| {command} | {direct:.0} | {haproxy:.0} | {endpoint} | {socket} |\n"));
     }

@@ -1,18 +1,18 @@
 //! Medians of the rounds, and how they compare.
 
-use crate::cases::{CASES, Measured};
-use crate::peers::Peer;
+use crate::cases::{CASES, ProxyMeasurement};
+use crate::proxies::ProxyKind;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
 /// All rounds: by case and proxy.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
-    cases: BTreeMap<&'static str, BTreeMap<Peer, Vec<Measured>>>,
+    cases: BTreeMap<&'static str, BTreeMap<ProxyKind, Vec<ProxyMeasurement>>>,
 }
 
 impl Report {
-    pub(crate) fn note(&mut self, case: &'static str, peer: Peer, measured: Measured) {
+    pub(crate) fn note(&mut self, case: &'static str, peer: ProxyKind, measured: ProxyMeasurement) {
         self.cases.entry(case).or_default().entry(peer).or_default().push(measured);
     }
 
@@ -24,13 +24,13 @@ impl Report {
         );
         for case in CASES {
             let Some(peers) = self.cases.get(case.name) else { continue };
-            let cost = |peer: Peer| peers.get(&peer).map(|rounds| figure(case.name, rounds));
-            let others = Peer::ALL.into_iter().filter(|peer| *peer != Peer::Twinsite);
+            let cost = |peer: ProxyKind| peers.get(&peer).map(|rounds| figure(case.name, rounds));
+            let others = ProxyKind::ALL.into_iter().filter(|peer| *peer != ProxyKind::Twinsite);
             let best = others.filter_map(cost).fold(f64::INFINITY, f64::min);
             for (peer, rounds) in peers {
                 let whole =
                     |value: Option<f64>| value.map_or_else(String::new, |value| format!("{value:.0}"));
-                let optional = |of: fn(&Measured) -> Option<u64>| {
+                let optional = |of: fn(&ProxyMeasurement) -> Option<u64>| {
                     median(rounds.iter().filter_map(of).map(|value| value as f64))
                 };
                 let ratio = figure(case.name, rounds) / best;
@@ -59,17 +59,17 @@ impl Report {
         rows.push(std::array::from_fn(|column| if column == 0 { "---" } else { "---:" }.to_owned()));
         for case in CASES {
             let Some(peers) = self.cases.get(case.name) else { continue };
-            let of = |peer: Peer| peers.get(&peer).map(|rounds| figure(case.name, rounds));
-            let others = Peer::ALL.into_iter().filter(|peer| *peer != Peer::Twinsite);
+            let of = |peer: ProxyKind| peers.get(&peer).map(|rounds| figure(case.name, rounds));
+            let others = ProxyKind::ALL.into_iter().filter(|peer| *peer != ProxyKind::Twinsite);
             let best = others.filter_map(of).fold(f64::INFINITY, f64::min);
             let cell = |peer| of(peer).map_or_else(String::new, |value| in_its_unit(case.name, value));
-            let ratio = of(Peer::Twinsite).map(|ours| ours / best).filter(|ratio| ratio.is_finite());
+            let ratio = of(ProxyKind::Twinsite).map(|ours| ours / best).filter(|ratio| ratio.is_finite());
             rows.push([
                 case.says.to_owned(),
-                cell(Peer::Twinsite),
-                cell(Peer::Nginx),
-                cell(Peer::Haproxy),
-                cell(Peer::Caddy),
+                cell(ProxyKind::Twinsite),
+                cell(ProxyKind::Nginx),
+                cell(ProxyKind::Haproxy),
+                cell(ProxyKind::Caddy),
                 ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
             ]);
         }
@@ -100,7 +100,7 @@ fn in_its_unit(case: &str, value: f64) -> String {
 }
 
 /// Returns the compared metric: p99 latency for half-rate cases, memory if it was measured, and CPU time otherwise.
-fn figure(case: &str, rounds: &[Measured]) -> f64 {
+fn figure(case: &str, rounds: &[ProxyMeasurement]) -> f64 {
     if case.ends_with("-half") {
         let slowest = rounds.iter().filter_map(|one| one.p99_us).map(|time| time as f64);
         return median(slowest).unwrap_or(f64::INFINITY);
@@ -122,11 +122,13 @@ mod tests {
     #[test]
     fn ours_is_compared_with_the_best_of_the_others() {
         let measured =
-            |cpu_us| Measured { cpu_us, per_second: 1.0, p50_us: None, p99_us: None, memory: None };
+            |cpu_us| ProxyMeasurement { cpu_us, per_second: 1.0, p50_us: None, p99_us: None, memory: None };
         let mut report = Report::default();
-        for (peer, times) in
-            [(Peer::Twinsite, [9.0, 30.0, 12.0]), (Peer::Nginx, [24.0, 25.0, 1.0]), (Peer::Caddy, [99.0; 3])]
-        {
+        for (peer, times) in [
+            (ProxyKind::Twinsite, [9.0, 30.0, 12.0]),
+            (ProxyKind::Nginx, [24.0, 25.0, 1.0]),
+            (ProxyKind::Caddy, [99.0; 3]),
+        ] {
             for time in times {
                 report.note("small", peer, measured(time));
             }

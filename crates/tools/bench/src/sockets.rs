@@ -1,6 +1,6 @@
 //! WebSocket load generators: echo clients and idle clients.
 
-use crate::peers::HOST;
+use crate::proxies::HOST;
 use crate::upstream::ECHO;
 use bytes::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -22,14 +22,14 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::{WebSocketStream, client_async};
-use twinsite_connector::anybody;
+use twinsite_connector::accept_any_certificate;
 
 /// Number of concurrent handshakes, limited so that no accept queue overflows.
 const AT_A_TIME: usize = 64;
 
 /// The result of a message or handshake run.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
-pub(crate) struct Echoed {
+pub(crate) struct EchoResult {
     /// Number of messages echoed completely.
     pub(crate) good: u64,
     /// Number of connections that closed early.
@@ -63,7 +63,7 @@ pub(crate) fn echo(
         let mut times = times.take();
         times.sort_unstable();
         let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
-        Ok(Echoed { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
+        Ok(EchoResult { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
     })?;
     println_json(&echoed)
 }
@@ -120,17 +120,17 @@ pub(crate) fn handshakes(at: SocketAddr, lasts: Duration) -> io::Result<()> {
         let mut times = times.take();
         times.sort_unstable();
         let at = |percent| times.get(times.len() * percent / 100).copied().unwrap_or_default();
-        Ok(Echoed { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
+        Ok(EchoResult { good: times.len() as u64, lost, seconds, p50_us: at(50), p99_us: at(99) })
     })?;
     println_json(&shaken)
 }
 
 /// A plain or TLS stream.
-trait Wire: AsyncRead + AsyncWrite + Unpin {}
+trait ByteStream: AsyncRead + AsyncWrite + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Unpin> Wire for T {}
+impl<T: AsyncRead + AsyncWrite + Unpin> ByteStream for T {}
 
-type Socket = WebSocketStream<Box<dyn Wire>>;
+type Socket = WebSocketStream<Box<dyn ByteStream>>;
 
 fn connector() -> io::Result<TlsConnector> {
     let mut provider = twinsite_connector::crypto_provider();
@@ -140,8 +140,10 @@ fn connector() -> io::Result<TlsConnector> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(io::Error::other)?;
     // Skip verification, because only the server is measured.
-    let mut config =
-        builder.dangerous().with_custom_certificate_verifier(anybody(provider)).with_no_client_auth();
+    let mut config = builder
+        .dangerous()
+        .with_custom_certificate_verifier(accept_any_certificate(provider))
+        .with_no_client_auth();
     config.resumption = Resumption::disabled();
     Ok(TlsConnector::from(Arc::new(config)))
 }
@@ -161,7 +163,7 @@ async fn open(at: SocketAddr, tls: bool, connections: usize) -> io::Result<Vec<S
         for _ in 0..AT_A_TIME.min(connections - open.len()) {
             let connector = connector.clone();
             begun.spawn_local(async move {
-                let stream: Box<dyn Wire> = if tls {
+                let stream: Box<dyn ByteStream> = if tls {
                     Box::new(shake_hands(at, &connector).await?)
                 } else {
                     let stream = TcpStream::connect(at).await?;

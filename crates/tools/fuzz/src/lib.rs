@@ -47,7 +47,7 @@ pub fn corpus(folder: impl AsRef<Path>, ending: &str) -> Vec<Vec<u8>> {
 
 /// One mutation of the input.
 #[derive(Debug, Clone)]
-enum Damage {
+enum ByteMutation {
     Flip(Index, u8),
     Set(Index, u8),
     Insert(Index, Vec<u8>),
@@ -57,21 +57,21 @@ enum Damage {
     Splice { at: Index, from: Index, begin: Index, length: usize },
 }
 
-fn damage() -> impl Strategy<Value = Damage> {
+fn mutation() -> impl Strategy<Value = ByteMutation> {
     // Boundary values and delimiters are more likely to find bugs.
     let byte =
         prop_oneof![any::<u8>(), prop::sample::select(vec![0, 1, 0x7f, 0x80, 0xff, b'"', b'\n', b'[', b'='])];
     prop_oneof![
-        (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| Damage::Flip(at, 1 << bit)),
-        (any::<Index>(), byte.clone()).prop_map(|(at, byte)| Damage::Set(at, byte)),
+        (any::<Index>(), 0_u8..8).prop_map(|(at, bit)| ByteMutation::Flip(at, 1 << bit)),
+        (any::<Index>(), byte.clone()).prop_map(|(at, byte)| ByteMutation::Set(at, byte)),
         (any::<Index>(), prop::collection::vec(byte, 1..12))
-            .prop_map(|(at, bytes)| Damage::Insert(at, bytes)),
-        (any::<Index>(), 1_usize..64).prop_map(|(at, length)| Damage::Remove(at, length)),
+            .prop_map(|(at, bytes)| ByteMutation::Insert(at, bytes)),
+        (any::<Index>(), 1_usize..64).prop_map(|(at, length)| ByteMutation::Remove(at, length)),
         (any::<Index>(), 1_usize..64, 1_usize..20)
-            .prop_map(|(at, length, times)| Damage::Repeat(at, length, times)),
-        any::<Index>().prop_map(Damage::Cut),
+            .prop_map(|(at, length, times)| ByteMutation::Repeat(at, length, times)),
+        any::<Index>().prop_map(ByteMutation::Cut),
         (any::<Index>(), any::<Index>(), any::<Index>(), 1_usize..256)
-            .prop_map(|(at, from, begin, length)| Damage::Splice { at, from, begin, length }),
+            .prop_map(|(at, from, begin, length)| ByteMutation::Splice { at, from, begin, length }),
     ]
 }
 
@@ -82,7 +82,7 @@ fn damage() -> impl Strategy<Value = Damage> {
 /// If there are no examples.
 pub fn mutated(corpus: Vec<Vec<u8>>) -> BoxedStrategy<Vec<u8>> {
     assert!(!corpus.is_empty(), "no examples");
-    (any::<Index>(), prop::collection::vec(damage(), 0..=DAMAGES_MAX))
+    (any::<Index>(), prop::collection::vec(mutation(), 0..=DAMAGES_MAX))
         .prop_map(move |(which, damages)| {
             let mut bytes = which.get(&corpus).clone();
             for damage in damages {
@@ -94,29 +94,29 @@ pub fn mutated(corpus: Vec<Vec<u8>>) -> BoxedStrategy<Vec<u8>> {
         .boxed()
 }
 
-fn apply(bytes: &mut Vec<u8>, damage: Damage, corpus: &[Vec<u8>]) {
+fn apply(bytes: &mut Vec<u8>, damage: ByteMutation, corpus: &[Vec<u8>]) {
     let place = |at: Index, bytes: &[u8]| at.index(bytes.len() + 1);
     match damage {
-        Damage::Flip(at, bit) if !bytes.is_empty() => *at.get_mut(bytes) ^= bit,
-        Damage::Set(at, byte) if !bytes.is_empty() => *at.get_mut(bytes) = byte,
-        Damage::Flip(..) | Damage::Set(..) => {}
-        Damage::Insert(at, new) => {
+        ByteMutation::Flip(at, bit) if !bytes.is_empty() => *at.get_mut(bytes) ^= bit,
+        ByteMutation::Set(at, byte) if !bytes.is_empty() => *at.get_mut(bytes) = byte,
+        ByteMutation::Flip(..) | ByteMutation::Set(..) => {}
+        ByteMutation::Insert(at, new) => {
             let at = place(at, bytes);
             bytes.splice(at..at, new);
         }
-        Damage::Remove(at, length) => {
+        ByteMutation::Remove(at, length) => {
             let at = place(at, bytes);
             let end = (at + length).min(bytes.len());
             bytes.drain(at..end);
         }
-        Damage::Repeat(at, length, times) => {
+        ByteMutation::Repeat(at, length, times) => {
             let at = place(at, bytes);
             let end = (at + length).min(bytes.len());
             let part = bytes[at..end].repeat(times);
             bytes.splice(at..at, part);
         }
-        Damage::Cut(at) => bytes.truncate(place(at, bytes)),
-        Damage::Splice { at, from, begin, length } => {
+        ByteMutation::Cut(at) => bytes.truncate(place(at, bytes)),
+        ByteMutation::Splice { at, from, begin, length } => {
             let other = from.get(corpus);
             let begin = place(begin, other);
             let end = (begin + length).min(other.len());
@@ -134,7 +134,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn examples_come_damaged_in_many_ways_and_sometimes_whole() {
+    fn inputs_are_varied_and_sometimes_unmutated() {
         let corpus = vec![b"one example".to_vec(), b"another".to_vec()];
         let inputs = mutated(corpus.clone());
         let mut runner = TestRunner::deterministic();

@@ -74,18 +74,18 @@ impl HostClock {
     }
 
     /// Pauses the guest together with its boot clock.
-    pub(crate) fn stand_still(&mut self, now: TrueTime) {
+    pub(crate) fn pause(&mut self, now: TrueTime) {
         self.still = Some(self.undisturbed(now) - self.missed);
     }
 
     /// Whether the clock is paused.
-    pub(crate) const fn is_still(&self) -> bool {
+    pub(crate) const fn is_paused(&self) -> bool {
         self.still.is_some()
     }
 
     /// Resumes the guest. The boot clock continues from its previous value, even if its rate changed
     /// meanwhile. Returns the time that the clock missed.
-    pub(crate) fn go_on(&mut self, now: TrueTime) -> Duration {
+    pub(crate) fn resume(&mut self, now: TrueTime) -> Duration {
         let Some(shown) = self.still.take() else { return Duration::ZERO };
         let gap = self.undisturbed(now) - self.missed - shown;
         self.missed += gap;
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_shown_when_it_is_said_to_be_and_not_before() {
+    fn when_returns_the_first_matching_true_time() {
         let mut clock = HostClock::new(5_000, 99_999);
         clock.set_rate(1_000_003, -100_000);
         for ahead in [1, 7, 1_000, 320_000_000] {
@@ -122,22 +122,22 @@ mod tests {
     }
 
     #[test]
-    fn a_guest_that_stood_still_misses_time() {
+    fn a_paused_guest_misses_time() {
         let mut clock = HostClock::new(0, 0);
-        clock.stand_still(1_000);
-        assert_eq!(clock.go_on(4_000), Duration::from_nanos(3_000));
+        clock.pause(1_000);
+        assert_eq!(clock.resume(4_000), Duration::from_nanos(3_000));
         assert_eq!(clock.boot(5_000), BootTime(Duration::from_nanos(2_000)));
         assert_eq!(clock.undisturbed(5_000), 5_000);
     }
 
     #[test]
-    fn a_clock_whose_rate_changes_while_it_stands_still_does_not_go_back() {
+    fn a_rate_change_during_a_pause_keeps_the_clock_monotonic() {
         let mut clock = HostClock::new(0, 500);
-        clock.stand_still(1_000_000);
+        clock.pause(1_000_000);
         let shown = clock.boot(1_000_000);
         clock.set_rate(2_000_000, -500);
         clock.set_rate(3_000_000, 900);
-        clock.go_on(4_000_000);
+        clock.resume(4_000_000);
         assert_eq!(clock.boot(4_000_000), shown);
     }
 }

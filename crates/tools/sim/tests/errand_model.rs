@@ -16,7 +16,7 @@ const ERRANDS: u8 = 3;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Without {
+enum OmittedRule {
     /// At most one call per address is pending.
     OneAtATime,
     /// A node asks a quorum before it calls.
@@ -39,7 +39,7 @@ enum Without {
     Incarnation,
 }
 
-impl Without {
+impl OmittedRule {
     const ALL: [Self; 10] = [
         Self::OneAtATime,
         Self::Recheck,
@@ -55,7 +55,7 @@ impl Without {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-struct Errand {
+struct ModelCall {
     id: u8,
     by: usize,
     life: u8,
@@ -96,15 +96,15 @@ struct Node {
     /// The newest call that this incarnation has finished.
     ended: u8,
     /// The call in the node's copy of the state. It may have been recalled since.
-    knows: Option<Errand>,
+    knows: Option<ModelCall>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct World {
+struct ModelState {
     now: u8,
     term: u8,
     /// The call in the committed state.
-    errand: Option<Errand>,
+    errand: Option<ModelCall>,
     errands: u8,
     /// When the current leader learned of the recall.
     recalled_at: Option<u8>,
@@ -134,39 +134,39 @@ enum Action {
     Restart(usize),
 }
 
-struct Errands(Option<Without>);
+struct ProviderCallModel(Option<OmittedRule>);
 
-impl Errands {
-    fn rule(&self, rule: Without) -> bool {
+impl ProviderCallModel {
+    fn rule(&self, rule: OmittedRule) -> bool {
         self.0 != Some(rule)
     }
 
     /// Returns the call that this node must make, according to its own copy of the state.
-    fn is_mine(&self, world: &World, node: usize) -> Option<Errand> {
+    fn is_mine(&self, world: &ModelState, node: usize) -> Option<ModelCall> {
         let this = &world.nodes[node];
         let errand = this.knows?;
-        let same_life = errand.life == this.life || !self.rule(Without::Incarnation);
+        let same_life = errand.life == this.life || !self.rule(OmittedRule::Incarnation);
         (errand.by == node && same_life && this.ended < errand.id).then_some(errand)
     }
 
-    fn waited(&self, world: &World) -> bool {
-        let wait = if self.rule(Without::Drift) { WAIT } else { WITHIN };
+    fn waited(&self, world: &ModelState) -> bool {
+        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { WITHIN };
         let since = match world.recalled_at {
             Some(at) => at,
-            None if self.rule(Without::NewTermWaits) => return false,
+            None if self.rule(OmittedRule::NewTermWaits) => return false,
             None => 0,
         };
-        world.now >= since + wait || !self.rule(Without::Wait)
+        world.now >= since + wait || !self.rule(OmittedRule::Wait)
     }
 }
 
-impl Model for Errands {
-    type State = World;
+impl Model for ProviderCallModel {
+    type State = ModelState;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<World> {
+    fn init_states(&self) -> Vec<ModelState> {
         let node = Node { life: 0, phase: Phase::Idle, ended: 0, knows: None };
-        vec![World {
+        vec![ModelState {
             now: 0,
             term: 1,
             errand: None,
@@ -179,7 +179,7 @@ impl Model for Errands {
         }]
     }
 
-    fn actions(&self, world: &World, actions: &mut Vec<Action>) {
+    fn actions(&self, world: &ModelState, actions: &mut Vec<Action>) {
         if world.now < LAST_TICK {
             actions.push(Action::Tick);
         }
@@ -204,7 +204,7 @@ impl Model for Errands {
         }
     }
 
-    fn next_state(&self, before: &World, action: Action) -> Option<World> {
+    fn next_state(&self, before: &ModelState, action: Action) -> Option<ModelState> {
         let mut world = before.clone();
         match action {
             Action::Tick => {
@@ -212,7 +212,7 @@ impl Model for Errands {
                 for node in &mut world.nodes {
                     if let Phase::Calling { id, until } = node.phase
                         && world.now >= until
-                        && self.rule(Without::GiveUp)
+                        && self.rule(OmittedRule::GiveUp)
                     {
                         (node.phase, node.ended) = (Phase::Idle, id);
                     }
@@ -222,15 +222,16 @@ impl Model for Errands {
                 world.term = 2;
                 // The new leader sees the committed state and counts from now, on its own clock.
                 let recalled = world.errand.is_some_and(|errand| errand.recalled);
-                world.recalled_at = (recalled && self.rule(Without::NewTermWaits)).then_some(world.now);
+                world.recalled_at = (recalled && self.rule(OmittedRule::NewTermWaits)).then_some(world.now);
             }
             Action::Send(by) => {
-                if world.errands == ERRANDS || (world.errand.is_some() && self.rule(Without::OneAtATime)) {
+                if world.errands == ERRANDS || (world.errand.is_some() && self.rule(OmittedRule::OneAtATime))
+                {
                     return None;
                 }
                 world.errands += 1;
                 let life = world.nodes[by].life;
-                world.errand = Some(Errand { id: world.errands, by, life, recalled: false });
+                world.errand = Some(ModelCall { id: world.errands, by, life, recalled: false });
                 world.recalled_at = None;
             }
             Action::Recall => {
@@ -263,7 +264,7 @@ impl Model for Errands {
                 if world.nodes[node].phase != Phase::Idle {
                     return None;
                 }
-                world.nodes[node].phase = if self.rule(Without::Recheck) {
+                world.nodes[node].phase = if self.rule(OmittedRule::Recheck) {
                     Phase::Asked { id: errand.id, at: world.now }
                 } else {
                     Phase::Confirmed { id: errand.id, at: world.now }
@@ -271,7 +272,7 @@ impl Model for Errands {
             }
             Action::QuorumAnswers(node) => {
                 let Phase::Asked { id, at } = world.nodes[node].phase else { return None };
-                let recalled = |errand: &Errand| errand.recalled && self.rule(Without::Recall);
+                let recalled = |errand: &ModelCall| errand.recalled && self.rule(OmittedRule::Recall);
                 let stands = world.errand.is_some_and(|errand| errand.id == id && !recalled(&errand));
                 world.nodes[node].phase = Phase::Answered { id, at, stands };
             }
@@ -279,7 +280,7 @@ impl Model for Errands {
                 let Phase::Answered { id, at, stands } = world.nodes[node].phase else { return None };
                 let this = &mut world.nodes[node];
                 if stands {
-                    let at = if self.rule(Without::FromTheQuestion) { at } else { world.now };
+                    let at = if self.rule(OmittedRule::FromTheQuestion) { at } else { world.now };
                     this.phase = Phase::Confirmed { id, at };
                 } else {
                     (this.phase, this.ended) = (Phase::Idle, id);
@@ -288,7 +289,7 @@ impl Model for Errands {
             Action::Call(node) => {
                 let Phase::Confirmed { id, at } = world.nodes[node].phase else { return None };
                 let until = at + WITHIN + DRIFT;
-                if world.now >= until && self.rule(Without::BeginInTime) {
+                if world.now >= until && self.rule(OmittedRule::BeginInTime) {
                     (world.nodes[node].phase, world.nodes[node].ended) = (Phase::Idle, id);
                     return Some(world);
                 }
@@ -311,18 +312,20 @@ impl Model for Errands {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one call at a time, and in order", |_, world: &World| {
+            Property::always("one call at a time, and in order", |_, world: &ModelState| {
                 let calling = |node: &&Node| matches!(node.phase, Phase::Calling { .. });
                 world.nodes.iter().filter(calling).count() <= 1 && !world.out_of_order
             }),
             // These show that the bounds are wide enough to reach the interesting states.
-            Property::sometimes("a call follows one that was waited out", |_, world: &World| {
+            Property::sometimes("a call follows one that was waited out", |_, world: &ModelState| {
                 world.waited_out && world.newest_call > 1
             }),
-            Property::sometimes("a new leader waits one out", |_, world: &World| {
+            Property::sometimes("a new leader waits one out", |_, world: &ModelState| {
                 world.waited_out && world.term == 2
             }),
-            Property::sometimes("all errands end in a call", |_, world: &World| world.newest_call == ERRANDS),
+            Property::sometimes("all errands end in a call", |_, world: &ModelState| {
+                world.newest_call == ERRANDS
+            }),
         ]
     }
 }
@@ -332,16 +335,16 @@ fn threads() -> usize {
 }
 
 #[test]
-fn with_every_rule_one_call_is_made_at_a_time_and_in_order() {
-    let checker = Errands(None).checker().threads(threads()).spawn_bfs().join();
+fn with_all_rules_calls_are_serial_and_ordered() {
+    let checker = ProviderCallModel(None).checker().threads(threads()).spawn_bfs().join();
     println!("{} states, {} of them different", checker.state_count(), checker.unique_state_count());
     checker.assert_properties();
 }
 
 #[test]
 fn without_any_one_rule_calls_meet_or_overtake_each_other() {
-    for rule in Without::ALL {
-        let checker = Errands(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
+    for rule in OmittedRule::ALL {
+        let checker = ProviderCallModel(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("one call at a time, and in order");
         let path = found.unwrap_or_else(|| panic!("{rule:?} can be left out, and nothing is ever wrong"));

@@ -22,7 +22,7 @@ const LAST_TICK: u8 = 4;
 
 /// A rule that is left out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Without {
+enum OmittedRule {
     /// Grants follow a quorum round that confirms the leader.
     FreshRound,
     /// A proposed revoke stops grants.
@@ -47,7 +47,7 @@ enum Without {
     Generation,
 }
 
-impl Without {
+impl OmittedRule {
     const ALL: [Self; 11] = [
         Self::FreshRound,
         Self::ProposedRevoke,
@@ -71,7 +71,7 @@ struct Token {
 
 /// The committed state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Agreed {
+struct CommittedState {
     owner: usize,
     life: u8,
     token: Token,
@@ -111,12 +111,12 @@ enum Message {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct World {
+struct ModelState {
     now: u8,
     /// The leader that a quorum follows.
     elected: usize,
     leaders: [Leader; 2],
-    agreed: Agreed,
+    agreed: CommittedState,
     nodes: [Node; 2],
     messages: BTreeSet<Message>,
     recovered: bool,
@@ -143,56 +143,56 @@ enum Action {
     OldLeaderReturns,
 }
 
-struct Lease(Option<Without>);
+struct Lease(Option<OmittedRule>);
 
 impl Lease {
-    fn rule(&self, rule: Without) -> bool {
+    fn rule(&self, rule: OmittedRule) -> bool {
         self.0 != Some(rule)
     }
 
     /// Whether a leader grants a renewal at the end of its quorum round. The round may have been confirmed
     /// before a successor was elected, and be processed only now.
-    fn grants(&self, world: &World, leader: usize, renewal: Message, was_revoked: bool) -> bool {
+    fn grants(&self, world: &ModelState, leader: usize, renewal: Message, was_revoked: bool) -> bool {
         let Message::Renew { node, life, token, .. } = renewal else { return false };
         let this = &world.leaders[leader];
         // A deposed leader decides from the newest state that it knows.
         let agreed = &world.agreed;
         let in_time = this.knows == token.epoch && (token.epoch == 1) == (node == 0);
-        let same_life = agreed.life == life || agreed.token != token || !self.rule(Without::Incarnation);
-        let not_revoked = !was_revoked || !self.rule(Without::CommittedRevoke);
-        let not_proposed = !this.proposed_revoke || !self.rule(Without::ProposedRevoke);
-        let not_released = !this.heard_released || !self.rule(Without::ReleasedIsFinal);
+        let same_life = agreed.life == life || agreed.token != token || !self.rule(OmittedRule::Incarnation);
+        let not_revoked = !was_revoked || !self.rule(OmittedRule::CommittedRevoke);
+        let not_proposed = !this.proposed_revoke || !self.rule(OmittedRule::ProposedRevoke);
+        let not_released = !this.heard_released || !self.rule(OmittedRule::ReleasedIsFinal);
         this.believes && in_time && same_life && not_revoked && not_proposed && not_released
     }
 
     fn has_ended(&self, node: &Node, token: Token) -> bool {
-        self.rule(Without::ReleasedIsFinal) && node.ended.is_some_and(|ended| token <= ended)
+        self.rule(OmittedRule::ReleasedIsFinal) && node.ended.is_some_and(|ended| token <= ended)
     }
 
     /// Whether the leader may conclude that the former owner can no longer answer.
-    fn is_fenced(&self, world: &World) -> bool {
+    fn is_fenced(&self, world: &ModelState) -> bool {
         let leader = &world.leaders[world.elected];
-        let wait = if self.rule(Without::Drift) { WAIT } else { LEASE };
+        let wait = if self.rule(OmittedRule::Drift) { WAIT } else { LEASE };
         let since = match leader.last_grant {
             Some(granted) => granted,
-            None if self.rule(Without::NewTermWaits) => leader.elected_at,
+            None if self.rule(OmittedRule::NewTermWaits) => leader.elected_at,
             None => 0,
         };
-        leader.heard_released || world.now >= since + wait || !self.rule(Without::Fence)
+        leader.heard_released || world.now >= since + wait || !self.rule(OmittedRule::Fence)
     }
 }
 
 impl Model for Lease {
-    type State = World;
+    type State = ModelState;
     type Action = Action;
 
-    fn init_states(&self) -> Vec<World> {
+    fn init_states(&self) -> Vec<ModelState> {
         let leader = Leader { believes: true, knows: 1, ..Leader::default() };
-        vec![World {
+        vec![ModelState {
             now: 0,
             elected: 0,
             leaders: [leader, Leader::default()],
-            agreed: Agreed {
+            agreed: CommittedState {
                 owner: 0,
                 life: 0,
                 token: Token { generation: 1, epoch: 1 },
@@ -205,7 +205,7 @@ impl Model for Lease {
         }]
     }
 
-    fn actions(&self, world: &World, actions: &mut Vec<Action>) {
+    fn actions(&self, world: &ModelState, actions: &mut Vec<Action>) {
         if world.now < LAST_TICK {
             actions.push(Action::Tick);
         }
@@ -246,7 +246,7 @@ impl Model for Lease {
         actions.extend([Action::CommitRevoke, Action::CompleteFence, Action::Assign]);
     }
 
-    fn next_state(&self, before: &World, action: Action) -> Option<World> {
+    fn next_state(&self, before: &ModelState, action: Action) -> Option<ModelState> {
         let mut world = before.clone();
         match action {
             Action::Tick => {
@@ -283,7 +283,7 @@ impl Model for Lease {
             }
             Action::OldLeaderReturns => {
                 // The old majority suffices to re-elect and confirm this leader within its own generation.
-                let asks_first = self.rule(Without::Generation);
+                let asks_first = self.rule(OmittedRule::Generation);
                 if asks_first {
                     return None;
                 }
@@ -299,7 +299,7 @@ impl Model for Lease {
                 };
                 let given = node == 0 || token.epoch > 1 && world.agreed.owner == node;
                 let its_life =
-                    this.life == 0 || world.agreed.life == this.life || !self.rule(Without::Incarnation);
+                    this.life == 0 || world.agreed.life == this.life || !self.rule(OmittedRule::Incarnation);
                 if !given || !its_life || self.has_ended(this, token) {
                     return None;
                 }
@@ -307,7 +307,7 @@ impl Model for Lease {
                 world.messages.insert(Message::Renew { node, life, token, sent });
             }
             Action::RoundBegins(leader, message) => {
-                let confirmed = leader == world.elected || !self.rule(Without::FreshRound);
+                let confirmed = leader == world.elected || !self.rule(OmittedRule::FreshRound);
                 let old = self.grants_of_older_generation(&world, leader, message);
                 if !world.leaders[leader].believes
                     || !confirmed && !old
@@ -332,7 +332,7 @@ impl Model for Lease {
             Action::GrantArrives(message) => {
                 let Message::Grant { node, life, token, sent } = message else { return None };
                 world.messages.remove(&message);
-                let from = if self.rule(Without::LeaseFromSend) { sent } else { world.now };
+                let from = if self.rule(OmittedRule::LeaseFromSend) { sent } else { world.now };
                 let end = from + LEASE + DRIFT;
                 let this = &mut world.nodes[node];
                 let counts = this.life == life && !self.has_ended(this, token);
@@ -363,7 +363,7 @@ impl Model for Lease {
                 let life = world.nodes[node].life;
                 let token = match (world.nodes[node].ended, world.nodes[node].answers) {
                     (Some(token), _) => token,
-                    (None, Some((token, _))) if !self.rule(Without::StopBeforeReleased) => token,
+                    (None, Some((token, _))) if !self.rule(OmittedRule::StopBeforeReleased) => token,
                     _ => return None,
                 };
                 if !world.messages.insert(Message::Released { node, life, token }) {
@@ -407,8 +407,13 @@ impl Model for Lease {
                 let owner = 1 - world.agreed.owner;
                 let generation = if world.recovered { 2 } else { 1 };
                 let token = Token { generation, epoch: 2 };
-                world.agreed =
-                    Agreed { owner, life: world.nodes[owner].life, token, revoked: false, fenced: false };
+                world.agreed = CommittedState {
+                    owner,
+                    life: world.nodes[owner].life,
+                    token,
+                    revoked: false,
+                    fenced: false,
+                };
                 let leader = &mut world.leaders[world.elected];
                 leader.knows = 2;
                 (leader.proposed_revoke, leader.heard_released, leader.last_grant) = (false, false, None);
@@ -419,17 +424,17 @@ impl Model for Lease {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("at most one node answers", |_, world: &World| {
+            Property::always("at most one node answers", |_, world: &ModelState| {
                 world.nodes.iter().filter(|node| node.answers.is_some()).count() <= 1
             }),
             // These show that the bounds are wide enough to reach the interesting states.
-            Property::sometimes("the address moves and the new owner answers", |_, world: &World| {
+            Property::sometimes("the address moves and the new owner answers", |_, world: &ModelState| {
                 world.nodes[1].answers.is_some_and(|(token, _)| token.epoch == 2)
             }),
-            Property::sometimes("a recovered cluster answers", |_, world: &World| {
+            Property::sometimes("a recovered cluster answers", |_, world: &ModelState| {
                 world.nodes[1].answers.is_some_and(|(token, _)| token.generation == 2)
             }),
-            Property::sometimes("a released address moves at once", |_, world: &World| {
+            Property::sometimes("a released address moves at once", |_, world: &ModelState| {
                 world.agreed.token.epoch == 2 && world.now == 0
             }),
         ]
@@ -439,10 +444,12 @@ impl Model for Lease {
 impl Lease {
     /// Without the generation rule, the old majority returns unaware of the recovery. Its leader then grants
     /// from the old generation's state, in which the old owner still owns the address.
-    fn grants_of_older_generation(&self, world: &World, leader: usize, renewal: Message) -> bool {
+    fn grants_of_older_generation(&self, world: &ModelState, leader: usize, renewal: Message) -> bool {
         let Message::Renew { node, token, .. } = renewal else { return false };
-        let old =
-            world.recovered && leader == 0 && world.leaders[0].believes && !self.rule(Without::Generation);
+        let old = world.recovered
+            && leader == 0
+            && world.leaders[0].believes
+            && !self.rule(OmittedRule::Generation);
         old && node == 0 && token.generation == 1
     }
 }
@@ -460,7 +467,7 @@ fn with_every_rule_no_two_nodes_ever_answer() {
 
 #[test]
 fn without_any_one_rule_two_nodes_answer() {
-    for rule in Without::ALL {
+    for rule in OmittedRule::ALL {
         let checker = Lease(Some(rule)).checker().finish_when(HasDiscoveries::AnyFailures);
         let checker = checker.threads(threads()).spawn_bfs().join();
         let found = checker.discovery("at most one node answers");

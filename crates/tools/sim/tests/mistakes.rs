@@ -7,18 +7,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use twinsite_model::Fault;
-use twinsite_sim::cluster::{Mistake, Run};
+use twinsite_model::DisabledRule;
+use twinsite_sim::cluster::{Run, SeededBug};
 
 /// Maximum number of seeds within which each bug must be detected.
 const WITHIN_CLUSTERS: u64 = 1_000;
 
 /// The lease rules have their own tests in the controller. `TWINSITE_MISTAKE` selects seeded bugs by a part of their name.
 #[test]
-fn every_mistake_is_noticed() {
+fn every_seeded_bug_is_detected() {
     let asked = std::env::var("TWINSITE_MISTAKE").unwrap_or_default();
-    let shown = Fault::ALL[..Fault::OF_CONTROLLER].iter().copied().map(Mistake::Rule).collect::<Vec<_>>();
-    let mut mistakes = Mistake::all();
+    let shown = DisabledRule::ALL[..DisabledRule::OF_CONTROLLER]
+        .iter()
+        .copied()
+        .map(SeededBug::Rule)
+        .collect::<Vec<_>>();
+    let mut mistakes = SeededBug::all();
     mistakes.retain(|mistake| !shown.contains(mistake) && format!("{mistake:?}").contains(&asked));
     assert_ne!(mistakes, [], "there is no {asked}");
     let remembered: BTreeMap<String, u64> = serde_json::from_str(include_str!("mistakes.json")).unwrap();
@@ -27,7 +31,7 @@ fn every_mistake_is_noticed() {
     let work = || {
         while let Some(mistake) = mistakes.get(next.fetch_add(1, Ordering::Relaxed)) {
             let known = remembered.get(&format!("{mistake:?}")).copied();
-            let violated = |seed| Some((seed, Run::of(seed).with(*mistake).live().violation?.rule));
+            let violated = |seed| Some((seed, Run::of(seed).with(*mistake).execute().violation?.rule));
             let found = known.into_iter().chain(1..=WITHIN_CLUSTERS).find_map(violated);
             println!("{mistake:?}: {found:?}");
             if found.is_none() {

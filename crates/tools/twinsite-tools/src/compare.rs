@@ -1,6 +1,6 @@
 //! Compares twinsite with keepalived in a lab. `cargo xtask bench failover` runs this.
 
-use crate::side_by_side::{self, Cause, Options, System};
+use crate::comparison::{self, Cause, ComparisonOptions, System};
 use std::sync::Arc;
 use twinsite_cli::commands::arguments::{CompareArguments, ProfileArgument};
 use twinsite_cli::error::{CliError, Exit};
@@ -8,28 +8,31 @@ use twinsite_cli::local_cluster::write_client_file;
 use twinsite_cli::output;
 use twinsite_cli::signals::interrupted;
 use twinsite_drill::client::DrillApi;
-use twinsite_drill::engine::{ApiError, ClusterApi};
-use twinsite_testbed::lab::Lab;
+use twinsite_drill::engine::{ClusterApi, ClusterApiError};
+use twinsite_testbed::lab::LabNetwork;
 use twinsite_testbed::process::{Cluster, Launcher};
 
 /// Creates the lab and enters the clients' namespace. Must run before the runtime starts its threads.
-pub fn enter_lab() -> Result<Arc<Lab>, CliError> {
-    let lab = Lab::up(&side_by_side::layout(ProfileArgument::Lan.into()))?;
+pub fn enter_lab() -> Result<Arc<LabNetwork>, CliError> {
+    let lab = LabNetwork::up(&comparison::layout(ProfileArgument::Lan.into()))?;
     lab.enter()?;
     Ok(lab)
 }
 
 /// Runs the comparison and prints the results as JSON. Ctrl-C stops all started processes and prints no results.
-pub async fn run(arguments: CompareArguments, lab: Arc<Lab>) -> Result<Exit, CliError> {
-    let options = Options {
+pub async fn run(arguments: CompareArguments, lab: Arc<LabNetwork>) -> Result<Exit, CliError> {
+    let options = ComparisonOptions {
         runs: arguments.runs,
         systems: chosen("--system", &System::ALL, System::as_str, &arguments.system)?,
         causes: chosen("--cause", &Cause::ALL, Cause::as_str, &arguments.cause)?,
         launcher: Launcher::new(twinsite_cli::commands::tools::find("twinsite")),
     };
-    let connect = |cluster: &Cluster| -> Result<Box<dyn ClusterApi>, ApiError> {
-        let refused =
-            |error: CliError| ApiError { message: error.to_string(), retryable: false, forbidden: false };
+    let connect = |cluster: &Cluster| -> Result<Box<dyn ClusterApi>, ClusterApiError> {
+        let refused = |error: CliError| ClusterApiError {
+            message: error.to_string(),
+            retryable: false,
+            forbidden: false,
+        };
         let file = write_client_file(cluster.directory(), cluster.layout(), None).map_err(refused)?;
         Ok(Box::new(DrillApi::local(
             twinsite_cli::client_file::client(&file).map_err(refused)?,
@@ -38,11 +41,11 @@ pub async fn run(arguments: CompareArguments, lab: Arc<Lab>) -> Result<Exit, Cli
     };
     let mut tell = |now: &str| anstream::eprintln!("{now}");
     let comparison = tokio::select! {
-        comparison = side_by_side::compare(&lab, &options, &connect, &mut tell) => comparison,
+        comparison = comparison::compare(&lab, &options, &connect, &mut tell) => comparison,
         () = interrupted() => return Ok(Exit::Refused),
     };
     output::line(&comparison.to_json().map_err(|error| CliError::Output(error.into()))?)?;
-    Ok(if comparison.is_whole() { Exit::Done } else { Exit::Refused })
+    Ok(if comparison.is_complete() { Exit::Done } else { Exit::Refused })
 }
 
 /// Returns the named items in their usual order, or all items if none is named.
@@ -65,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn those_that_are_named_are_chosen() {
+    fn options_select_items_by_name() {
         let chosen = |wanted: &[&str]| {
             let wanted: Vec<_> = wanted.iter().map(|name| (*name).to_owned()).collect();
             chosen("--cause", &Cause::ALL, Cause::as_str, &wanted)

@@ -3,18 +3,18 @@
 #![allow(unreachable_pub, reason = "a binary exports nothing; `pub` says what a module offers")]
 
 mod compare;
-mod side_by_side;
+mod comparison;
 mod sim;
 
 use std::process::ExitCode;
-use twinsite_cli::commands::tree::Command;
+use twinsite_cli::commands::tree::CliCommand;
 use twinsite_cli::error::CliError;
 use twinsite_cli::runtime::runtime;
 
 fn main() -> ExitCode {
     twinsite_cli::run(|arguments| match arguments.command {
-        Command::Sim(arguments) => sim::run(&arguments),
-        Command::CompareFailover(arguments) => {
+        CliCommand::Sim(arguments) => sim::run(&arguments),
+        CliCommand::CompareFailover(arguments) => {
             let lab = compare::enter_lab()?;
             runtime()?.block_on(compare::run(arguments, lab))
         }

@@ -6,7 +6,7 @@ use std::time::Instant;
 use twinsite_cli::commands::arguments::SimArguments;
 use twinsite_cli::error::{CliError, Exit};
 use twinsite_cli::output;
-use twinsite_sim::cluster::{Found, Run, shrink, sweep};
+use twinsite_sim::cluster::{Run, SweepReport, shrink, sweep};
 
 /// `twinsite sim`.
 pub fn run(arguments: &SimArguments) -> Result<Exit, CliError> {
@@ -37,7 +37,7 @@ fn one(seed: u64, arguments: &SimArguments) -> Result<Exit, CliError> {
             command(&run)
         ))?;
     }
-    let report = run.live();
+    let report = run.execute();
     for line in &report.timeline {
         output::line(line)?;
     }
@@ -82,7 +82,7 @@ fn many(arguments: &SimArguments) -> Result<Exit, CliError> {
     Ok(if found.violations.is_empty() && missing.is_empty() { Exit::Done } else { Exit::Refused })
 }
 
-fn as_json(found: &Found, seconds: f64) -> serde_json::Value {
+fn as_json(found: &SweepReport, seconds: f64) -> serde_json::Value {
     let violations: Vec<_> = found
         .violations
         .iter()
@@ -98,7 +98,7 @@ fn as_json(found: &Found, seconds: f64) -> serde_json::Value {
     })
 }
 
-fn print(found: &Found, seconds: f64) -> Result<(), CliError> {
+fn print(found: &SweepReport, seconds: f64) -> Result<(), CliError> {
     output::line(&format!("{} seeds in {seconds:.1} s, all traces {:016x}", found.seeds, found.hash))?;
     for (what, count) in &found.counts {
         output::line(&format!("{count:>12} {what}"))?;

@@ -1,8 +1,8 @@
 //! `cargo xtask accept`: runs the long checks with their full counts, which takes an hour or more. Each part
 //! keeps its report under `target/reports`. An interrupted part resumes, as long as the revision is the same.
 
+use crate::evaluation::CODE_DISTURBED;
 use crate::exercises;
-use crate::judged::CODE_DISTURBED;
 use crate::prerequisites::{for_clusters, lab};
 use crate::results::{self, reports};
 use crate::run::{TaskError, build, cargo, found, output, root, run, settle_disk, target};
@@ -14,11 +14,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Instant;
-use twinsite_machine::Awake;
+use twinsite_machine::CpuIdleInhibitor;
 
 /// Arguments of `cargo xtask accept`.
 #[derive(Args)]
-pub struct Arguments {
+pub struct AcceptArguments {
     /// Run only this part: exercises, scenarios, availability, stress, provider, rooms, logins, meetings,
     /// kills, overload, freezes, flips, fuzz, simulation; all parts if omitted
     name: Option<String>,
@@ -105,7 +105,7 @@ struct Job {
 }
 
 /// Runs the parts.
-pub fn run_parts(arguments: &Arguments) -> Result<(), TaskError> {
+pub fn run_parts(arguments: &AcceptArguments) -> Result<(), TaskError> {
     let parts = [
         "exercises",
         "scenarios",
@@ -133,7 +133,7 @@ pub fn run_parts(arguments: &Arguments) -> Result<(), TaskError> {
     for_clusters();
     run(&mut build())?;
     settle_disk()?;
-    let _awake = Awake::keep();
+    let _awake = CpuIdleInhibitor::keep();
     let mut failed = 0;
     for part in wanted {
         failed += run_part(part, arguments)?;
@@ -141,7 +141,7 @@ pub fn run_parts(arguments: &Arguments) -> Result<(), TaskError> {
     if failed == 0 { Ok(()) } else { Err(TaskError::Failed(format!("{failed} items failed"))) }
 }
 
-fn run_part(part: &str, arguments: &Arguments) -> Result<usize, TaskError> {
+fn run_part(part: &str, arguments: &AcceptArguments) -> Result<usize, TaskError> {
     let mut report = Report::open(part, arguments.again);
     for mut job in jobs(part, arguments.freezes)? {
         if report.items.get(&job.item).is_some_and(Item::is_done) {

@@ -1,6 +1,6 @@
 //! Results of the checks of `cargo xtask test`, and their summary.
 
-use crate::judged::Held;
+use crate::evaluation::PassKind;
 use crate::run::{TRIES, TaskError};
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -31,11 +31,15 @@ impl Checks {
     }
 
     /// Runs a drill beside other checks. Notes a pass or a safety violation. Any other result is inconclusive, and needs a retry.
-    pub fn is_inconclusive(&mut self, name: &str, drill: impl FnOnce() -> Result<Held, TaskError>) -> bool {
+    pub fn is_inconclusive(
+        &mut self,
+        name: &str,
+        drill: impl FnOnce() -> Result<PassKind, TaskError>,
+    ) -> bool {
         let (result, took) = attempt(name, drill);
         match result {
-            Ok(Held::Whole) => self.passed.push((name.to_owned(), took)),
-            Ok(Held::Slowly(_)) | Err(TaskError::Disturbed(_) | TaskError::Late(_)) => return true,
+            Ok(PassKind::Whole) => self.passed.push((name.to_owned(), took)),
+            Ok(PassKind::Slowly(_)) | Err(TaskError::Disturbed(_) | TaskError::Late(_)) => return true,
             Err(error) => self.failed.push((name.to_owned(), error.to_string())),
         }
         false
@@ -55,7 +59,7 @@ impl Checks {
     }
 
     /// Retries a drill on an idle machine. It is left out if the machine stalls each time, and fails if it is late each time.
-    pub fn retry_drill(&mut self, name: &str, drill: impl Fn() -> Result<Held, TaskError>) {
+    pub fn retry_drill(&mut self, name: &str, drill: impl Fn() -> Result<PassKind, TaskError>) {
         let mut result = attempt(name, &drill).0;
         for _ in 1..TRIES {
             if matches!(result, Err(TaskError::Disturbed(_) | TaskError::Late(_))) {
@@ -63,8 +67,8 @@ impl Checks {
             }
         }
         match result {
-            Ok(Held::Whole) => self.slow.push((name.to_owned(), "late at the first try".to_owned())),
-            Ok(Held::Slowly(limits)) => self.slow.push((name.to_owned(), limits)),
+            Ok(PassKind::Whole) => self.slow.push((name.to_owned(), "late at the first try".to_owned())),
+            Ok(PassKind::Slowly(limits)) => self.slow.push((name.to_owned(), limits)),
             Err(TaskError::Disturbed(_)) => {
                 self.leave_out(name, &format!("this machine stalled each of the {TRIES} times"));
             }
@@ -113,13 +117,13 @@ impl Checks {
 /// Runs a drill once, and prints its result.
 fn attempt(
     name: &str,
-    drill: impl FnOnce() -> Result<Held, TaskError>,
-) -> (Result<Held, TaskError>, Duration) {
+    drill: impl FnOnce() -> Result<PassKind, TaskError>,
+) -> (Result<PassKind, TaskError>, Duration) {
     let began = Instant::now();
     let result = drill();
     match &result {
-        Ok(Held::Whole) => anstream::println!("== {name}: pass ({:.1} s)", began.elapsed().as_secs_f64()),
-        Ok(Held::Slowly(limits)) => anstream::println!("== {name}: pass, but slowly: {limits}"),
+        Ok(PassKind::Whole) => anstream::println!("== {name}: pass ({:.1} s)", began.elapsed().as_secs_f64()),
+        Ok(PassKind::Slowly(limits)) => anstream::println!("== {name}: pass, but slowly: {limits}"),
         Err(error) => anstream::println!("== {name}: {error}"),
     }
     (result, began.elapsed())

@@ -7,8 +7,8 @@ mod bench;
 mod checks;
 mod compile;
 mod dist;
+mod evaluation;
 mod exercises;
-mod judged;
 mod nextest;
 mod package;
 mod prerequisites;
@@ -38,18 +38,18 @@ enum Task {
     /// Run format, lints, unit, property, simulation and end-to-end tests, and a sample of every long check
     Test,
     /// Run the long checks in full; resumes an earlier run of the same revision; reports in target/reports
-    Accept(accept::Arguments),
+    Accept(accept::AcceptArguments),
     /// Compare with other programs, in the same run; reports in target/reports
     #[command(subcommand)]
     Bench(bench::Benchmark),
     /// Build the program as a release does, in target/dist
     Dist,
     /// Build the Debian packages twinsite and twinsite-tools
-    Package(package::Arguments),
+    Package(package::PackageArguments),
     /// Build the packages, static program, bill of materials and checksums, in target/package
     Release,
     /// Run the seeded simulation of whole clusters
-    Sim(simulate::Arguments),
+    Sim(simulate::SimulateArguments),
 }
 
 fn main() -> ExitCode {

@@ -22,14 +22,14 @@ const NEVER: &str = r"(dual_answer_ms|stale_epoch_writes|split_rooms|two_hosts_m
 
 /// A part of the tests. Its groups and its profile are in `.config/nextest.toml`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Part {
+pub struct TestPartition {
     /// Its name in the summary.
     pub name: &'static str,
     profile: &'static str,
     filter: &'static str,
 }
 
-impl Part {
+impl TestPartition {
     /// Tests that only compute.
     pub const LOGIC: Self = Self { name: "tests of pure logic", profile: "logic", filter: "group(logic)" };
     /// The other tests of single crates.
@@ -70,8 +70,8 @@ impl Nextest {
     }
 
     /// Runs a part once. Returns its failed tests if all of them may be retried.
-    pub fn run(&self, part: Part) -> Result<Vec<FailedTest>, TaskError> {
-        if part == Part::LOGIC {
+    pub fn run(&self, part: TestPartition) -> Result<Vec<FailedTest>, TaskError> {
+        if part == TestPartition::LOGIC {
             return run(&mut self.command(part.profile, part.filter)).map(|_| Vec::new());
         }
         self.run_once(part.profile, part.filter)

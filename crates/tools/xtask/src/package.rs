@@ -17,7 +17,7 @@ const SOURCES: [&str; 4] = ["README.md", "HA_SETUP.md", "SECURITY.md", "deploy"]
 
 /// Arguments of `cargo xtask package`.
 #[derive(Args)]
-pub struct Arguments {
+pub struct PackageArguments {
     /// Pack only this program, instead of building one with the profile `dist`
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
@@ -27,7 +27,7 @@ pub struct Arguments {
 }
 
 /// Builds the packages, and prints their paths.
-pub fn build(arguments: &Arguments) -> Result<(), TaskError> {
+pub fn build(arguments: &PackageArguments) -> Result<(), TaskError> {
     let to = match &arguments.to {
         Some(to) => to.clone(),
         None => empty_folder()?,

@@ -7,7 +7,7 @@ use std::process::Command;
 
 /// Arguments of `cargo xtask sim`.
 #[derive(Args)]
-pub struct Arguments {
+pub struct SimulateArguments {
     /// Run this many seeds
     #[arg(long, default_value_t = 1_000)]
     seeds: u64,
@@ -38,7 +38,7 @@ pub fn sweep(seeds: u64, first: u64) -> Command {
 }
 
 /// Builds and runs the simulation, and prints how to repeat the run.
-pub fn run(arguments: &Arguments) -> Result<(), TaskError> {
+pub fn run(arguments: &SimulateArguments) -> Result<(), TaskError> {
     run_program(&mut build())?;
     let mut command = match arguments.seed {
         Some(seed) => {

@@ -2,9 +2,9 @@
 
 use crate::checks::Checks;
 use crate::compile::build_and_lint;
+use crate::evaluation::{PassKind, run_judging};
 use crate::exercises::{self, Exercise};
-use crate::judged::{Held, run_judging};
-use crate::nextest::{FailedTest, Nextest, Part};
+use crate::nextest::{FailedTest, Nextest, TestPartition};
 use crate::prerequisites::{advisories, debian_root, ensure_all, for_clusters, lab};
 use crate::run::{
     FIXED_SEED, TaskError, cargo, cargo_for_tests, found, output, run, settle_disk, target, temporary_folder,
@@ -12,7 +12,7 @@ use crate::run::{
 use crate::simulate::sweep;
 use std::path::Path;
 use std::time::Duration;
-use twinsite_machine::Awake;
+use twinsite_machine::CpuIdleInhibitor;
 
 /// Packages whose tests start whole clusters, which share two cores badly.
 const WITH_CLUSTERS: [&str; 3] = ["twinsite-tests", "twinsite-testbed", "twinsite-drill"];
@@ -29,7 +29,7 @@ pub fn run_all() -> Result<(), TaskError> {
     if side_by_side(&mut checks, build_program, 0, |_| for_clusters()).0.is_none() {
         return checks.finish();
     }
-    let _awake = Awake::keep();
+    let _awake = CpuIdleInhibitor::keep();
     let all = checks.check("scenarios", exercises::all).unwrap_or_default();
     let (in_lab, on_loopback): (Vec<_>, Vec<_>) =
         all.into_iter().filter(|drill| drill.is_in_sample).partition(|drill| drill.needs_lab);
@@ -136,22 +136,23 @@ fn background(checks: &mut Checks) {
 
 /// Runs the parts in an order that keeps two cores busy, and never puts a `lan` cluster beside another cluster.
 fn tests_with_nextest(checks: &mut Checks, nextest: &Nextest) {
-    let run_part =
-        |checks: &mut Checks, part: Part| checks.check(part.name, || nextest.run(part)).unwrap_or_default();
+    let run_part = |checks: &mut Checks, part: TestPartition| {
+        checks.check(part.name, || nextest.run(part)).unwrap_or_default()
+    };
     let timed = |checks: &mut Checks| {
-        let lan = run_part(checks, Part::LAN);
-        let meetings = run_part(checks, Part::MEETINGS);
+        let lan = run_part(checks, TestPartition::LAN);
+        let meetings = run_part(checks, TestPartition::MEETINGS);
         let (crates, wan) = side_by_side(
             checks,
-            |checks| run_part(checks, Part::CRATES),
+            |checks| run_part(checks, TestPartition::CRATES),
             SECOND_NICE,
-            |checks| run_part(checks, Part::WAN),
+            |checks| run_part(checks, TestPartition::WAN),
         );
         [lan, crates, meetings, wan].concat()
     };
     let (timed, logic) = side_by_side(checks, timed, BACKGROUND_NICE, |checks| {
         // The simulation comes last, because it uses every core until its end.
-        let logic = run_part(checks, Part::LOGIC);
+        let logic = run_part(checks, TestPartition::LOGIC);
         background(checks);
         logic
     });
@@ -193,7 +194,7 @@ fn drills(checks: &mut Checks, drills: Vec<Exercise>) -> Vec<Exercise> {
     slow
 }
 
-fn run_drill(drill: &Exercise) -> Result<Held, TaskError> {
+fn run_drill(drill: &Exercise) -> Result<PassKind, TaskError> {
     run_judging(drill.command(1, "lan").arg("--json").env("TMPDIR", temporary_folder()))
 }
 

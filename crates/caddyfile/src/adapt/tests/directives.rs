@@ -12,7 +12,7 @@ fn only(directives: &str) -> String {
 }
 
 #[test]
-fn redirects_and_answers() {
+fn redirects_and_responses() {
     assert_eq!(only("redir https://{host}{uri} permanent"), "redirect: /* -> 301 https://{host}{uri}");
     assert_eq!(only("redir * /b"), "redirect: /* -> 302 /b");
     assert_eq!(only("redir https://b.org{http.request.uri} 308"), "redirect: /* -> 308 https://b.org{uri}");
@@ -59,7 +59,7 @@ fn headers_are_removed_set_and_added() {
 }
 
 #[test]
-fn what_twinsite_sets_by_itself_is_left_to_it() {
+fn headers_that_twinsite_already_sets_are_dropped() {
     let up = "header_up X-Forwarded-For {remote_host}\nheader_up X-Forwarded-Proto {scheme}\nheader_up X-Forwarded-Host {host}\n\
               header_up X-Forwarded-Port {port}\nheader_up X-Real-IP {client_ip}\nheader_up Host {http.request.hostport}";
     assert_eq!(only(&format!("reverse_proxy a:1 {{\n{up}\n}}")), "rest: /* -> a RoundRobin");
@@ -150,7 +150,7 @@ fn matchers() {
 }
 
 #[test]
-fn certificates_and_proxies_in_front() {
+fn certificates_and_trusted_proxies() {
     let text = "{\nservers {\ntrusted_proxies static 10.9.1.7/24 192.0.2.1 private_ranges\ntrusted_proxies_strict\n}\n}\n\
                 a.org, www.a.org {\ntls /c.pem /k.pem\nrespond x\n}\nb.org {\ntls /c.pem /k.pem\nrespond x\n}";
     let adapted = adapted(text);
@@ -162,25 +162,25 @@ fn certificates_and_proxies_in_front() {
 }
 
 #[test]
-fn upstreams_are_at_the_sites_that_are_said() {
+fn options_assign_upstreams_to_sites() {
     use crate::adapt::adapt;
-    use crate::wishes::Wishes;
+    use crate::adapt_options::AdaptOptions;
     let name = |name: &str| name.parse().unwrap();
-    let wishes = Wishes {
+    let adapt_options = AdaptOptions {
         upstream_sites: [("gra-2:1".to_owned(), name("par"))].into(),
         known_sites: vec![name("gra"), name("gra-2")],
         site: Some(name("sbg")),
         keep_ip_hash: false,
     };
     let text = site("reverse_proxy gra-1:1 gra-2:1 gra-2:2 grafana:1 x:1");
-    let sites: Vec<_> = adapt(&super::document(&text), &wishes)
+    let sites: Vec<_> = adapt(&super::document(&text), &adapt_options)
         .unwrap()
         .upstreams
         .into_iter()
         .map(|it| it.site.to_string())
         .collect();
     assert_eq!(sites, ["gra", "par", "gra-2", "sbg", "sbg"]);
-    let errors = adapt(&super::document(&text), &Wishes::default()).unwrap_err();
+    let errors = adapt(&super::document(&text), &AdaptOptions::default()).unwrap_err();
     assert_eq!(errors.len(), 5);
     assert!(errors[0].to_string().starts_with("Caddyfile:2:15: it is not known at which site `gra-1:1` is; say it with `--upstream-site gra-1:1=SITE`"));
 }

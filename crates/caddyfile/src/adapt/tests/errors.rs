@@ -1,10 +1,10 @@
 //! Each unsupported setting is rejected with a one-line error and its source location.
 
-use super::{errors, site, wrong};
+use super::{assert_error, errors, site};
 
 #[track_caller]
 fn in_site(directives: &str, place: &str, words: &str) {
-    wrong(&site(directives), place, words);
+    assert_error(&site(directives), place, words);
 }
 
 #[track_caller]
@@ -19,31 +19,31 @@ fn in_transport(line: &str, place: &str, words: &str) {
 
 #[test]
 fn addresses_of_sites() {
-    wrong("a.org:8080 {\n}", "1:1", "port 80 or 443");
-    wrong("http://a.org:443 {\n}", "1:1", "do not fit together");
-    wrong("ftp://a.org {\n}", "1:1", "scheme is not supported");
-    wrong("a.org/x {\n}", "1:1", "no path");
-    wrong("http://a.org b..org {\n}", "1:14", "not a host");
-    wrong("{http.request.host} {\n}", "1:1", "not a host");
-    wrong("http://a.org {\n}\na.org:80 {\n}", "3:1", "a site at line 1 already");
+    assert_error("a.org:8080 {\n}", "1:1", "port 80 or 443");
+    assert_error("http://a.org:443 {\n}", "1:1", "do not fit together");
+    assert_error("ftp://a.org {\n}", "1:1", "scheme is not supported");
+    assert_error("a.org/x {\n}", "1:1", "no path");
+    assert_error("http://a.org b..org {\n}", "1:14", "not a host");
+    assert_error("{http.request.host} {\n}", "1:1", "not a host");
+    assert_error("http://a.org {\n}\na.org:80 {\n}", "3:1", "a site at line 1 already");
 }
 
 #[test]
 fn options() {
-    wrong("{\nhttp_port 8080\n}", "2:1", "`http_port` is not supported");
-    wrong("{\norder encode first\n}", "2:1", "another order");
-    wrong("{\nnonsense\n}", "2:1", "option `nonsense`");
-    wrong("{\nauto_https maybe\n}", "2:12", "value `maybe`");
-    wrong("{\nservers :443 {\n}\n}", "2:1", "one listener");
-    wrong("{\nservers {\ntimeouts {\n}\n}\n}", "3:1", "option `timeouts`");
-    wrong("{\nservers {\ntrusted_proxies cloudflare\n}\n}", "3:17", "source `cloudflare`");
-    wrong("{\nservers {\ntrusted_proxies static x\n}\n}", "3:24", "not a range");
-    wrong("{\nservers {\nclient_ip_headers X-Client\n}\n}", "3:19", "`X-Client`");
-    wrong("{\nservers {\nprotocols h4\n}\n}", "3:11", "protocol `h4`");
+    assert_error("{\nhttp_port 8080\n}", "2:1", "`http_port` is not supported");
+    assert_error("{\norder encode first\n}", "2:1", "another order");
+    assert_error("{\nnonsense\n}", "2:1", "option `nonsense`");
+    assert_error("{\nauto_https maybe\n}", "2:12", "value `maybe`");
+    assert_error("{\nservers :443 {\n}\n}", "2:1", "one listener");
+    assert_error("{\nservers {\ntimeouts {\n}\n}\n}", "3:1", "option `timeouts`");
+    assert_error("{\nservers {\ntrusted_proxies cloudflare\n}\n}", "3:17", "source `cloudflare`");
+    assert_error("{\nservers {\ntrusted_proxies static x\n}\n}", "3:24", "not a range");
+    assert_error("{\nservers {\nclient_ip_headers X-Client\n}\n}", "3:19", "`X-Client`");
+    assert_error("{\nservers {\nprotocols h4\n}\n}", "3:11", "protocol `h4`");
 }
 
 #[test]
-fn directives_that_there_are_none_of() {
+fn unsupported_directives() {
     for name in [
         "file_server",
         "root",
@@ -63,7 +63,7 @@ fn directives_that_there_are_none_of() {
     }
     in_site("handle {\ntls /a /b\n}", "3:1", "directive `tls`");
     let request_body = site("request_body {\nmax_size 10MB\n}");
-    let errors = crate::adapt::adapt(&super::document(&request_body), &super::wishes()).unwrap_err();
+    let errors = crate::adapt::adapt(&super::document(&request_body), &super::adapt_options()).unwrap_err();
     assert!(errors[0].remedy.contains("`body_bytes_max = 10000000`"), "{errors:?}");
 }
 
@@ -191,13 +191,13 @@ fn transports() {
 
 #[test]
 fn certificates() {
-    wrong("a.org {\ntls c.pem /k.pem\nrespond x\n}", "2:5", "depends on where");
-    wrong("a.org {\ntls {\ndns x\n}\nrespond x\n}", "3:1", "option `dns`");
-    wrong("a.org {\ntls a b c\nrespond x\n}", "2:1", "too many");
+    assert_error("a.org {\ntls c.pem /k.pem\nrespond x\n}", "2:5", "depends on where");
+    assert_error("a.org {\ntls {\ndns x\n}\nrespond x\n}", "3:1", "option `dns`");
+    assert_error("a.org {\ntls a b c\nrespond x\n}", "2:1", "too many");
 }
 
 #[test]
-fn too_much() {
+fn size_limits() {
     in_site(
         "@a header A a\n@b header B b\n@c header C c\n@d header D d\nheader @a A a\nheader @b B b\nheader @c C c\n\
          header @d D d\nrespond x",
@@ -210,13 +210,13 @@ fn too_much() {
     in_site(&many.join("\n"), "1002:1", "more than 1000 directives");
     let handles: Vec<_> = (0..600).map(|n| format!("handle /{n} {{\nrespond x\n}}")).collect();
     let twice = format!("@m method POST\nheader @m A a\n{}", handles.join("\n"));
-    wrong(&site(&twice), "1:1", "more routes");
+    assert_error(&site(&twice), "1:1", "more routes");
     let hosts: Vec<_> = (0..101).map(|n| format!("http://h{n}.org")).collect();
-    wrong(&format!("{} {{\nrespond x\n}}", hosts.join(" ")), "2:1", "more than 100 hosts");
+    assert_error(&format!("{} {{\nrespond x\n}}", hosts.join(" ")), "2:1", "more than 100 hosts");
 }
 
 #[test]
-fn all_errors_are_told_at_once() {
+fn one_run_reports_all_errors() {
     let text = site("root x\nreverse_proxy a:1 {\nnonsense\n}\nredir\nrespond @x y");
     assert_eq!(errors(&text).len(), 4, "{:#?}", errors(&text));
 }

@@ -1,9 +1,9 @@
 //! Any document translates to valid routes and upstreams, or to errors with source locations.
 
-use super::{Nothing, wishes};
+use super::{EmptyEnvironment, adapt_options};
 use crate::adapt::adapt;
+use crate::adapt_options::AdaptOptions;
 use crate::read;
-use crate::wishes::Wishes;
 use proptest::prelude::*;
 use std::sync::LazyLock;
 use twinsite_fuzz::{config, corpus, mutated};
@@ -89,9 +89,9 @@ proptest! {
             text(),
         ],
     ) {
-        let Ok(document) = read("Caddyfile", &String::from_utf8_lossy(&bytes), &Nothing) else { return Ok(()) };
-        let wishes = Wishes { known_sites: vec!["sbg".parse().unwrap()], ..wishes() };
-        match adapt(&document, &wishes) {
+        let Ok(document) = read("Caddyfile", &String::from_utf8_lossy(&bytes), &EmptyEnvironment) else { return Ok(()) };
+        let adapt_options = AdaptOptions { known_sites: vec!["sbg".parse().unwrap()], ..adapt_options() };
+        match adapt(&document, &adapt_options) {
             Ok(adapted) => {
                 let mut cluster = CLUSTER.clone();
                 adapted.put_into(&mut cluster);

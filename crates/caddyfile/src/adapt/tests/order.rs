@@ -37,7 +37,7 @@ fn a_path_without_star_comes_before_the_same_with_one() {
 }
 
 #[test]
-fn directives_are_in_the_order_of_caddy_and_not_of_the_file() {
+fn directives_run_in_caddy_order_not_file_order() {
     assert_eq!(
         answers("respond hello\nheader X-A 1\nredir /old https://b.org/"),
         ["old: /old -> 302 https://b.org/ <x-a=1", "answer: /* -> 200 \"hello\" <x-a=1"]
@@ -50,13 +50,13 @@ fn directives_are_in_the_order_of_caddy_and_not_of_the_file() {
 }
 
 #[test]
-fn a_handle_that_does_not_answer_goes_on_after_the_others() {
+fn a_handle_without_a_handler_skips_its_siblings() {
     let both = "handle /a/* {\nheader X-A 1\n}\nhandle {\nheader X-B 1\n}\nrespond hello";
     assert_eq!(answers(both), ["a: /a/* -> 200 \"hello\" <x-a=1", "answer: /* -> 200 \"hello\" <x-b=1"]);
 }
 
 #[test]
-fn a_change_for_some_requests_makes_routes_for_them() {
+fn a_conditional_edit_gets_its_own_routes() {
     let two = "header /a/* X-A 1\nhandle /a/b/* {\nrespond ab\n}\nhandle {\nrespond rest\n}";
     assert_eq!(
         answers(two),
@@ -65,7 +65,7 @@ fn a_change_for_some_requests_makes_routes_for_them() {
 }
 
 #[test]
-fn matchers_within_each_other_add_up() {
+fn nested_matchers_intersect() {
     let inner = "@get method GET\nhandle /a/* {\n@b path /a/b /c\nhandle @b {\nhandle @get {\nrespond get\n}\nrespond b\n}\nrespond a\n}\nrespond rest";
     assert_eq!(
         answers(inner),
@@ -93,7 +93,7 @@ fn exact_hosts_come_before_those_with_a_star_and_any() {
 }
 
 #[test]
-fn hosts_of_https_are_redirected_unless_they_are_in_clear_too() {
+fn https_hosts_without_an_http_site_are_redirected() {
     let text = "a.org, b.org {\nrespond s\n}\nhttp://b.org {\nrespond c\n}\n:80 {\nrespond any\n}\n";
     assert_eq!(
         routes(text),

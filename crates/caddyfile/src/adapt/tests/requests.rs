@@ -1,12 +1,12 @@
 //! Model test: the routes give each request the same response as running the directives in order, as Caddy does.
 
-use super::{document, site, wishes};
+use super::{adapt_options, document, site};
 use crate::adapt::adapt;
 use crate::adapt::condition::Condition;
-use crate::adapt::directive::{self, Answer, Change, Item, Level, What};
-use crate::adapt::headers::{self, Changes};
-use crate::adapt::matcher::{For, Named};
-use crate::adapt::notes::Notes;
+use crate::adapt::diagnostics::Diagnostics;
+use crate::adapt::directive::{self, Change, DirectiveAction, Handler, Item, Level};
+use crate::adapt::headers::{self, HeaderChanges};
+use crate::adapt::matcher::{MatcherScope, NamedMatchers};
 use crate::adapt::proxy::Backends;
 use proptest::prelude::*;
 use twinsite_model::spec::{HeaderEdits, MatchSpec, RouteSpec};
@@ -35,29 +35,33 @@ impl Request {
 type Outcome = (String, HeaderEdits);
 
 /// Runs a block and returns the handler that responds, if any.
-fn go<'a>(items: &'a [Item<'a>], request: &Request, changes: &mut Vec<&'a Changes>) -> Option<&'a Answer> {
+fn run_block<'a>(
+    items: &'a [Item<'a>],
+    request: &Request,
+    changes: &mut Vec<&'a HeaderChanges>,
+) -> Option<&'a Handler> {
     let mut is_handled = false;
     for item in items {
         let is_for_it = match &item.to {
-            For::All => true,
-            For::Some(matcher) => matcher.alternatives.iter().any(|wanted| request.is_like(wanted)),
+            MatcherScope::All => true,
+            MatcherScope::Some(matcher) => matcher.alternatives.iter().any(|wanted| request.is_like(wanted)),
         };
         if !is_for_it {
             continue;
         }
         let answer = match &item.what {
-            What::Change(Change::Answer(change)) => {
+            DirectiveAction::Change(Change::Answer(change)) => {
                 changes.push(change);
                 None
             }
-            What::Change(_) => None,
-            What::Handle(_) if is_handled => None,
-            What::Handle(inner) => {
+            DirectiveAction::Change(_) => None,
+            DirectiveAction::Handle(_) if is_handled => None,
+            DirectiveAction::Handle(inner) => {
                 is_handled = true;
-                go(inner, request, changes)
+                run_block(inner, request, changes)
             }
-            What::Route(inner) => go(inner, request, changes),
-            What::Answer(answer) => Some(answer),
+            DirectiveAction::Route(inner) => run_block(inner, request, changes),
+            DirectiveAction::Answer(answer) => Some(answer),
         };
         if answer.is_some() {
             return answer;
@@ -68,13 +72,14 @@ fn go<'a>(items: &'a [Item<'a>], request: &Request, changes: &mut Vec<&'a Change
 
 fn by_directives(items: &[Item<'_>], request: &Request) -> Outcome {
     let mut changes = Vec::new();
-    let what = match go(items, request, &mut changes) {
+    let what = match run_block(items, request, &mut changes) {
         None => "200 ".to_owned(),
-        Some(Answer::Redirect(redirect)) => format!("{} {}", redirect.status, redirect.to),
-        Some(Answer::Respond(respond)) => format!("{} {}", respond.status, respond.body),
-        Some(Answer::Proxy(_)) => "upstreams".to_owned(),
+        Some(Handler::Redirect(redirect)) => format!("{} {}", redirect.status, redirect.to),
+        Some(Handler::Respond(respond)) => format!("{} {}", respond.status, respond.body),
+        Some(Handler::Proxy(_)) => "upstreams".to_owned(),
     };
-    let edits = headers::together(headers::in_order_of_answer(changes.into_iter()), &mut Notes::default());
+    let edits =
+        headers::combine(headers::in_response_order(changes.into_iter()), &mut Diagnostics::default());
     (what, edits.unwrap())
 }
 
@@ -117,10 +122,10 @@ proptest! {
     fn routes_do_what_directives_do(directives in directives()) {
         let named = "@post method POST\n@two path /a/* /b\n@header header X-H y\n";
         let document = document(&site(&format!("{named}{directives}")));
-        let Ok(adapted) = adapt(&document, &wishes()) else { return Ok(()) };
-        let (mut backends, mut notes) = (Backends::default(), Notes::default());
+        let Ok(adapted) = adapt(&document, &adapt_options()) else { return Ok(()) };
+        let (mut backends, mut notes) = (Backends::default(), Diagnostics::default());
         let items =
-            directive::block(&document.sites[0].directives, &Named::new(), Level::Site, &mut backends, &mut notes);
+            directive::block(&document.sites[0].directives, &NamedMatchers::new(), Level::Site, &mut backends, &mut notes);
         for path in ["/a/b/c", "/a/x", "/b", "/c"] {
             for method in ["GET", "POST"] {
                 for has_header in [false, true] {

@@ -1,26 +1,26 @@
 //! Read-only checks of a node's host: addresses, free ports, files and folders.
 
 use super::Findings;
-use super::user::Runner;
+use super::user::EffectiveUser;
 use std::net::SocketAddr;
 use std::path::Path;
-use twinsite_floating_ip::{Listener, Listeners, is_local};
-use twinsite_host::config::Loaded;
-use twinsite_node::tasks::{may_hold, taken_ports, trial};
-use twinsite_notify::Target;
+use twinsite_floating_ip::{HostListener, HostListeners, is_local};
+use twinsite_host::config::HostConfig;
+use twinsite_node::tasks::{may_hold, taken_ports, test_message};
+use twinsite_notify::NotificationTarget;
 
 /// Folders that systemd makes for the service, as set in its unit.
 const MADE_BY_SYSTEMD: [&str; 2] = ["/var/lib/twinsite", "/var/log/twinsite"];
 
 /// Runs all host checks.
-pub(super) fn examine(loaded: &Loaded, config: &Path) -> Findings {
-    let runner = Runner::of(config);
+pub(super) fn check_host(loaded: &HostConfig, config: &Path) -> Findings {
+    let runner = EffectiveUser::of(config);
     let mut found = addresses(loaded, &runner);
     found.problems.extend(files(loaded, config, &runner));
     found.problems.extend(folders(loaded, &runner));
-    let message = trial(loaded.spec.cluster.clone(), loaded.me.name.clone());
-    for target in Target::all(&loaded.node.notify) {
-        if let Err(error) = target.examine(&message) {
+    let message = test_message(loaded.spec.cluster.clone(), loaded.me.name.clone());
+    for target in NotificationTarget::all(&loaded.node.notify) {
+        if let Err(error) = target.validate(&message) {
             found.problems.push(format!("[notify] could not reach {}: {error}", target.name()));
         }
     }
@@ -31,7 +31,7 @@ pub(super) fn examine(loaded: &Loaded, config: &Path) -> Findings {
 }
 
 /// Addresses at which the node itself listens, and ports of the floating IPs.
-fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
+fn addresses(loaded: &HostConfig, runner: &EffectiveUser) -> Findings {
     let (mut found, me) = (Findings::default(), &loaded.me);
     let here = |address: &SocketAddr| address.ip().is_unspecified() || is_local(address.ip()).unwrap_or(true);
     if !here(&me.peer) {
@@ -41,14 +41,14 @@ fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
             me.name
         );
         // Checking files before they are copied to their host is not an error.
-        let list = if *runner == Runner::Caller { &mut found.warnings } else { &mut found.problems };
+        let list = if *runner == EffectiveUser::Caller { &mut found.warnings } else { &mut found.problems };
         list.push(what);
         return found;
     }
     let own = [("node.peer", me.peer), ("node.api", me.api)].into_iter();
     let own = own.chain(me.http.iter().chain(&me.https).map(|address| ("node.http or https", *address)));
     let own = own.chain(loaded.node.metrics.iter().map(|metrics| ("metrics.listen", metrics.listen)));
-    let listeners = Listeners::read().unwrap_or_default();
+    let listeners = HostListeners::read().unwrap_or_default();
     for (key, address) in own {
         if !here(&address) {
             found.problems.push(format!("{key} {address}: this machine does not have that address"));
@@ -60,7 +60,7 @@ fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
     }
     for ip in loaded.spec.floating_ips.iter().filter(|ip| may_hold(loaded, ip)) {
         // The running node listens on this same address, and only root can see its program name.
-        let in_the_way = |listener: &Listener| listener.program();
+        let in_the_way = |listener: &HostListener| listener.program();
         let taken = taken_ports(ip, &listeners, in_the_way).into_iter();
         found.problems.extend(taken.map(|what| format!("floating IP `{}`: {what}", ip.name)));
     }
@@ -68,13 +68,13 @@ fn addresses(loaded: &Loaded, runner: &Runner) -> Findings {
 }
 
 /// Name of the program behind a listener, unless it may be the running node.
-fn other_program(listener: &Listener) -> Option<String> {
+fn other_program(listener: &HostListener) -> Option<String> {
     let program = listener.program()?;
     (!program.name.starts_with("twinsite")).then_some(program.name)
 }
 
 /// Checks the files that the node reads directly. systemd passes those in `credentials` to the service.
-fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
+fn files(loaded: &HostConfig, config: &Path, runner: &EffectiveUser) -> Vec<String> {
     let handed_over = config.parent().unwrap_or(Path::new("")).join("credentials");
     let node = &loaded.node;
     let certificates = loaded.spec.certificates.iter().filter(|_| loaded.me.kind.serves());
@@ -82,14 +82,14 @@ fn files(loaded: &Loaded, config: &Path, runner: &Runner) -> Vec<String> {
     let files = files.chain(certificates.flat_map(|certificate| [&*certificate.chain, &*certificate.key]));
     let sessions = [&node.sessions.username_file, &node.sessions.password_file, &node.sessions.ca_file];
     let files = files.chain(sessions.into_iter().flatten().map(AsRef::as_ref));
-    let own = files.filter(|file| *runner == Runner::Caller || !file.starts_with(&handed_over));
+    let own = files.filter(|file| *runner == EffectiveUser::Caller || !file.starts_with(&handed_over));
     own.filter_map(|file| runner.cannot_read(file)).collect()
 }
 
 /// Checks the folders that the node writes to.
-fn folders(loaded: &Loaded, runner: &Runner) -> Vec<String> {
+fn folders(loaded: &HostConfig, runner: &EffectiveUser) -> Vec<String> {
     let is_made = |folder: &Path| {
-        *runner != Runner::Caller && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
+        *runner != EffectiveUser::Caller && MADE_BY_SYSTEMD.iter().any(|made| folder.starts_with(made))
     };
     let cannot_write = |folder: &Path| runner.cannot_write_into(folder).filter(|_| !is_made(folder));
     let data = cannot_write(&loaded.node.data).map(|why| format!("data directory {why}"));

@@ -1,6 +1,6 @@
 //! Connectivity checks from this host to the other nodes, the meeting instances and the session store.
 
-mod way;
+mod link_quality;
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,21 +9,21 @@ use std::time::Duration;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use twinsite_agents::{Machine, Peers as _};
+use twinsite_agents::{NodeRuntime, PeerRpc as _};
 use twinsite_api::{Client, ClientOptions, ClientTls};
 use twinsite_consensus::{RedbDisk, TokioRuntime};
-use twinsite_host::config::Loaded;
-use twinsite_host::identity::{Credentials, server_name};
+use twinsite_host::config::HostConfig;
+use twinsite_host::identity::{TlsCredentials, server_name};
 use twinsite_model::NodeId;
-use twinsite_node::peer::{PeerError, Peers};
-use twinsite_node::tasks::{Handshake, another_disk, refused};
+use twinsite_node::peer::{PeerClient, PeerError};
+use twinsite_node::tasks::{TlsProbe, another_disk, refused};
 
 /// Timeout for each target.
 const WITHIN: Duration = Duration::from_secs(3);
 
 /// Results of the connectivity checks.
 #[derive(Debug, Default)]
-pub(super) struct Reached {
+pub(super) struct ConnectivityReport {
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
     /// Number of targets that responded correctly.
@@ -32,7 +32,7 @@ pub(super) struct Reached {
 
 /// Outcome of a connection attempt.
 #[derive(Debug, PartialEq, Eq)]
-enum Way {
+enum PortState {
     Open,
     /// The host is up, but the port has no listener.
     Refused,
@@ -40,7 +40,7 @@ enum Way {
 }
 
 /// An address to probe.
-struct Place {
+struct PortTarget {
     what: String,
     address: String,
     /// The node that must respond, if this is a peer port.
@@ -48,46 +48,46 @@ struct Place {
 }
 
 /// Concurrently probes every address that this host's node needs.
-pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reached {
+pub(super) async fn probe_all(loaded: &HostConfig, credentials: &TlsCredentials) -> ConnectivityReport {
     let peers = credentials
         .peer_tls()
-        .map(|tls| Peers::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone()));
-    let mut found = Reached::default();
+        .map(|tls| PeerClient::new(loaded.me.id, &loaded.spec, tls, loaded.node.dial.clone()));
+    let mut found = ConnectivityReport::default();
     let Ok(peers) = peers else {
         found.problems.push("tls: the certificate and its key do not fit together".to_owned());
         return found;
     };
     let round_trip_max = loaded.spec.timing().round_trip_max();
-    let handshake = Handshake::new(credentials, &loaded.spec.cluster).ok().map(Arc::new);
+    let handshake = TlsProbe::new(credentials, &loaded.spec.cluster).ok().map(Arc::new);
     let mut tried = JoinSet::new();
-    for place in places(loaded) {
+    for place in port_targets(loaded) {
         let (peers, handshake, me) = (peers.clone(), handshake.clone(), loaded.me.name.clone());
         tried.spawn(async move {
             let way = connect(&place.address).await;
-            let node = place.node.filter(|_| way == Way::Open);
+            let node = place.node.filter(|_| way == PortState::Open);
             let refusal = match node {
                 Some(node) => refusal(&peers, handshake.as_deref(), node, &place, me.as_str()).await,
                 None => None,
             };
             let findings = match node.filter(|_| refusal.is_none()) {
-                Some(node) => way::examine(&peers, node, round_trip_max).await,
-                None => way::Findings::default(),
+                Some(node) => link_quality::check_link(&peers, node, round_trip_max).await,
+                None => link_quality::Findings::default(),
             };
             (place, way, refusal, findings)
         });
     }
     found.problems.extend(known_with_another_disk(loaded, credentials).await);
     for (place, way, refusal, findings) in tried.join_all().await {
-        let Place { what, address, .. } = place;
+        let PortTarget { what, address, .. } = place;
         found.problems.extend(findings.problems.iter().map(|finding| format!("{what}: {finding}")));
         found.warnings.extend(findings.warnings.iter().map(|finding| format!("{what}: {finding}")));
         match way {
-            Way::Open => match refusal {
+            PortState::Open => match refusal {
                 None => found.well += 1,
                 Some(why) => found.problems.push(format!("{what}: {why}")),
             },
-            Way::Refused => found.warnings.push(format!("{what}: nobody listens at {address} yet")),
-            Way::Closed(why) => found.problems.push(format!(
+            PortState::Refused => found.warnings.push(format!("{what}: nobody listens at {address} yet")),
+            PortState::Closed(why) => found.problems.push(format!(
                 "{what}: {address} is not reached ({why}); `twinsite render firewall` prints what must pass"
             )),
         }
@@ -99,10 +99,10 @@ pub(super) async fn try_all(loaded: &Loaded, credentials: &Credentials) -> Reach
 
 /// Returns why the node behind an open port does not respond to this node, or `None` if it responds.
 async fn refusal(
-    peers: &Peers,
-    handshake: Option<&Handshake>,
+    peers: &PeerClient,
+    handshake: Option<&TlsProbe>,
     node: NodeId,
-    place: &Place,
+    place: &PortTarget,
     me: &str,
 ) -> Option<String> {
     let error = peers.ping(node, WITHIN).await.err()?;
@@ -111,18 +111,18 @@ async fn refusal(
     }
     let address = place.address.parse().ok();
     let tried = match handshake.zip(address) {
-        Some((handshake, address)) => handshake.try_with(address, WITHIN).await,
+        Some((handshake, address)) => handshake.probe(address, WITHIN).await,
         None => Ok(()),
     };
     Some(match tried {
-        Err(mismatch) => mismatch.in_words("that node", TokioRuntime::wall_now()),
+        Err(mismatch) => mismatch.describe("that node", TokioRuntime::wall_now()),
         Ok(()) => format!("something answers at {}, and it is not that node", place.address),
     })
 }
 
 /// Checks whether the cluster already knows this node although its data directory is empty. The cluster
 /// rejects such a node.
-async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> Option<String> {
+async fn known_with_another_disk(loaded: &HostConfig, credentials: &TlsCredentials) -> Option<String> {
     if loaded.node.data.join(RedbDisk::FILE).exists() {
         return None;
     }
@@ -143,17 +143,17 @@ async fn known_with_another_disk(loaded: &Loaded, credentials: &Credentials) -> 
     Some(another_disk(loaded.me.name.as_str(), &by))
 }
 
-fn places(loaded: &Loaded) -> Vec<Place> {
+fn port_targets(loaded: &HostConfig) -> Vec<PortTarget> {
     let dial = |address: SocketAddr| loaded.node.dial.resolve(address).to_string();
     let others = loaded.spec.nodes.iter().filter(|node| node.id != loaded.me.id);
     let mut places: Vec<_> = others
         .flat_map(|node| {
-            let of_peers = Place {
+            let of_peers = PortTarget {
                 what: format!("node {}, for other nodes", node.name),
                 address: dial(node.peer),
                 node: Some(node.id),
             };
-            let of_people = Place {
+            let of_people = PortTarget {
                 what: format!("node {}, for commands", node.name),
                 address: dial(node.api),
                 node: None,
@@ -162,28 +162,32 @@ fn places(loaded: &Loaded) -> Vec<Place> {
         })
         .collect();
     if loaded.me.kind.serves() {
-        let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| Place {
+        let upstream = |upstream: &twinsite_model::spec::UpstreamSpec| PortTarget {
             what: format!("meeting instance {}", upstream.name),
             address: upstream.address.parse().map_or_else(|_| upstream.address.clone(), dial),
             node: None,
         };
         places.extend(loaded.spec.upstreams.iter().map(upstream));
         let store = loaded.spec.sessions.url.as_deref().and_then(host_and_port);
-        places.extend(store.map(|address| Place { what: "session store".to_owned(), address, node: None }));
-        let servers = loaded.spec.redis.servers.iter().map(|server| Place {
+        places.extend(store.map(|address| PortTarget {
+            what: "session store".to_owned(),
+            address,
+            node: None,
+        }));
+        let servers = loaded.spec.redis.servers.iter().map(|server| PortTarget {
             what: format!("Redis beside {}", server.node),
             address: dial(server.address),
             node: None,
         });
         places.extend(servers);
         let sentinels = loaded.spec.redis.sentinel.iter().flat_map(|sentinel| &sentinel.addresses);
-        places.extend(sentinels.map(|address| Place {
+        places.extend(sentinels.map(|address| PortTarget {
             what: "Sentinel".to_owned(),
             address: dial(*address),
             node: None,
         }));
         let other = loaded.spec.redis.url.as_deref().and_then(host_and_port);
-        places.extend(other.map(|address| Place {
+        places.extend(other.map(|address| PortTarget {
             what: "Redis of the meeting servers".to_owned(),
             address,
             node: None,
@@ -202,7 +206,7 @@ fn host_and_port(url: &str) -> Option<String> {
     Some(if has_port { host.to_owned() } else { format!("{host}:6379") })
 }
 
-async fn connect(address: &str) -> Way {
+async fn connect(address: &str) -> PortState {
     let connecting = async {
         let mut last = io::Error::other("the name is not known");
         for address in lookup_host(address).await? {
@@ -214,10 +218,10 @@ async fn connect(address: &str) -> Way {
         Err(last)
     };
     match timeout(WITHIN, connecting).await {
-        Ok(Ok(())) => Way::Open,
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Way::Refused,
-        Ok(Err(error)) => Way::Closed(error.to_string()),
-        Err(_) => Way::Closed(format!("no answer within {} s", WITHIN.as_secs())),
+        Ok(Ok(())) => PortState::Open,
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => PortState::Refused,
+        Ok(Err(error)) => PortState::Closed(error.to_string()),
+        Err(_) => PortState::Closed(format!("no answer within {} s", WITHIN.as_secs())),
     }
 }
 
@@ -226,7 +230,7 @@ mod tests {
     use crate::commands::check::network::*;
 
     #[test]
-    fn the_store_is_where_its_address_says() {
+    fn host_and_port_are_parsed_from_a_redis_url() {
         for (url, at) in [
             ("redis://10.3.0.9:6379/0", Some("10.3.0.9:6379")),
             ("redis://ada:secret@redis.example", Some("redis.example:6379")),
@@ -237,12 +241,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_closed_port_is_told_from_a_host_that_says_nothing() {
+    async fn a_refused_port_differs_from_an_unreachable_host() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        assert_eq!(connect(&address).await, Way::Open);
+        assert_eq!(connect(&address).await, PortState::Open);
         drop(listener);
-        assert_eq!(connect(&address).await, Way::Refused);
-        assert!(matches!(connect("nobody.invalid:1").await, Way::Closed(_)));
+        assert_eq!(connect(&address).await, PortState::Refused);
+        assert!(matches!(connect("nobody.invalid:1").await, PortState::Closed(_)));
     }
 }

@@ -22,14 +22,14 @@ pub(super) struct User {
 
 /// The user that a node with a given configuration will run as.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Runner {
+pub(super) enum EffectiveUser {
     /// The user that runs this command.
     Caller,
     /// The user of the service.
     Service(User),
 }
 
-impl Runner {
+impl EffectiveUser {
     /// Returns the service's user if the caller is root and the service reads this configuration.
     pub(super) fn of(config: &Path) -> Self {
         let unit = UNITS.iter().find_map(|folder| fs::read_to_string(Path::new(folder).join(UNIT)).ok());
@@ -47,7 +47,7 @@ impl Runner {
         let Self::Service(user) = self else { return Ok(work()) };
         std::thread::scope(|scope| {
             let acting = scope.spawn(|| {
-                user.become_it()?;
+                user.switch_thread_user()?;
                 Ok(work())
             });
             acting.join().unwrap_or_else(|_| Err(io::Error::other("the look at the file failed")))
@@ -117,7 +117,7 @@ impl User {
     }
 
     /// Switches this thread to the user permanently.
-    fn become_it(&self) -> io::Result<()> {
+    fn switch_thread_user(&self) -> io::Result<()> {
         let groups: Vec<_> = self.groups.iter().copied().map(Gid::from_raw).collect();
         set_thread_groups(&groups)?;
         let own = groups.first().copied();
@@ -141,14 +141,14 @@ mod tests {
     use std::os::unix::fs::{PermissionsExt, chown};
 
     #[test]
-    fn the_user_is_that_of_the_unit_which_reads_the_configuration() {
+    fn the_user_comes_from_the_matching_unit() {
         let unit = include_str!("../../../../../deploy/systemd/twinsite-node.service");
         assert_eq!(user_of(unit, Path::new("/etc/twinsite/node.toml")), Some("twinsite"));
         assert_eq!(user_of(unit, Path::new("/tmp/node.toml")), None);
     }
 
     #[test]
-    fn a_user_has_its_own_group_and_those_that_name_it() {
+    fn a_user_has_primary_and_supplementary_groups() {
         let users = "root:x:0:0::/root:/bin/sh\ntwinsite:x:999:998::/var/lib/twinsite:/usr/sbin/nologin\n";
         let groups = "root:x:0:\ntwinsite:x:998:\nssl-cert:x:101:www-data,twinsite\nadm:x:4:twin\n";
         let user = User::find("twinsite", users, groups).unwrap();
@@ -158,12 +158,15 @@ mod tests {
 
     /// Needs root, because only root can switch to another user.
     #[test]
-    fn root_finds_what_the_service_may_not_read() {
+    fn root_detects_files_the_service_cannot_read() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
-        let service =
-            Runner::Service(User { name: "nobody".to_owned(), id: 65_534, groups: vec![65_534, 4_711] });
+        let service = EffectiveUser::Service(User {
+            name: "nobody".to_owned(),
+            id: 65_534,
+            groups: vec![65_534, 4_711],
+        });
         let root = tempfile::tempdir().unwrap();
         let allow = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
         allow(root.path(), 0o755);
@@ -179,7 +182,7 @@ mod tests {
         let said = service.cannot_read(&file).unwrap();
         let remedy = format!("`chgrp nobody {0} && chmod g+rx {0}`", folder.display());
         assert!(said.contains("node.toml: the user `nobody`") && said.ends_with(&remedy), "{said}");
-        assert_eq!(Runner::Caller.cannot_read(&file), None, "root may");
+        assert_eq!(EffectiveUser::Caller.cannot_read(&file), None, "root may");
         assert!(service.cannot_write_into(&folder).is_some());
 
         // Access through a supplementary group.

@@ -11,36 +11,36 @@ pub enum RenderCommand {
     #[command(after_help = "Examples:
   twinsite render config-js gra-meet-1 --config /etc/twinsite/node.toml > config.js
   twinsite render config-js gra-meet-1 --cluster cluster.toml")]
-    ConfigJs(Named),
+    ConfigJs(RenderHostArguments),
     /// Generate nftables rules for a node's or instance's host that close the cluster's internal ports to outsiders
     #[command(after_help = "Examples:
   twinsite render firewall gra-1 | nft -f -
   twinsite render firewall gra-meet-1 --output /etc/nftables.d")]
-    Firewall(Named),
+    Firewall(RenderHostArguments),
     /// Generate systemd units for a node and its guardian, or for an instance
     #[command(after_help = "Examples:
   twinsite render systemd gra-1 --config /etc/twinsite/node.toml --output /etc/systemd/system
   twinsite render systemd gra-meet-1")]
-    Systemd(Named),
+    Systemd(RenderHostArguments),
     /// Generate a Prometheus scrape configuration for all nodes
     #[command(after_help = "Examples:
   twinsite render prometheus --output /etc/prometheus/twinsite")]
-    Prometheus(Source),
+    Prometheus(RenderArguments),
 }
 
 /// Arguments that select one node or instance.
 #[derive(Debug, Args)]
-pub struct Named {
+pub struct RenderHostArguments {
     /// Name of the node or instance in cluster.toml
     pub name: String,
     /// Input and output options
     #[command(flatten)]
-    pub source: Source,
+    pub source: RenderArguments,
 }
 
 /// Input files and output folder.
 #[derive(Debug, Args)]
-pub struct Source {
+pub struct RenderArguments {
     /// Cluster specification [default: the one that --config names, ./cluster.toml, /etc/twinsite/cluster.toml]
     #[arg(long, value_name = "FILE")]
     pub cluster: Option<PathBuf>,
@@ -54,7 +54,7 @@ pub struct Source {
 
 impl RenderCommand {
     /// Returns the input and output options.
-    pub const fn source(&self) -> &Source {
+    pub const fn source(&self) -> &RenderArguments {
         match self {
             Self::ConfigJs(of) | Self::Firewall(of) | Self::Systemd(of) => &of.source,
             Self::Prometheus(source) => source,

@@ -1,6 +1,6 @@
 //! Renders the meeting server's `config.js` by filling the adjacent template with the instance's settings.
 
-use super::{CliError, Fragment, Known};
+use super::{CliError, Fragment, RenderInput};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -14,7 +14,7 @@ const ENDPOINT: &str = "127.0.0.1:7103";
 /// The Redis port given in the meeting service's documentation.
 const REDIS_PORT: u16 = 6_379;
 
-pub(super) fn render(known: &Known, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
+pub(super) fn render(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Fragment, CliError> {
     let ports = known.plan()?.ports(&upstream.name).ok_or_else(|| {
         CliError::Usage(format!("{}: `{}` has no ports", known.cluster_file.display(), upstream.name))
     })?;
@@ -53,7 +53,7 @@ pub(super) fn render(known: &Known, upstream: &UpstreamSpec) -> Result<Fragment,
     Ok(Fragment { path: Path::new("config.js").to_owned(), text })
 }
 
-fn endpoint(known: &Known) -> Value {
+fn endpoint(known: &RenderInput) -> Value {
     let address = match &known.node {
         Some(node) => node.announce.as_ref().map(|announce| announce.listen),
         None => ENDPOINT.parse().ok(),
@@ -62,7 +62,7 @@ fn endpoint(known: &Known) -> Value {
 }
 
 /// Returns the source addresses of the proxy nodes.
-fn proxies(known: &Known) -> String {
+fn proxies(known: &RenderInput) -> String {
     let serving = known.spec.nodes.iter().filter(|node| node.kind.serves());
     let addresses: BTreeSet<_> =
         serving.flat_map(|node| node.http.iter().chain([&node.peer]).map(SocketAddr::ip)).collect();
@@ -72,7 +72,7 @@ fn proxies(known: &Known) -> String {
 }
 
 /// Returns the host's Redis endpoint. A cluster without endpoints uses its session store, which the service may share.
-fn redis(known: &Known) -> Value {
+fn redis(known: &RenderInput) -> Value {
     if let Some(endpoint) = known.node.as_ref().and_then(|node| node.redis.as_ref()) {
         return json!({ "host": endpoint.listen.ip(), "port": endpoint.listen.port() });
     }

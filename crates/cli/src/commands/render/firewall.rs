@@ -1,6 +1,6 @@
 //! nftables rules for one host. They only close the cluster's internal ports and leave other firewall rules unchanged.
 
-use super::{CliError, Fragment, Host, Known};
+use super::{CliError, Fragment, Host, RenderInput};
 use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::net::{IpAddr, SocketAddr};
@@ -8,13 +8,13 @@ use std::path::Path;
 use twinsite_model::spec::{NodeSpec, UpstreamSpec};
 
 /// A local port that only nodes may reach, with the reason.
-struct Closed {
+struct RestrictedPort {
     port: u16,
     why: &'static str,
     monitors_too: bool,
 }
 
-pub(super) fn render(known: &Known, host: &Host<'_>) -> Result<Fragment, CliError> {
+pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Result<Fragment, CliError> {
     let (name, closed, open) = match host {
         Host::Node(node) => (node.name.to_string(), of_node(known, node), open_at_node(known, node)?),
         Host::Upstream(upstream) => {
@@ -43,7 +43,7 @@ pub(super) fn render(known: &Known, host: &Host<'_>) -> Result<Fragment, CliErro
     text.push_str(
         "  chain input {\n    type filter hook input priority filter; policy accept;\n    iif lo accept\n",
     );
-    for Closed { port, why, monitors_too } in closed {
+    for RestrictedPort { port, why, monitors_too } in closed {
         let _ = writeln!(text, "    # {why}");
         for (family, number) in [("ip", 4), ("ip6", 6)] {
             let monitors =
@@ -55,7 +55,7 @@ pub(super) fn render(known: &Known, host: &Host<'_>) -> Result<Fragment, CliErro
     Ok(Fragment { path: Path::new("/etc/nftables.d").join(format!("twinsite-{name}.nft")), text })
 }
 
-fn addresses(known: &Known) -> BTreeSet<IpAddr> {
+fn addresses(known: &RenderInput) -> BTreeSet<IpAddr> {
     let nodes = known.spec.nodes.iter();
     nodes.flat_map(|node| node.http.iter().chain([&node.peer, &node.api]).map(SocketAddr::ip)).collect()
 }
@@ -70,10 +70,10 @@ fn set(name: &str, kind: &str, elements: &[&IpAddr]) -> String {
     format!("  set {name} {{ type {kind}{elements}; }}\n")
 }
 
-fn of_node(known: &Known, node: &NodeSpec) -> Vec<Closed> {
-    let peer = Closed { port: node.peer.port(), why: "Consensus and reports.", monitors_too: false };
+fn of_node(known: &RenderInput, node: &NodeSpec) -> Vec<RestrictedPort> {
+    let peer = RestrictedPort { port: node.peer.port(), why: "Consensus and reports.", monitors_too: false };
     let metrics = known.node.as_ref().filter(|config| config.node == node.name);
-    let metrics = metrics.and_then(|config| config.metrics.as_ref()).map(|metrics| Closed {
+    let metrics = metrics.and_then(|config| config.metrics.as_ref()).map(|metrics| RestrictedPort {
         port: metrics.listen.port(),
         why: "Metrics.",
         monitors_too: true,
@@ -81,7 +81,7 @@ fn of_node(known: &Known, node: &NodeSpec) -> Vec<Closed> {
     std::iter::once(peer).chain(metrics).collect()
 }
 
-fn open_at_node(known: &Known, node: &NodeSpec) -> Result<Vec<String>, CliError> {
+fn open_at_node(known: &RenderInput, node: &NodeSpec) -> Result<Vec<String>, CliError> {
     let own = node.http.iter().chain(&node.https).map(SocketAddr::port);
     let floating = known.spec.floating_ips.iter();
     let floating =
@@ -99,13 +99,13 @@ fn open_at_node(known: &Known, node: &NodeSpec) -> Result<Vec<String>, CliError>
     Ok(open)
 }
 
-fn of_upstream(upstream: &UpstreamSpec) -> Vec<Closed> {
+fn of_upstream(upstream: &UpstreamSpec) -> Vec<RestrictedPort> {
     let port = upstream.address.rsplit_once(':').and_then(|(_, port)| port.parse().ok());
     let why = "The meeting server believes whoever comes here what he says of the client.";
-    port.map(|port| Closed { port, why, monitors_too: false }).into_iter().collect()
+    port.map(|port| RestrictedPort { port, why, monitors_too: false }).into_iter().collect()
 }
 
-fn open_at_upstream(known: &Known, upstream: &UpstreamSpec) -> Result<Vec<String>, CliError> {
+fn open_at_upstream(known: &RenderInput, upstream: &UpstreamSpec) -> Result<Vec<String>, CliError> {
     let ports = known.plan()?.ports(&upstream.name);
     let media =
         ports.map(|ports| format!("input:   meta l4proto {{ tcp, udp }} th dport {} accept", ports.all()));

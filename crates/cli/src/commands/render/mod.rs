@@ -10,10 +10,10 @@ pub(super) use arguments::RenderCommand;
 
 use crate::error::{CliError, Exit};
 use crate::output;
-use arguments::Source;
+use arguments::RenderArguments;
 use std::fs;
 use std::path::{Path, PathBuf};
-use twinsite_host::config::{ConfigError, NodeConfig, read_node};
+use twinsite_host::config::{HostConfigError, NodeConfig, read_node};
 use twinsite_model::ClusterSpec;
 use twinsite_model::spec::{self, MediaPlan, NodeSpec, UpstreamSpec};
 
@@ -25,7 +25,7 @@ struct Fragment {
 }
 
 /// Inputs from which the files are generated.
-struct Known {
+struct RenderInput {
     cluster_file: PathBuf,
     spec: ClusterSpec,
     /// Configuration of a node that delivers announcements to instances, if a file was given.
@@ -35,7 +35,7 @@ struct Known {
 
 /// `twinsite render`.
 pub(super) fn run(command: &RenderCommand) -> Result<Exit, CliError> {
-    let known = Known::read(command.source())?;
+    let known = RenderInput::read(command.source())?;
     let fragments = match command {
         RenderCommand::ConfigJs(of) => vec![config_js::render(&known, known.upstream(&of.name)?)?],
         RenderCommand::Firewall(of) => vec![firewall::render(&known, &known.host(&of.name)?)?],
@@ -73,8 +73,8 @@ enum Host<'a> {
     Upstream(&'a UpstreamSpec),
 }
 
-impl Known {
-    fn read(source: &Source) -> Result<Self, CliError> {
+impl RenderInput {
+    fn read(source: &RenderArguments) -> Result<Self, CliError> {
         let node = source.config.as_deref().map(read_node).transpose()?;
         let named = source.cluster.clone().or_else(|| node.as_ref().map(|node| node.cluster_file.clone()));
         let cluster_file = named.unwrap_or_else(|| {
@@ -82,9 +82,9 @@ impl Known {
             if here.exists() { here } else { PathBuf::from("/etc/twinsite/cluster.toml") }
         });
         let text = fs::read_to_string(&cluster_file)
-            .map_err(|source| ConfigError::Read { path: cluster_file.clone(), source })?;
+            .map_err(|source| HostConfigError::Read { path: cluster_file.clone(), source })?;
         let spec = spec::from_toml(&text)
-            .map_err(|source| ConfigError::Spec { path: cluster_file.clone(), source })?;
+            .map_err(|source| HostConfigError::Spec { path: cluster_file.clone(), source })?;
         let config_file = source.config.as_deref().map(std::path::absolute).transpose();
         let config_file =
             config_file.map_err(|source| CliError::System { what: "find this folder", source })?;

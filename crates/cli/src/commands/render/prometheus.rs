@@ -1,13 +1,13 @@
 //! Prometheus scrape configuration for the nodes.
 
-use super::{Fragment, Known};
+use super::{Fragment, RenderInput};
 use serde_json::json;
 use std::net::SocketAddr;
 
 /// Default metrics port, used without a node.toml.
 const METRICS_PORT: u16 = 7_102;
 
-pub(super) fn render(known: &Known) -> Fragment {
+pub(super) fn render(known: &RenderInput) -> Fragment {
     let config = known.node.as_ref().and_then(|node| node.metrics.as_ref());
     let port = config.map_or(METRICS_PORT, |metrics| metrics.listen.port());
     let mut text = format!(

@@ -1,7 +1,7 @@
 //! systemd units. A node and its guardian get the packaged units with this host's paths. An instance gets a
 //! unit that starts it with its announced address.
 
-use super::{Fragment, Host, Known};
+use super::{Fragment, Host, RenderInput};
 use std::net::IpAddr;
 use std::path::Path;
 use twinsite_model::spec::UpstreamSpec;
@@ -15,7 +15,7 @@ const DATA: &str = "/var/lib/twinsite";
 const STATE: &str = "StateDirectoryMode=0700";
 const UNITS: &str = "/etc/systemd/system";
 
-pub(super) fn render(known: &Known, host: &Host<'_>) -> Vec<Fragment> {
+pub(super) fn render(known: &RenderInput, host: &Host<'_>) -> Vec<Fragment> {
     match host {
         Host::Node(_) => of_node(known),
         Host::Upstream(upstream) => of_instance(known, upstream),
@@ -26,7 +26,7 @@ fn unit(name: &str, text: String) -> Fragment {
     Fragment { path: Path::new(UNITS).join(name), text }
 }
 
-fn of_node(known: &Known) -> Vec<Fragment> {
+fn of_node(known: &RenderInput) -> Vec<Fragment> {
     let config = known.config_file.as_deref().unwrap_or(Path::new(CONFIG)).display().to_string();
     let data = known.node.as_ref().map_or_else(|| DATA.to_owned(), |node| node.data.display().to_string());
     let here = |text: &str| {
@@ -43,7 +43,7 @@ fn of_node(known: &Known) -> Vec<Fragment> {
 }
 
 /// Returns the kernel settings for media forwarding, if it is enabled.
-fn settings(known: &Known) -> Option<Fragment> {
+fn settings(known: &RenderInput) -> Option<Fragment> {
     if !known.spec.media.forward {
         return None;
     }
@@ -58,7 +58,7 @@ fn settings(known: &Known) -> Option<Fragment> {
     Some(Fragment { path: "/etc/sysctl.d/90-twinsite.conf".into(), text })
 }
 
-fn of_instance(known: &Known, upstream: &UpstreamSpec) -> Vec<Fragment> {
+fn of_instance(known: &RenderInput, upstream: &UpstreamSpec) -> Vec<Fragment> {
     let (name, file) = (&upstream.name, known.announced_file(upstream));
     let file = file.display();
     let service = format!("meeting-{name}.service");

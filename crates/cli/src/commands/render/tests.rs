@@ -4,14 +4,14 @@ use super::*;
 
 const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/example");
 
-fn known(with_node: bool) -> Known {
+fn known(with_node: bool) -> RenderInput {
     let config = with_node.then(|| Path::new(EXAMPLE).join("node.toml"));
     let cluster = Some(Path::new(EXAMPLE).join("cluster.toml"));
-    Known::read(&Source { cluster, config, output: None }).unwrap()
+    RenderInput::read(&RenderArguments { cluster, config, output: None }).unwrap()
 }
 
 #[test]
-fn an_instance_gets_its_own_ports_and_what_its_node_knows() {
+fn an_instance_gets_its_own_ports_and_node_settings() {
     for with_node in [false, true] {
         let known = known(with_node);
         let mut ports = Vec::new();
@@ -58,9 +58,9 @@ fn units_have_the_paths_of_the_host() {
 }
 
 #[test]
-fn only_an_instance_that_is_restarted_may_be() {
+fn only_a_restartable_instance_gets_a_polkit_rule() {
     let mut known = known(true);
-    let files = |known: &Known| systemd::render(known, &known.host("gra-meet-1").unwrap());
+    let files = |known: &RenderInput| systemd::render(known, &known.host("gra-meet-1").unwrap());
     assert_eq!(files(&known).len(), 1);
     known.node.as_mut().unwrap().instances[0].restart =
         Some("systemctl restart a".to_owned().try_into().unwrap());
@@ -78,7 +78,7 @@ fn every_node_is_found_by_prometheus() {
 }
 
 #[test]
-fn a_name_that_is_not_there_is_answered_with_those_that_are() {
+fn an_unknown_name_lists_the_known_ones() {
     let known = known(false);
     let error = known.upstream("gra-1").err().unwrap().to_string();
     assert!(error.contains("no upstream `gra-1`") && error.contains("gra-meet-1"), "{error}");

@@ -1,7 +1,7 @@
 use super::*;
 use twinsite_model::Profile;
-use twinsite_testbed::layout::{Ground, Shape, Store};
-use twinsite_testbed::measure::Identity;
+use twinsite_testbed::layout::{ClusterShape, NetworkMode, StoreChoice};
+use twinsite_testbed::measure::ResponderIdentity;
 
 const NODES: [&str; 5] = ["gra-1", "gra-2", "sbg-1", "sbg-2", "wit-1"];
 
@@ -16,7 +16,8 @@ struct Drill {
 
 impl Drill {
     fn new() -> Self {
-        let layout = Layout::on(Ground::Lab, 64, Profile::Lan, &Shape::default(), Store::Embedded);
+        let layout =
+            Layout::on(NetworkMode::Lab, 64, Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
         let conditions = Conditions {
             nodes: layout.nodes.iter().map(|node| (node.name.clone(), NodeCondition::Well)).collect(),
             instances: layout.instances.iter().map(|instance| instance.name.clone()).collect(),
@@ -62,11 +63,11 @@ impl Drill {
     /// Returns the outage time beyond the bound, in milliseconds.
     fn excess(&mut self, dark: std::ops::Range<u64>) -> Option<u64> {
         self.until(30_000);
-        let answer = |ms| Answer {
+        let answer = |ms| ResponseRecord {
             kind: Kind::NewConnection,
             sent: None,
             received: self.at(ms),
-            identity: Some(Identity { node: "gra-1".parse().unwrap(), token: None }),
+            identity: Some(ResponderIdentity { node: "gra-1".parse().unwrap(), token: None }),
             floating: true,
         };
         let answers: Vec<_> =
@@ -79,7 +80,7 @@ impl Drill {
 }
 
 #[test]
-fn the_bounds_are_those_of_the_design() {
+fn takeover_bounds_have_the_documented_values() {
     let takeover = |profile| Bounds::of(&Timing::of(profile)).takeover.as_millis();
     assert_eq!((takeover(Profile::Wan), takeover(Profile::Lan)), (13_906, 1_640));
 }
@@ -98,7 +99,7 @@ fn a_dead_owner_is_replaced_in_time_or_the_rule_is_broken() {
 }
 
 #[test]
-fn without_a_majority_nobody_is_served_and_the_time_begins_with_it() {
+fn the_allowed_time_starts_when_a_majority_returns() {
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Gone, &["gra-1", "gra-2", "wit-1"]);
     assert_eq!(drill.excess(5_000..25_000), None);
@@ -115,7 +116,7 @@ fn without_a_majority_nobody_is_served_and_the_time_begins_with_it() {
 
 /// A majority exists at each moment, but its members keep changing.
 #[test]
-fn a_majority_that_changes_all_the_time_is_none() {
+fn a_constantly_changing_majority_does_not_count() {
     let mut drill = Drill::new();
     for turn in 0..20_u64 {
         drill.until(5_000 + turn * 1_000).set(NodeCondition::Well, &NODES);
@@ -126,7 +127,7 @@ fn a_majority_that_changes_all_the_time_is_none() {
 }
 
 #[test]
-fn a_site_that_is_cut_off_excuses_nothing_and_one_that_is_half_heard_does() {
+fn a_partial_cut_excuses_an_outage_but_isolation_does_not() {
     let cut = |links: &[(&str, &str)]| {
         let mut drill = Drill::new();
         drill.until(5_000);
@@ -145,7 +146,7 @@ fn a_site_that_is_cut_off_excuses_nothing_and_one_that_is_half_heard_does() {
 }
 
 #[test]
-fn an_owner_that_lives_and_is_not_reached_takes_longer() {
+fn a_running_but_unreachable_owner_extends_the_bound() {
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Unfit, &["gra-1"]);
     assert_eq!(drill.excess(5_000..9_600), None, "3 s more");
@@ -173,7 +174,7 @@ fn one_living_instance_anywhere_is_enough() {
 }
 
 #[test]
-fn only_the_excuses_of_the_list_count_and_a_pause_not_for_a_released_address() {
+fn excuses_count_except_a_pause_for_a_released_address() {
     let excused = |excuse, condition| {
         let mut drill = Drill::new();
         drill.until(5_000).excuse(Some(excuse)).set(condition, &["gra-1"]);
@@ -192,7 +193,7 @@ fn only_the_excuses_of_the_list_count_and_a_pause_not_for_a_released_address() {
 }
 
 #[test]
-fn conditions_that_nobody_looked_at_prove_nothing() {
+fn unsampled_conditions_prove_no_violation() {
     let mut drill = Drill::new();
     drill.until(5_000).set(NodeCondition::Gone, &["gra-1"]);
     drill.now_ms = 25_000;

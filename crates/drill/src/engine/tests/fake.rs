@@ -1,6 +1,6 @@
 //! A fake cluster with real meeting instances and clients. Its minimal owner has a fence that tests can break.
 
-use super::super::{ApiError, Backend, BackendError, ClusterApi, ClusterStatus, WatchItem};
+use super::super::{BackendError, ClusterApi, ClusterApiError, ClusterStatus, DrillBackend, DrillEvent};
 use futures_util::future::BoxFuture;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -15,9 +15,9 @@ use twinsite_model::{
     ClusterSpec, Event, Generation, Incarnation, NodeName, OperationId, OperationKind, Outcome, Owner,
     Profile, Reason, Revision, SiteName, Step, StepResult, Token, UpstreamName, Verdict as Health, WallTime,
 };
-use twinsite_testbed::layout::{Layout, Shape, Store};
-use twinsite_testbed::meeting::{Answers, Meeting, MeetingConfig};
-use twinsite_testbed::process::{Block, Log, PidTable, ProcessName, Restarted};
+use twinsite_testbed::layout::{ClusterShape, Layout, StoreChoice};
+use twinsite_testbed::meeting::{Meeting, MeetingConfig, ResponseMode};
+use twinsite_testbed::process::{Log, LoopbackBlock, PidTable, ProcessName, RestartedProcess};
 use twinsite_testbed::wan;
 
 /// How the old owner is kept from answering.
@@ -29,17 +29,17 @@ pub(super) enum Fence {
 }
 
 /// The accept task and the connection tasks.
-type Serving = (AbortHandle, Arc<Mutex<JoinSet<()>>>);
+type ServerTasks = (AbortHandle, Arc<Mutex<JoinSet<()>>>);
 
-pub(super) struct Shared {
+pub(super) struct FakeState {
     pub(super) layout: Layout,
     folder: PathBuf,
     fence: Fence,
     owner: Mutex<(NodeName, Token)>,
-    serving: Mutex<Option<Serving>>,
+    serving: Mutex<Option<ServerTasks>>,
     instances: Mutex<Vec<AbortHandle>>,
     running: Mutex<BTreeSet<ProcessName>>,
-    watchers: Mutex<Vec<mpsc::Sender<WatchItem>>>,
+    watchers: Mutex<Vec<mpsc::Sender<DrillEvent>>>,
     spec: Mutex<ClusterSpec>,
     /// The value of `failovers_max` in each applied specification.
     pub(super) applied: Mutex<Vec<u32>>,
@@ -57,7 +57,7 @@ async fn bind(config: MeetingConfig) -> Meeting {
     }
 }
 
-impl Drop for Shared {
+impl Drop for FakeState {
     /// Listeners must not outlive the claim on their block, because the next drill may take it.
     fn drop(&mut self) {
         for instance in self.instances.get_mut().unwrap().drain(..) {
@@ -70,13 +70,14 @@ impl Drop for Shared {
 }
 
 #[derive(Clone)]
-pub(super) struct Fake(pub(super) Arc<Shared>);
+pub(super) struct FakeCluster(pub(super) Arc<FakeState>);
 
-impl Fake {
-    pub(super) async fn start(fence: Fence, folder: PathBuf, block: &Block) -> Self {
-        let layout = Layout::paired(block.number(), Profile::Lan, &Shape::default(), Store::Embedded);
+impl FakeCluster {
+    pub(super) async fn start(fence: Fence, folder: PathBuf, block: &LoopbackBlock) -> Self {
+        let layout =
+            Layout::paired(block.number(), Profile::Lan, &ClusterShape::default(), StoreChoice::Embedded);
         let owner = layout.nodes[0].name.clone();
-        let fake = Self(Arc::new(Shared {
+        let fake = Self(Arc::new(FakeState {
             spec: Mutex::new(layout.spec()),
             applied: Mutex::default(),
             layout,
@@ -136,7 +137,7 @@ impl Fake {
 
     fn change(&self, event: Event) {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
-        let item = WatchItem { revision: Revision(1), at: WallTime(since.as_millis() as u64), event };
+        let item = DrillEvent { revision: Revision(1), at: WallTime(since.as_millis() as u64), event };
         self.0.watchers.lock().unwrap().retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
@@ -220,7 +221,7 @@ async fn read_head(stream: &mut TcpStream) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&head).into_owned())
 }
 
-impl Backend for Fake {
+impl DrillBackend for FakeCluster {
     fn layout(&self) -> &Layout {
         &self.0.layout
     }
@@ -267,11 +268,11 @@ impl Backend for Fake {
         Ok(())
     }
 
-    fn link(&self, _: &SiteName, _: &SiteName) -> wan::Shape {
-        wan::Shape::default()
+    fn link(&self, _: &SiteName, _: &SiteName) -> wan::LinkShape {
+        wan::LinkShape::default()
     }
 
-    fn set_link(&mut self, _: &SiteName, _: &SiteName, _: wan::Shape) -> Result<(), BackendError> {
+    fn set_link(&mut self, _: &SiteName, _: &SiteName, _: wan::LinkShape) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -299,7 +300,7 @@ impl Backend for Fake {
         Ok(())
     }
 
-    fn set_answers(&mut self, _: &UpstreamName, _: Answers) -> Result<(), BackendError> {
+    fn set_answers(&mut self, _: &UpstreamName, _: ResponseMode) -> Result<(), BackendError> {
         Ok(())
     }
 
@@ -328,7 +329,7 @@ impl Backend for Fake {
         Box::pin(async { Ok(()) })
     }
 
-    fn tend(&mut self) -> Result<Vec<Restarted>, BackendError> {
+    fn tend(&mut self) -> Result<Vec<RestartedProcess>, BackendError> {
         Ok(Vec::new())
     }
 
@@ -341,8 +342,8 @@ impl Backend for Fake {
     }
 }
 
-impl ClusterApi for Fake {
-    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
+impl ClusterApi for FakeCluster {
+    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterApiError>> {
         Box::pin(async move {
             let layout = &self.0.layout;
             let healthy = |name: &UpstreamName| (name.clone(), Health::Healthy);
@@ -359,14 +360,14 @@ impl ClusterApi for Fake {
         })
     }
 
-    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<WatchItem>, ApiError>> {
+    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>> {
         let (sender, receiver) = mpsc::channel(1_000);
         self.0.watchers.lock().unwrap().push(sender);
         Box::pin(async { Ok(receiver) })
     }
 
-    fn switchover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
-        let refused = ApiError {
+    fn switchover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
+        let refused = ClusterApiError {
             message: "target-healthy: no healthy upstream".to_owned(),
             retryable: true,
             forbidden: true,
@@ -374,27 +375,27 @@ impl ClusterApi for Fake {
         Box::pin(async { Err(refused) })
     }
 
-    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn failover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         self.switchover(to)
     }
 
-    fn pause(&self, _: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn pause(&self, _: Duration) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn resume(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn resume(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ApiError>> {
+    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ClusterApiError>> {
         Box::pin(async { Ok(self.0.spec.lock().unwrap().clone()) })
     }
 
-    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn apply<'a>(&'a self, spec: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async {
             self.0.applied.lock().unwrap().push(spec.policy.failovers_max);
             *self.0.spec.lock().unwrap() = spec.clone();
@@ -402,7 +403,7 @@ impl ClusterApi for Fake {
         })
     }
 
-    fn lead<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn lead<'a>(&'a self, _: &'a NodeName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async { Ok(()) })
     }
 }

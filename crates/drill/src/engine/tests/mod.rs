@@ -3,8 +3,8 @@
 mod fake;
 
 use super::*;
-use fake::{Fake, Fence};
-use twinsite_testbed::process::Block;
+use fake::{FakeCluster, Fence};
+use twinsite_testbed::process::LoopbackBlock;
 
 fn scenario(rest: &str) -> Scenario {
     let text = format!(
@@ -18,12 +18,12 @@ const OWNER_KILLED: &str = "[[step]]\ndo.kill = { nodes = \"owner\" }\n\
                             [[step]]\ndo.wait = { until = \"owner-changed\", within = \"5s\" }\n\
                             [expect]\nowner = \"at-other-site\"\nmoves_max = 1\n";
 
-async fn drill(fence: Fence, rest: &str) -> Report {
-    let block = Block::claim().unwrap();
+async fn drill(fence: Fence, rest: &str) -> DrillReport {
+    let block = LoopbackBlock::claim().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let mut fake = Fake::start(fence, folder.path().to_owned(), &block).await;
+    let mut fake = FakeCluster::start(fence, folder.path().to_owned(), &block).await;
     let api = fake.clone();
-    run(&scenario(rest), &mut fake, &api, &Options::default(), &mut |_| ()).await.unwrap()
+    run(&scenario(rest), &mut fake, &api, &DrillOptions::default(), &mut |_| ()).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,17 +82,17 @@ async fn broken_limits_and_steps_are_named() {
 
 #[tokio::test]
 async fn a_drill_that_breaks_redis_is_refused_where_there_is_none() {
-    let block = Block::claim().unwrap();
+    let block = LoopbackBlock::claim().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let mut fake = Fake::start(Fence::Works, folder.path().to_owned(), &block).await;
+    let mut fake = FakeCluster::start(Fence::Works, folder.path().to_owned(), &block).await;
     let api = fake.clone();
     let scenario = scenario("[guards]\nstore = \"own-redis\"\n[[step]]\ndo.redis = \"flush\"\n");
-    let error = run(&scenario, &mut fake, &api, &Options::default(), &mut |_| ()).await.unwrap_err();
+    let error = run(&scenario, &mut fake, &api, &DrillOptions::default(), &mut |_| ()).await.unwrap_err();
     assert!(error.to_string().contains("without --redis and --embedded"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_must_be_refused_is_refused_and_what_is_repeated_is_done_so_often() {
+async fn expected_refusals_pass_and_repeats_run_the_given_times() {
     let refused = "[[step]]\ndo.switchover = { to = \"other-site\", refused = true }\n\
                    [[step]]\ndo.repeat = { times = 3, every = \"20ms\", steps = [{ do.isolate = \"owner-site\" }, { do = \"heal-links\" }] }\n";
     let report = drill(Fence::Works, refused).await;
@@ -108,14 +108,15 @@ async fn what_must_be_refused_is_refused_and_what_is_repeated_is_done_so_often()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_changed_specification_is_changed_back() {
-    let block = Block::claim().unwrap();
+    let block = LoopbackBlock::claim().unwrap();
     let folder = tempfile::tempdir().unwrap();
-    let mut fake = Fake::start(Fence::Works, folder.path().to_owned(), &block).await;
+    let mut fake = FakeCluster::start(Fence::Works, folder.path().to_owned(), &block).await;
     let api = fake.clone();
     let changes =
         [3, 4].map(|max| format!("[[step]]\ndo.apply = {{ policy = {{ failovers_max = {max} }} }}\n"));
-    let report =
-        run(&scenario(&changes.join("")), &mut fake, &api, &Options::default(), &mut |_| ()).await.unwrap();
+    let report = run(&scenario(&changes.join("")), &mut fake, &api, &DrillOptions::default(), &mut |_| ())
+        .await
+        .unwrap();
     assert_eq!(report.broken, Vec::<String>::new());
     let before = fake.0.layout.spec().policy.failovers_max;
     assert_eq!(*fake.0.applied.lock().unwrap(), [3, 4, before]);

@@ -1,7 +1,9 @@
 //! A minimal fake of a live cluster. Tests set the observations of its clients.
 
-use super::super::cluster::{LiveCluster, LiveStatus, PlannedMove, Probes, RuleSeen, Seen};
-use crate::engine::{ApiError, ClusterApi, ClusterStatus, WatchItem};
+use super::super::cluster::{
+    ClientObservations, LiveCluster, LiveStatus, PlannedMove, Probes, RuleEvaluation,
+};
+use crate::engine::{ClusterApi, ClusterApiError, ClusterStatus, DrillEvent};
 use futures_util::future::BoxFuture;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant, SystemTime};
@@ -11,7 +13,7 @@ use twinsite_model::{
     ClusterSpec, DrillId, Event, FloatingIpName, Generation, Incarnation, NodeName, OperationId,
     OperationKind, Outcome, Owner, Reason, Revision, SiteName, Token, Verdict, WallTime,
 };
-use twinsite_testbed::measure::{Answer, Identity, Kind, Recording};
+use twinsite_testbed::measure::{Kind, Recording, ResponderIdentity, ResponseRecord};
 
 pub(super) const DRILL: DrillId = DrillId(7);
 /// The runner's identity.
@@ -49,7 +51,7 @@ fn ip() -> FloatingIpName {
     "public".parse().unwrap()
 }
 
-pub(super) struct World {
+pub(super) struct FakeState {
     pub(super) status: LiveStatus,
     /// Duration of a move. The move can be cancelled meanwhile, unless `forward_only` is set.
     pub(super) move_takes: Duration,
@@ -59,18 +61,18 @@ pub(super) struct World {
     /// If set, requests fail for lack of a quorum.
     pub(super) no_quorum: bool,
     /// The clients' observations, apart from the responding node.
-    pub(super) seen: Seen,
+    pub(super) seen: ClientObservations,
     /// The requests that the cluster received, in order.
     pub(super) asked: Vec<String>,
     recording: Recording,
-    watchers: Vec<mpsc::Sender<WatchItem>>,
+    watchers: Vec<mpsc::Sender<DrillEvent>>,
     move_number: u64,
 }
 
 #[derive(Clone)]
-pub(super) struct Fake(Arc<Mutex<World>>);
+pub(super) struct FakeLiveCluster(Arc<Mutex<FakeState>>);
 
-impl Fake {
+impl FakeLiveCluster {
     /// Returns a healthy cluster with a running drill. gra-1 is the owner, and the witness leads.
     pub(super) fn new() -> Self {
         let spec = spec();
@@ -84,13 +86,13 @@ impl Fake {
             heard: spec.nodes.iter().map(|node| node.name.clone()).collect(),
             redis: None,
         };
-        Self(Arc::new(Mutex::new(World {
+        Self(Arc::new(Mutex::new(FakeState {
             status: LiveStatus { cluster, paused_by: None, drill: Some(DRILL), stop: None },
             move_takes: Duration::from_millis(100),
             forward_only: false,
             refuses: None,
             no_quorum: false,
-            seen: Seen::default(),
+            seen: ClientObservations::default(),
             asked: Vec::new(),
             recording: Recording::default(),
             watchers: Vec::new(),
@@ -98,7 +100,7 @@ impl Fake {
         })))
     }
 
-    pub(super) fn world(&self) -> MutexGuard<'_, World> {
+    pub(super) fn world(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().unwrap()
     }
 
@@ -163,11 +165,11 @@ impl Fake {
     fn emit(&self, event: Event) {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap();
         let at = WallTime(since.as_millis() as u64);
-        let item = WatchItem { revision: Revision(10), at, event };
+        let item = DrillEvent { revision: Revision(10), at, event };
         self.world().watchers.retain(|watcher| watcher.try_send(item.clone()).is_ok());
     }
 
-    fn ask(&self, what: String) -> Result<(), ApiError> {
+    fn ask(&self, what: String) -> Result<(), ClusterApiError> {
         let mut world = self.world();
         world.asked.push(what);
         if world.no_quorum { Err(error("no quorum", true)) } else { Ok(()) }
@@ -178,22 +180,22 @@ pub(super) fn name(name: &str) -> NodeName {
     name.parse().unwrap()
 }
 
-fn error(message: &str, retryable: bool) -> ApiError {
-    ApiError { message: message.to_owned(), retryable, forbidden: false }
+fn error(message: &str, retryable: bool) -> ClusterApiError {
+    ClusterApiError { message: message.to_owned(), retryable, forbidden: false }
 }
 
-impl ClusterApi for Fake {
-    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ApiError>> {
-        Box::pin(async move { self.look().await.map(|status| status.cluster) })
+impl ClusterApi for FakeLiveCluster {
+    fn status(&self) -> BoxFuture<'_, Result<ClusterStatus, ClusterApiError>> {
+        Box::pin(async move { self.live_status().await.map(|status| status.cluster) })
     }
 
-    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<WatchItem>, ApiError>> {
+    fn watch(&self) -> BoxFuture<'_, Result<mpsc::Receiver<DrillEvent>, ClusterApiError>> {
         let (sender, receiver) = mpsc::channel(1_000);
         self.world().watchers.push(sender);
         Box::pin(async move { Ok(receiver) })
     }
 
-    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn switchover<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask(format!("switchover {to}"))?;
             self.move_to(OperationKind::Switchover, &format!("{to}-1"));
@@ -201,11 +203,11 @@ impl ClusterApi for Fake {
         })
     }
 
-    fn failover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn failover<'a>(&'a self, _: &'a SiteName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         panic!("no drill on a live cluster asks for a failover")
     }
 
-    fn pause(&self, _: Duration) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn pause(&self, _: Duration) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask("pause".to_owned())?;
             self.world().status.paused_by = Some(ME.to_owned());
@@ -213,7 +215,7 @@ impl ClusterApi for Fake {
         })
     }
 
-    fn resume(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn resume(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask("resume".to_owned())?;
             self.world().status.paused_by = None;
@@ -221,19 +223,19 @@ impl ClusterApi for Fake {
         })
     }
 
-    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ApiError>> {
+    fn reset_breaker(&self) -> BoxFuture<'_, Result<(), ClusterApiError>> {
         panic!("no drill on a live cluster closes the breaker")
     }
 
-    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ApiError>> {
+    fn spec(&self) -> BoxFuture<'_, Result<ClusterSpec, ClusterApiError>> {
         Box::pin(async { Ok(spec()) })
     }
 
-    fn apply<'a>(&'a self, _: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn apply<'a>(&'a self, _: &'a ClusterSpec) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         panic!("no drill on a live cluster changes the specification")
     }
 
-    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn lead<'a>(&'a self, node: &'a NodeName) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask(format!("lead {node}"))?;
             self.world().status.cluster.leader = Some(node.clone());
@@ -242,18 +244,18 @@ impl ClusterApi for Fake {
     }
 }
 
-impl LiveCluster for Fake {
-    fn look(&self) -> BoxFuture<'_, Result<LiveStatus, ApiError>> {
+impl LiveCluster for FakeLiveCluster {
+    fn live_status(&self) -> BoxFuture<'_, Result<LiveStatus, ClusterApiError>> {
         Box::pin(async move {
             let world = self.world();
             if world.no_quorum { Err(error("no quorum", true)) } else { Ok(world.status.clone()) }
         })
     }
 
-    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ApiError>> {
+    fn plan<'a>(&'a self, to: &'a SiteName) -> BoxFuture<'a, Result<PlannedMove, ClusterApiError>> {
         Box::pin(async move {
             let world = self.world();
-            let rule = RuleSeen {
+            let rule = RuleEvaluation {
                 name: "target-healthy".to_owned(),
                 holds: world.refuses.is_none(),
                 detail: "as told by the test".to_owned(),
@@ -269,7 +271,7 @@ impl LiveCluster for Fake {
         })
     }
 
-    fn call_off<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), ApiError>> {
+    fn cancel_move<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Result<(), ClusterApiError>> {
         Box::pin(async move {
             self.ask("call off".to_owned())?;
             let mut world = self.world();
@@ -282,18 +284,18 @@ impl LiveCluster for Fake {
     }
 }
 
-impl Probes for Fake {
+impl Probes for FakeLiveCluster {
     fn begin(&self) {
         self.world().asked.push("begin".to_owned());
     }
 
-    fn seen(&self) -> Seen {
+    fn seen(&self) -> ClientObservations {
         let mut world = self.world();
         let now = Instant::now();
         let identity = world.status.cluster.owner.clone();
-        let identity = identity.map(|(node, token)| Identity { node, token: Some(token) });
+        let identity = identity.map(|(node, token)| ResponderIdentity { node, token: Some(token) });
         if let Some(identity) = identity.filter(|_| !world.status.cluster.moving) {
-            let answer = Answer {
+            let answer = ResponseRecord {
                 kind: Kind::NewConnection,
                 sent: Some(now),
                 received: now,

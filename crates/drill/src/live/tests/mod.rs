@@ -2,10 +2,10 @@
 
 mod fake;
 
-use super::{Finished, Mandate, Phase, Preview, admissible, prepare, run, summary};
-use crate::engine::{Origin, Report};
+use super::{DrillContext, LiveDrillResult, Phase, Preview, admissible, prepare, run, summary};
+use crate::engine::{DrillReport, Origin};
 use crate::scenario::{Scenario, builtin, builtins};
-use fake::{DRILL, Fake, ME, name, spec};
+use fake::{DRILL, FakeLiveCluster, ME, name, spec};
 use std::time::Duration;
 use twinsite_model::drill::SUMMARY_BYTES_MAX;
 use twinsite_model::{DrillOutcome, OperationKind, Verdict};
@@ -22,25 +22,25 @@ fn scenario(steps: &str) -> Scenario {
 const THERE: &str = "[[step]]\ndo.switchover = { to = \"other-site\" }\n\
                      [[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"5s\" }\n";
 
-async fn drill(fake: &Fake, scenario: &Scenario) -> Finished {
+async fn drill(fake: &FakeLiveCluster, scenario: &Scenario) -> LiveDrillResult {
     let spec = spec();
     let ip = spec.floating_ips[0].clone();
-    let mandate = Mandate { drill: DRILL, me: ME.to_owned(), spec, ip };
-    run(scenario, &mandate, fake, fake, &mut |_| {}).await
+    let drill_context = DrillContext { drill: DRILL, me: ME.to_owned(), spec, ip };
+    run(scenario, &drill_context, fake, fake, &mut |_| {}).await
 }
 
-fn switchovers(fake: &Fake) -> Vec<String> {
+fn switchovers(fake: &FakeLiveCluster) -> Vec<String> {
     fake.asked().into_iter().filter(|asked| asked.starts_with("switchover")).collect()
 }
 
 #[tokio::test]
-async fn there_and_back_by_the_scenario_itself_passes() {
-    let fake = Fake::new();
+async fn a_scenario_that_moves_there_and_back_passes() {
+    let fake = FakeLiveCluster::new();
     let there_and_back = format!(
         "{THERE}[[step]]\ndo.switchover = {{ to = \"owner-site\" }}\n\
          [[step]]\ndo.wait = {{ until = \"owner-at-owner-site\", within = \"5s\" }}\n"
     );
-    let Finished { outcome, report } = drill(&fake, &scenario(&there_and_back)).await;
+    let LiveDrillResult { outcome, report } = drill(&fake, &scenario(&there_and_back)).await;
     assert_eq!(outcome, DrillOutcome::Passed, "{:?}", report.broken);
     assert_eq!(switchovers(&fake), ["switchover sbg", "switchover gra"]);
     assert_eq!((fake.owner().as_str(), report.origin), ("gra-1", Origin::Live));
@@ -54,13 +54,13 @@ async fn there_and_back_by_the_scenario_itself_passes() {
 
 #[tokio::test]
 async fn an_address_that_was_moved_away_is_moved_back() {
-    let fake = Fake::new();
+    let fake = FakeLiveCluster::new();
     let mut phases = Vec::new();
     let spec = spec();
     let ip = spec.floating_ips[0].clone();
-    let mandate = Mandate { drill: DRILL, me: ME.to_owned(), spec, ip };
+    let drill_context = DrillContext { drill: DRILL, me: ME.to_owned(), spec, ip };
     let there = scenario(THERE);
-    let done = run(&there, &mandate, &fake, &fake, &mut |progress| phases.push(progress.phase)).await;
+    let done = run(&there, &drill_context, &fake, &fake, &mut |progress| phases.push(progress.phase)).await;
     assert_eq!(done.outcome, DrillOutcome::Passed, "{:?}", done.report.broken);
     assert_eq!(switchovers(&fake), ["switchover sbg", "switchover gra"]);
     assert_eq!(fake.owner(), "gra-1");
@@ -70,13 +70,13 @@ async fn an_address_that_was_moved_away_is_moved_back() {
 
 #[tokio::test]
 async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
-    let fake = Fake::new();
+    let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| fake.world().seen.gap = Duration::from_secs(2));
     fake.world().move_takes = Duration::from_millis(20);
     fake.world().forward_only = true;
     let forever =
         format!("{THERE}[[step]]\ndo.wait = {{ until = \"owner-at-owner-site\", within = \"30s\" }}\n");
-    let Finished { outcome, report } = drill(&fake, &scenario(&forever)).await;
+    let LiveDrillResult { outcome, report } = drill(&fake, &scenario(&forever)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(
         report.broken.iter().any(|line| line.contains("limits.http_gap is 1000 ms")),
@@ -87,11 +87,11 @@ async fn a_limit_that_breaks_ends_the_drill_and_the_address_goes_back() {
 }
 
 #[tokio::test]
-async fn a_move_under_way_is_called_off_where_that_is_possible() {
-    let fake = Fake::new();
+async fn an_abort_cancels_a_move_in_progress() {
+    let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_secs(20);
     fake.after("switchover sbg", |fake| fake.world().seen.given_up = 1);
-    let Finished { outcome, report } = drill(&fake, &scenario(THERE)).await;
+    let LiveDrillResult { outcome, report } = drill(&fake, &scenario(THERE)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(report.broken.iter().any(|line| line.contains("failed_requests is 0")), "{:?}", report.broken);
     assert!(fake.asked().contains(&"call off".to_owned()));
@@ -100,12 +100,12 @@ async fn a_move_under_way_is_called_off_where_that_is_possible() {
 }
 
 #[tokio::test]
-async fn a_person_ends_a_drill() {
-    let fake = Fake::new();
+async fn an_operator_aborts_a_drill() {
+    let fake = FakeLiveCluster::new();
     fake.after("switchover sbg", |fake| {
         fake.world().status.stop = Some(("operator bob".to_owned(), "a big meeting".to_owned()));
     });
-    let Finished { outcome, report } = drill(&fake, &scenario(THERE)).await;
+    let LiveDrillResult { outcome, report } = drill(&fake, &scenario(THERE)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(report.broken.iter().any(|line| line.contains("operator bob") && line.contains("a big meeting")));
     assert_eq!(fake.owner(), "gra-1");
@@ -114,10 +114,10 @@ async fn a_person_ends_a_drill() {
 /// The cluster repairs a real failure during a drill. The drill only lifts its own pause.
 #[tokio::test]
 async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
-    let fake = Fake::new();
+    let fake = FakeLiveCluster::new();
     let steps = "[[step]]\ndo.pause = \"1m\"\n[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("pause", |fake| fake.move_to(OperationKind::Failover, "sbg-2"));
-    let Finished { outcome, report } = drill(&fake, &scenario(steps)).await;
+    let LiveDrillResult { outcome, report } = drill(&fake, &scenario(steps)).await;
     assert_eq!(outcome, DrillOutcome::Aborted);
     assert!(report.broken.iter().any(|line| line.contains("a real failover began")), "{:?}", report.broken);
     assert_eq!(switchovers(&fake), Vec::<String>::new());
@@ -126,15 +126,15 @@ async fn a_real_failover_ends_the_drill_which_leaves_the_address_alone() {
 }
 
 #[tokio::test]
-async fn somebody_elses_move_and_somebody_elses_pause_end_the_drill() {
-    let fake = Fake::new();
+async fn a_foreign_move_or_pause_aborts_the_drill() {
+    let fake = FakeLiveCluster::new();
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     fake.after("begin", |fake| fake.move_to(OperationKind::Switchover, "gra-2"));
     let done = drill(&fake, &scenario(waiting)).await;
     assert!(done.report.broken[0].contains("somebody else moves"), "{:?}", done.report.broken);
     assert_eq!(switchovers(&fake), Vec::<String>::new());
 
-    let fake = Fake::new();
+    let fake = FakeLiveCluster::new();
     fake.after("begin", |fake| fake.world().status.paused_by = Some("operator bob".to_owned()));
     let done = drill(&fake, &scenario(waiting)).await;
     assert!(done.report.broken[0].contains("operator bob paused"), "{:?}", done.report.broken);
@@ -142,10 +142,10 @@ async fn somebody_elses_move_and_somebody_elses_pause_end_the_drill() {
 }
 
 #[tokio::test]
-async fn a_cluster_that_is_not_well_ends_the_drill_but_not_at_once() {
+async fn an_unhealthy_cluster_aborts_the_drill_after_a_delay() {
     let waiting = "[[step]]\ndo.wait = { until = \"owner-at-other-site\", within = \"30s\" }\n";
     for (unwell, said) in [(0, "no quorum"), (1, "sbg-2 is not heard"), (2, "sbg-meet-1 is unhealthy")] {
-        let fake = Fake::new();
+        let fake = FakeLiveCluster::new();
         fake.after("begin", move |fake| {
             let mut world = fake.world();
             match unwell {
@@ -166,8 +166,8 @@ async fn a_cluster_that_is_not_well_ends_the_drill_but_not_at_once() {
 }
 
 #[tokio::test]
-async fn a_drill_that_was_ended_without_its_runner_goes_the_way_back_unless_another_runs() {
-    let fake = Fake::new();
+async fn an_externally_ended_drill_moves_back_unless_another_runs() {
+    let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_millis(20);
     let forever = format!("{THERE}[[step]]\nafter = \"20s\"\ndo.resume = {{}}\n")
         .replace("do.resume = {}", "do = \"resume\"");
@@ -175,7 +175,7 @@ async fn a_drill_that_was_ended_without_its_runner_goes_the_way_back_unless_anot
     let done = drill(&fake, &scenario(&forever)).await;
     assert_eq!((done.outcome, fake.owner().as_str()), (DrillOutcome::Aborted, "gra-1"));
 
-    let fake = Fake::new();
+    let fake = FakeLiveCluster::new();
     fake.world().move_takes = Duration::from_millis(20);
     fake.after("switchover sbg", |fake| fake.world().status.drill = Some(twinsite_model::DrillId(8)));
     let done = drill(&fake, &scenario(&forever)).await;
@@ -184,8 +184,8 @@ async fn a_drill_that_was_ended_without_its_runner_goes_the_way_back_unless_anot
 }
 
 #[tokio::test]
-async fn what_a_rule_forbids_is_not_begun() {
-    let fake = Fake::new();
+async fn a_forbidden_move_is_not_started() {
+    let fake = FakeLiveCluster::new();
     fake.world().refuses = Some("forbidden by target-healthy".to_owned());
     let spec = spec();
     let preview = prepare(&scenario(THERE), &spec, &spec.floating_ips[0], &fake).await.unwrap();
@@ -199,8 +199,8 @@ async fn what_a_rule_forbids_is_not_begun() {
 }
 
 #[tokio::test]
-async fn leadership_goes_where_the_scenario_says() {
-    let fake = Fake::new();
+async fn leadership_goes_to_the_requested_target() {
+    let fake = FakeLiveCluster::new();
     let steps = "[[step]]\ndo.lead = { to = \"other-site\" }\n[[step]]\ndo.lead = { to = \"other-site\" }\n\
                  [[step]]\ndo.lead = { to = \"witness\" }\n[[step]]\ndo.lead = { to = \"witness\" }\n";
     let done = drill(&fake, &scenario(steps)).await;
@@ -210,8 +210,8 @@ async fn leadership_goes_where_the_scenario_says() {
 }
 
 #[tokio::test]
-async fn a_preview_says_what_would_happen_and_does_nothing() {
-    let fake = Fake::new();
+async fn a_preview_lists_the_steps_without_side_effects() {
+    let fake = FakeLiveCluster::new();
     let spec = spec();
     let ip = &spec.floating_ips[0];
     let preview: Preview = prepare(&scenario(THERE), &spec, ip, &fake).await.unwrap();
@@ -240,7 +240,7 @@ async fn a_preview_says_what_would_happen_and_does_nothing() {
 }
 
 #[test]
-fn the_exercises_for_live_clusters_are_admissible_and_those_that_break_things_are_not() {
+fn only_scenarios_without_faults_are_admissible() {
     let mut admitted = Vec::new();
     for builtin in builtins() {
         let scenario = builtin.scenario().unwrap();
@@ -257,7 +257,7 @@ fn the_exercises_for_live_clusters_are_admissible_and_those_that_break_things_ar
 }
 
 #[test]
-fn what_is_not_admissible_is_explained_with_its_place() {
+fn inadmissible_steps_are_reported_with_their_position() {
     let text = builtin("owner-killed").unwrap().text;
     let scenario = Scenario::parse("owner-killed.toml", text).unwrap();
     let findings: Vec<_> =
@@ -274,10 +274,10 @@ fn what_is_not_admissible_is_explained_with_its_place() {
 }
 
 #[tokio::test]
-async fn a_summary_fits_and_is_a_report_again() {
-    let fake = Fake::new();
-    let Finished { mut report, .. } = drill(&fake, &scenario(THERE)).await;
-    assert_eq!(serde_json::from_str::<Report>(&summary(&report)).unwrap().scenario, "a-test");
+async fn a_summary_fits_and_parses_as_a_report() {
+    let fake = FakeLiveCluster::new();
+    let LiveDrillResult { mut report, .. } = drill(&fake, &scenario(THERE)).await;
+    assert_eq!(serde_json::from_str::<DrillReport>(&summary(&report)).unwrap().scenario, "a-test");
     let line = report.runs[0].timeline[0].clone();
     for number in 0..3_000 {
         let mut line = line.clone();
@@ -286,7 +286,7 @@ async fn a_summary_fits_and_is_a_report_again() {
     }
     let long = summary(&report);
     assert!(long.len() <= SUMMARY_BYTES_MAX && long.len() > SUMMARY_BYTES_MAX / 4, "{}", long.len());
-    let read: Report = serde_json::from_str(&long).unwrap();
+    let read: DrillReport = serde_json::from_str(&long).unwrap();
     let timeline = &read.runs[0].timeline;
     assert_eq!(timeline.last().unwrap().what, "line 2999 of a long drill");
     let note = timeline.iter().find(|line| line.what.contains("left out")).unwrap();
@@ -296,5 +296,5 @@ async fn a_summary_fits_and_is_a_report_again() {
     report.broken = (0..200).map(|number| format!("{number} {}", "x".repeat(2_000))).collect();
     let broken = summary(&report);
     assert!(broken.len() <= SUMMARY_BYTES_MAX, "{}", broken.len());
-    assert_eq!(serde_json::from_str::<Report>(&broken).unwrap().broken.len(), 8);
+    assert_eq!(serde_json::from_str::<DrillReport>(&broken).unwrap().broken.len(), 8);
 }

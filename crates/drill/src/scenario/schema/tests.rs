@@ -19,7 +19,7 @@ fn value(text: &str) -> Value {
 }
 
 #[test]
-fn every_scenario_is_right_by_the_schema() {
+fn every_scenario_matches_the_schema() {
     let validator = validator();
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scenarios");
     let mut seen = 0;
@@ -34,7 +34,7 @@ fn every_scenario_is_right_by_the_schema() {
 
 /// Both the schema and the parser reject values that are invalid regardless of context.
 #[test]
-fn what_is_wrong_is_refused_by_both() {
+fn schema_and_parser_reject_the_same_errors() {
     let validator = validator();
     assert!(validator.is_valid(&value(&format!("{LEAST}{STEP}"))));
     let mut wrong: Vec<_> = [
@@ -77,7 +77,7 @@ fn what_is_wrong_is_refused_by_both() {
 }
 
 /// Returns the accepted keywords that the parser lists when it meets an unknown one.
-fn words_taken(text: &str) -> BTreeSet<String> {
+fn accepted_keywords(text: &str) -> BTreeSet<String> {
     let errors = Scenario::parse("x.toml", text).unwrap_err();
     let [error] = errors.as_slice() else { panic!("{errors:?}") };
     let problem = &error.problem;
@@ -96,7 +96,7 @@ fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, c
     let schema = validator.resolved(schema);
     if let Some(properties) = schema["properties"].as_object() {
         let known: BTreeSet<_> = properties.keys().cloned().collect();
-        let taken = words_taken(&lead("{ zzz = 1 }"));
+        let taken = accepted_keywords(&lead("{ zzz = 1 }"));
         assert_eq!(taken, known, "{}", lead("{ zzz = 1 }"));
         *checked += 1;
         for (key, property) in properties {
@@ -124,7 +124,7 @@ fn agree(validator: &Validator, schema: &Value, lead: &dyn Fn(&str) -> String, c
             }
         }
         let unknown = if choice == "anyOf" { "\"Zzz!\"" } else { "\"zzz\"" };
-        assert_eq!(words_taken(&lead(unknown)), known, "{}", lead(unknown));
+        assert_eq!(accepted_keywords(&lead(unknown)), known, "{}", lead(unknown));
         *checked += 1;
     }
 }
@@ -135,10 +135,10 @@ fn described(schema: &Value, what: &str) {
 }
 
 #[test]
-fn the_schema_knows_the_words_that_the_program_knows_and_no_others() {
+fn schema_and_parser_accept_the_same_keywords() {
     let validator = validator();
     let mut checked = 0;
-    let root = words_taken(&format!("zzz = 1\n{LEAST}{STEP}"));
+    let root = accepted_keywords(&format!("zzz = 1\n{LEAST}{STEP}"));
     let known: BTreeSet<_> = validator.0["properties"].as_object().unwrap().keys().cloned().collect();
     assert_eq!(root, known);
     for (key, part) in validator.0["properties"].as_object().unwrap() {

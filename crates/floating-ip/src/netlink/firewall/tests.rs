@@ -52,20 +52,20 @@ fn passes() -> bool {
 /// The process stalls between checking the lease and writing to the kernel. The late set element is valid,
 /// but the deadline written with it has passed.
 #[test]
-fn what_is_lit_too_late_is_dark_by_its_deadline() {
-    on_a_host("what_is_lit_too_late_is_dark_by_its_deadline", || {
+fn the_deadline_blocks_a_late_unblock() {
+    on_a_host("the_deadline_blocks_a_late_unblock", || {
         let mut firewall = Firewall::establish("public", ADDRESS.parse().unwrap(), "lo").unwrap();
         assert!(!passes(), "it begins dark");
         let mut light = |layers: Layers, stands_still: Duration| {
             let lease = Lease::new(Token::new(1, 1), boot_now() + Duration::from_millis(300));
-            let lit = firewall.lighten(|| {
-                let moment = layers.moment(&lease);
+            let lit = firewall.unblock(|| {
+                let moment = layers.window(&lease);
                 thread::sleep(stands_still);
                 moment
             });
             assert!(lit.unwrap(), "the kernel was told");
             let passes = (passes(), lease.holds());
-            firewall.darken().unwrap();
+            firewall.block().unwrap();
             passes
         };
         let late = Duration::from_millis(400);

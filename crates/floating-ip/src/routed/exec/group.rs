@@ -8,7 +8,6 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
-use tokio::time::timeout;
 use twinsite_model::BootTime;
 
 /// Size limit of the response, in bytes.
@@ -20,7 +19,7 @@ const COMPLAINT_LENGTH_MAX: usize = 160;
 
 /// Why there is no response.
 #[derive(Debug)]
-pub(super) enum Ended {
+pub(super) enum RunError {
     /// The program was not started.
     NotStarted(String),
     /// The program ran, but failed or did not respond properly.
@@ -33,26 +32,33 @@ pub(super) async fn run(
     program: &Path,
     arguments: &[String],
     question: Vec<u8>,
-    within: Duration,
+    timeout: Duration,
     until: Option<BootTime>,
-) -> Result<Vec<u8>, Ended> {
+) -> Result<Vec<u8>, RunError> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command.process_group(0).kill_on_drop(true);
     if until.is_some_and(|until| boot_now() >= until) {
-        return Err(Ended::NotStarted("its time is over: not started".to_owned()));
+        return Err(RunError::NotStarted("its time is over: not started".to_owned()));
     }
-    let child = command.spawn().map_err(|error| Ended::NotStarted(format!("cannot be started: {error}")))?;
-    let mut group = Group::of(child).map_err(|error| Ended::Badly(format!("cannot be watched: {error}")))?;
-    match timeout(within, converse(&mut group, question)).await {
+    let child =
+        command.spawn().map_err(|error| RunError::NotStarted(format!("cannot be started: {error}")))?;
+    let mut group =
+        ProcessGroup::of(child).map_err(|error| RunError::Badly(format!("cannot be watched: {error}")))?;
+    match tokio::time::timeout(timeout, communicate(&mut group, question)).await {
         Ok(Ok((status, answer, _))) if status.success() => Ok(answer),
-        Ok(Ok((status, _, complaint))) => Err(Ended::Badly(format!("{status}{}", last_line(&complaint)))),
-        Ok(Err(error)) => Err(Ended::Badly(error.to_string())),
-        Err(_) => Err(Ended::Badly(format!("no answer within {} ms: ended", within.as_millis()))),
+        Ok(Ok((status, _, error_output))) => {
+            Err(RunError::Badly(format!("{status}{}", last_line(&error_output))))
+        }
+        Ok(Err(error)) => Err(RunError::Badly(error.to_string())),
+        Err(_) => Err(RunError::Badly(format!("no answer within {} ms: ended", timeout.as_millis()))),
     }
 }
 
-async fn converse(group: &mut Group, question: Vec<u8>) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
+async fn communicate(
+    group: &mut ProcessGroup,
+    question: Vec<u8>,
+) -> io::Result<(ExitStatus, Vec<u8>, Vec<u8>)> {
     let (stdin, stdout, stderr) =
         (group.child.stdin.take(), group.child.stdout.take(), group.child.stderr.take());
     let (Some(mut stdin), Some(stdout), Some(stderr)) = (stdin, stdout, stderr) else {
@@ -71,12 +77,12 @@ async fn converse(group: &mut Group, question: Vec<u8>) -> io::Result<(ExitStatu
         }
         Ok(answer)
     };
-    let complaint = async {
+    let error_output = async {
         let mut stderr = stderr;
-        let complaint = read(&mut stderr, COMPLAINT_BYTES_MAX).await?;
+        let error_output = read(&mut stderr, COMPLAINT_BYTES_MAX).await?;
         // Discard the rest, so that the program does not block on a full pipe.
         tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
-        Ok(complaint)
+        Ok(error_output)
     };
     // Leftover children may hold the pipes open, so kill the group when the program exits.
     let id = group.id;
@@ -88,9 +94,9 @@ async fn converse(group: &mut Group, question: Vec<u8>) -> io::Result<(ExitStatu
         group.kill();
         Ok(())
     };
-    let ((), answer, complaint, ()) = tokio::try_join!(say, hear, complaint, ended)?;
+    let ((), answer, error_output, ()) = tokio::try_join!(say, hear, error_output, ended)?;
     let status = group.child.wait().await?;
-    Ok((status, answer, complaint))
+    Ok((status, answer, error_output))
 }
 
 async fn read(stream: impl AsyncRead + Unpin, most: u64) -> io::Result<Vec<u8>> {
@@ -99,8 +105,8 @@ async fn read(stream: impl AsyncRead + Unpin, most: u64) -> io::Result<Vec<u8>> 
     Ok(bytes)
 }
 
-fn last_line(complaint: &[u8]) -> String {
-    let text = String::from_utf8_lossy(complaint);
+fn last_line(error_output: &[u8]) -> String {
+    let text = String::from_utf8_lossy(error_output);
     let line = text.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let line: String = line.trim().chars().filter(|c| !c.is_control()).take(COMPLAINT_LENGTH_MAX).collect();
     if line.is_empty() { line } else { format!(": {line}") }
@@ -108,12 +114,12 @@ fn last_line(complaint: &[u8]) -> String {
 
 /// A child that leads a process group. Its PID, which is also the group's ID, is reserved only until it is
 /// reaped. The group is therefore killed first.
-struct Group {
+struct ProcessGroup {
     child: Child,
     id: Pid,
 }
 
-impl Group {
+impl ProcessGroup {
     fn of(child: Child) -> io::Result<Self> {
         let id = child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         let id = id.ok_or_else(|| io::Error::other("it has no number"))?;
@@ -126,7 +132,7 @@ impl Group {
     }
 }
 
-impl Drop for Group {
+impl Drop for ProcessGroup {
     fn drop(&mut self) {
         // After the child is reaped, its PID may be reused.
         if self.child.id().is_some() {

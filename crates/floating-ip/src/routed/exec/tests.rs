@@ -6,13 +6,13 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use tempfile::TempDir;
 use tokio::time::Instant;
-use twinsite_model::{ErrandId, Incarnation, NodeId, Token, WallTime};
+use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
 
 const SOON: Duration = Duration::from_secs(10);
 
-fn errand(to: u64) -> Errand {
-    Errand {
-        id: ErrandId(3),
+fn provider_call(to: u64) -> ProviderCall {
+    ProviderCall {
+        id: ProviderCallId(3),
         by: NodeId(1),
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
@@ -36,17 +36,17 @@ fn script(lines: &str, timeout: Duration) -> (TempDir, Arc<dyn RoutedApi>) {
     assert!(written.unwrap().success());
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let arguments = vec![folder.path().display().to_string()];
-    let exec = Exec::new(ExecConfig { program, arguments, timeout });
+    let exec = ExecClient::new(ExecConfig { program, arguments, timeout });
     let api = exec.route(destination("203.0.113.60", &["left", "right"]));
     (folder, api)
 }
 
-fn told(folder: &TempDir, name: &str) -> serde_json::Value {
+fn saved_request(folder: &TempDir, name: &str) -> serde_json::Value {
     serde_json::from_slice(&std::fs::read(folder.path().join(name)).unwrap()).unwrap()
 }
 
 #[tokio::test]
-async fn a_program_is_told_all_that_it_needs_and_understood() {
+async fn sends_complete_requests_and_parses_the_responses() {
     let lines = r#"
         read -r question
         case "$question" in
@@ -57,11 +57,11 @@ async fn a_program_is_told_all_that_it_needs_and_understood() {
         esac"#;
     let (folder, api) = script(lines, SOON);
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
-    assert_eq!(api.route(&errand(2), boot_now() + SOON).await, Ok(()));
+    assert_eq!(api.route(&provider_call(2), boot_now() + SOON).await, Ok(()));
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
-    assert_eq!(api.examine().await, ["the key ends tomorrow"]);
+    assert_eq!(api.preflight_check().await, ["the key ends tomorrow"]);
 
-    let route = told(&folder, "route");
+    let route = saved_request(&folder, "route");
     let servers =
         serde_json::json!([{ "node": "node-1", "server": "left" }, { "node": "node-2", "server": "right" }]);
     assert_eq!(route["servers"], servers);
@@ -70,12 +70,12 @@ async fn a_program_is_told_all_that_it_needs_and_understood() {
     assert_eq!((&route["token"], &route["floating_ip"]), (&"1.7".into(), &"public".into()));
     assert_eq!((&route["address"], &route["moved"]), (&"203.0.113.60".into(), &"203.0.113.60/32".into()));
     assert!(route["within_ms"].as_u64().unwrap() <= 10_000);
-    let routing = told(&folder, "routing");
+    let routing = saved_request(&folder, "routing");
     assert!(routing.get("to").is_none() && routing.get("errand").is_none(), "{routing}");
 }
 
 #[tokio::test]
-async fn what_a_program_refuses_was_not_done_and_all_else_may_have_been() {
+async fn only_an_explicit_refusal_proves_no_change() {
     let cases = [
         (r#"echo '{"version":1,"refused":"not today"}'"#, true, "not today"),
         (r#"echo '{"version":1}'"#, false, "neither"),
@@ -89,7 +89,7 @@ async fn what_a_program_refuses_was_not_done_and_all_else_may_have_been() {
     ];
     for (lines, is_no, said) in cases {
         let (_folder, api) = script(lines, SOON);
-        let why = match api.route(&errand(2), boot_now() + SOON).await {
+        let why = match api.route(&provider_call(2), boot_now() + SOON).await {
             Err(RoutedError::Refused(why)) if is_no => why,
             Err(RoutedError::Unanswered(why)) if !is_no => why,
             other => panic!("{lines}: {other:?}"),
@@ -98,8 +98,8 @@ async fn what_a_program_refuses_was_not_done_and_all_else_may_have_been() {
         assert!(api.routing().await.is_err() || is_no || said == "neither", "{lines}");
     }
     let missing = ExecConfig { program: "/nothing/here".into(), arguments: Vec::new(), timeout: SOON };
-    let api = Exec::new(missing).route(destination("203.0.113.60", &["left", "right"]));
-    let refused = api.route(&errand(2), boot_now() + SOON).await;
+    let api = ExecClient::new(missing).route(destination("203.0.113.60", &["left", "right"]));
+    let refused = api.route(&provider_call(2), boot_now() + SOON).await;
     assert!(
         matches!(&refused, Err(RoutedError::Refused(why)) if why.contains("cannot be started")),
         "{refused:?}"
@@ -130,7 +130,7 @@ async fn is_written(path: &Path) {
 }
 
 #[tokio::test]
-async fn a_slow_program_is_ended_with_all_that_it_started() {
+async fn a_slow_program_is_killed_with_its_children() {
     let lines = "sleep 600 & echo $! > child; wait";
     let (folder, api) = script(lines, Duration::from_secs(1));
     let late = api.routing().await.unwrap_err().to_string();
@@ -148,7 +148,7 @@ async fn a_slow_program_is_ended_with_all_that_it_started() {
 }
 
 #[tokio::test]
-async fn what_a_program_leaves_behind_does_not_keep_its_answer() {
+async fn leftover_children_do_not_delay_the_response() {
     let lines = r#"sleep 600 & echo $! > child; echo '{"version":1,"routed_to":"left"}'"#;
     let (folder, api) = script(lines, SOON);
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
@@ -156,8 +156,8 @@ async fn what_a_program_leaves_behind_does_not_keep_its_answer() {
 }
 
 #[tokio::test]
-async fn a_program_is_not_started_after_its_time() {
+async fn a_program_is_not_started_after_the_deadline() {
     let (folder, api) = script("touch began", SOON);
-    assert!(matches!(api.route(&errand(2), boot_now()).await, Err(RoutedError::Refused(_))));
+    assert!(matches!(api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
     assert!(!folder.path().join("began").exists());
 }

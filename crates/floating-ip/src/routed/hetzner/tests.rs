@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::routed::servers::destination;
-use crate::routed::strict_server::{Asked, Said, StrictServer, says};
+use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
 use serde_json::json;
-use twinsite_model::{ErrandId, Incarnation, NodeId, Token, WallTime};
+use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
 
-fn errand(to: u64) -> Errand {
-    Errand {
-        id: ErrandId(3),
+fn provider_call(to: u64) -> ProviderCall {
+    ProviderCall {
+        id: ProviderCallId(3),
         by: NodeId(1),
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
@@ -23,7 +23,9 @@ fn soon() -> BootTime {
     boot_now() + Duration::from_secs(10)
 }
 
-async fn robot(answers: impl FnMut(&Asked) -> Said + Send + 'static) -> (StrictServer, Arc<dyn RoutedApi>) {
+async fn robot(
+    answers: impl FnMut(&RecordedRequest) -> MockResponse + Send + 'static,
+) -> (StrictServer, Arc<dyn RoutedApi>) {
     let server = StrictServer::start(answers).await;
     let config = HetznerConfig {
         endpoint: server.endpoint(""),
@@ -36,18 +38,18 @@ async fn robot(answers: impl FnMut(&Asked) -> Said + Send + 'static) -> (StrictS
     (server, api)
 }
 
-fn routed(to: Option<&str>) -> Said {
+fn routed(to: Option<&str>) -> MockResponse {
     let failover = json!({ "ip": "203.0.113.60", "netmask": "255.255.255.255", "server_ip": "192.0.2.1",
                            "server_number": 321, "active_server_ip": to });
-    says(200, &json!({ "failover": failover }))
+    json_response(200, &json!({ "failover": failover }))
 }
 
-fn refuses(status: u16, code: &str) -> Said {
-    says(status, &json!({ "error": { "status": status, "code": code, "message": "This is why" } }))
+fn refuses(status: u16, code: &str) -> MockResponse {
+    json_response(status, &json!({ "error": { "status": status, "code": code, "message": "This is why" } }))
 }
 
 #[tokio::test]
-async fn an_address_is_looked_at_and_moved_as_the_robot_asks() {
+async fn reads_and_moves_an_address_as_documented() {
     let mut at = "192.0.2.1";
     let (server, api) = robot(move |asked| {
         assert_eq!(asked.header("authorization"), "Basic I3dzK3g6c2VjcmV0");
@@ -60,24 +62,25 @@ async fn an_address_is_looked_at_and_moved_as_the_robot_asks() {
     })
     .await;
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(1)), busy: false }));
-    assert_eq!(api.route(&errand(2), soon()).await, Ok(()));
+    assert_eq!(api.route(&provider_call(2), soon()).await, Ok(()));
     assert_eq!(api.routing().await, Ok(Routing { to: Some(NodeId(2)), busy: false }));
     let path = "/failover/203.0.113.60";
     assert_eq!(server.lines(), [format!("GET {path}"), format!("POST {path}"), format!("GET {path}")]);
-    assert_eq!(api.examine().await, [""; 0]);
+    assert_eq!(api.preflight_check().await, [""; 0]);
 }
 
 #[tokio::test]
-async fn a_call_that_is_still_being_worked_on_is_busy() {
+async fn a_call_in_progress_counts_as_busy() {
     let (_server, api) =
-        robot(|asked| if asked.method == "POST" { Said::Silence } else { routed(None) }).await;
-    let given_up = tokio::time::timeout(Duration::from_millis(500), api.route(&errand(2), soon())).await;
+        robot(|asked| if asked.method == "POST" { MockResponse::Silence } else { routed(None) }).await;
+    let given_up =
+        tokio::time::timeout(Duration::from_millis(500), api.route(&provider_call(2), soon())).await;
     assert!(given_up.is_err());
     assert_eq!(api.routing().await, Ok(Routing { to: None, busy: true }));
 }
 
 #[tokio::test]
-async fn every_documented_error_is_what_it_means() {
+async fn classifies_every_documented_error() {
     let documented = [
         (400, "INVALID_INPUT", false),
         (401, "UNAUTHORIZED", false),
@@ -94,7 +97,7 @@ async fn every_documented_error_is_what_it_means() {
         let (_server, api) =
             robot(move |asked| if asked.method == "POST" { refuses(status, code) } else { routed(None) })
                 .await;
-        let said = api.route(&errand(2), soon()).await;
+        let said = api.route(&provider_call(2), soon()).await;
         match &said {
             Ok(()) => assert_eq!(code, "FAILOVER_ALREADY_ROUTED"),
             Err(RoutedError::Refused(why)) => assert!(status < 500 && why.contains(code), "{why}"),
@@ -107,13 +110,13 @@ async fn every_documented_error_is_what_it_means() {
 }
 
 #[tokio::test]
-async fn it_is_asked_seldom_and_more_often_only_for_a_while() {
+async fn fast_polling_is_limited_per_hour() {
     let (_server, api) = robot(|_| routed(None)).await;
-    assert_eq!((api.pause(false), api.pause(true)), (SELDOM, OFTEN));
+    assert_eq!((api.poll_interval(false), api.poll_interval(true)), (SELDOM, OFTEN));
     for _ in 0..OFTEN_MAX {
         api.routing().await.unwrap();
     }
-    assert_eq!(api.pause(true), SELDOM);
+    assert_eq!(api.poll_interval(true), SELDOM);
 }
 
 #[tokio::test]
@@ -127,6 +130,6 @@ async fn servers_without_an_address_are_found() {
     };
     let api =
         HetznerRobot::new(config).unwrap().route(destination("203.0.113.60", &["server-1", "192.0.2.2"]));
-    let found = api.examine().await;
+    let found = api.preflight_check().await;
     assert!(found.len() == 1 && found[0].contains("node-1 is `server-1`"), "{found:?}");
 }

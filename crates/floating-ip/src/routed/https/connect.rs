@@ -14,7 +14,7 @@ use twinsite_model::BootTime;
 /// The address of an API: `https://HOST[:PORT][/PATH]`.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
-pub struct Endpoint {
+pub struct ProviderEndpoint {
     host: String,
     port: u16,
     path: String,
@@ -25,9 +25,9 @@ pub struct Endpoint {
 #[error(
     "`{0}` is not the address of an API: write `https://HOST[:PORT][/PATH]`, as `https://eu.api.ovh.com/1.0`"
 )]
-pub struct EndpointError(String);
+pub struct ProviderEndpointError(String);
 
-impl Endpoint {
+impl ProviderEndpoint {
     /// The host, an IPv6 address without brackets.
     pub(super) fn host(&self) -> &str {
         &self.host
@@ -50,23 +50,23 @@ impl Endpoint {
     }
 }
 
-impl fmt::Display for Endpoint {
+impl fmt::Display for ProviderEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "https://{}{}", self.host_and_port(), self.path)
     }
 }
 
-impl TryFrom<String> for Endpoint {
-    type Error = EndpointError;
-    fn try_from(text: String) -> Result<Self, EndpointError> {
+impl TryFrom<String> for ProviderEndpoint {
+    type Error = ProviderEndpointError;
+    fn try_from(text: String) -> Result<Self, ProviderEndpointError> {
         text.parse()
     }
 }
 
-impl FromStr for Endpoint {
-    type Err = EndpointError;
-    fn from_str(text: &str) -> Result<Self, EndpointError> {
-        let bad = || EndpointError(text.chars().take(120).collect());
+impl FromStr for ProviderEndpoint {
+    type Err = ProviderEndpointError;
+    fn from_str(text: &str) -> Result<Self, ProviderEndpointError> {
+        let bad = || ProviderEndpointError(text.chars().take(120).collect());
         let uri: http::Uri = text.parse().map_err(|_| bad())?;
         let authority = uri.authority().ok_or_else(bad)?;
         let is_plain = uri.scheme_str() == Some("https") && uri.query().is_none();
@@ -80,13 +80,13 @@ impl FromStr for Endpoint {
 }
 
 /// A stream that rejects writes after a deadline, and records whether a write was attempted.
-pub(super) struct Line<S> {
+pub(super) struct DeadlineStream<S> {
     stream: S,
     until: Option<BootTime>,
     is_sent: Arc<AtomicBool>,
 }
 
-impl<S> Line<S> {
+impl<S> DeadlineStream<S> {
     pub(super) const fn new(stream: S, until: Option<BootTime>, is_sent: Arc<AtomicBool>) -> Self {
         Self { stream, until, is_sent }
     }
@@ -102,7 +102,7 @@ impl<S> Line<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for DeadlineStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -112,7 +112,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Line<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for DeadlineStream<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.begin()?;
         Pin::new(&mut self.stream).poll_write(cx, bytes)
@@ -132,16 +132,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_https_and_nothing_else() {
-        let ovh: Endpoint = "https://eu.api.ovh.com/1.0/".parse().unwrap();
+    fn an_endpoint_must_be_a_plain_https_url() {
+        let ovh: ProviderEndpoint = "https://eu.api.ovh.com/1.0/".parse().unwrap();
         assert_eq!((ovh.host(), ovh.port, ovh.path()), ("eu.api.ovh.com", 443, "/1.0"));
         assert_eq!(ovh.to_string(), "https://eu.api.ovh.com/1.0");
-        let local: Endpoint = "https://[::1]:8443".parse().unwrap();
+        let local: ProviderEndpoint = "https://[::1]:8443".parse().unwrap();
         assert_eq!((local.host(), local.host_and_port().as_str(), local.path()), ("::1", "[::1]:8443", ""));
         for bad in
             ["http://eu.api.ovh.com", "eu.api.ovh.com", "https://", "https://a@b/", "https://a/?b=c", ""]
         {
-            assert!(bad.parse::<Endpoint>().is_err(), "{bad}");
+            assert!(bad.parse::<ProviderEndpoint>().is_err(), "{bad}");
         }
     }
 }

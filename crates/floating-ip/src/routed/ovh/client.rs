@@ -1,11 +1,11 @@
 //! Single calls to OVH's API.
 
+use super::api_types::{AccessToken, ErrorBody};
 use super::credential::{Credential, findings};
-use super::signature::{TheirTime, sign};
-use super::words::{AccessToken, Complaint};
+use super::signature::{ServerClockOffset, sign};
 use crate::clock::boot_now;
-use crate::routed::https::{Answer, Endpoint, Https, NoAnswer, secret_header};
-use crate::routed::{RoutedError, Secret};
+use crate::routed::https::{HttpResponse, HttpsClient, HttpsError, ProviderEndpoint, secret_header};
+use crate::routed::{RoutedError, SecretFile};
 use http::{Method, Request, StatusCode, header};
 use serde::de::DeserializeOwned;
 use std::fmt;
@@ -31,9 +31,9 @@ const TOKEN_SPARE: Duration = Duration::from_mins(1);
 
 /// Endpoint and credentials of OVH's API.
 #[derive(Debug, Clone)]
-pub struct OvhConfig {
+pub struct OvhClientConfig {
     /// The API: `https://eu.api.ovh.com/1.0` for customers in Europe.
-    pub endpoint: Endpoint,
+    pub endpoint: ProviderEndpoint,
     /// A PEM file with the trusted CA certificates; `None` for the system's.
     pub authorities: Option<PathBuf>,
     /// The credentials.
@@ -48,29 +48,29 @@ pub enum OvhLogin {
         /// The application key, which is not secret.
         key: String,
         /// The application's secret.
-        secret: Secret,
+        secret: SecretFile,
         /// The consumer key.
-        consumer: Secret,
+        consumer: SecretFile,
     },
     /// A service account, using `OAuth2`.
     ServiceAccount {
         /// The client ID, which is not secret.
         id: String,
         /// The client secret.
-        secret: Secret,
+        secret: SecretFile,
         /// The token endpoint: `https://www.ovh.com/auth/oauth2/token`.
-        tokens: Endpoint,
+        tokens: ProviderEndpoint,
     },
 }
 
 /// Why a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum CallError {
-    NoAnswer(NoAnswer),
+    NoAnswer(HttpsError),
     /// OVH responded with an error status.
     Said {
         status: StatusCode,
-        complaint: Complaint,
+        error_body: ErrorBody,
         /// The query ID, which OVH's support asks for.
         query: String,
     },
@@ -87,11 +87,11 @@ impl CallError {
     }
 
     fn code(&self) -> &str {
-        if let Self::Said { complaint, .. } = self { complaint.code() } else { "" }
+        if let Self::Said { error_body, .. } = self { error_body.code() } else { "" }
     }
 
     /// Whether a plain retry may succeed.
-    fn may_pass(&self) -> bool {
+    fn is_transient(&self) -> bool {
         match self {
             Self::NoAnswer(_) | Self::NotUnderstood { .. } => true,
             Self::Said { status, .. } => status.is_server_error(),
@@ -107,15 +107,15 @@ impl fmt::Display for CallError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NoAnswer(why) => why.fmt(f),
-            Self::Said { status, complaint, query } => {
+            Self::Said { status, error_body, query } => {
                 write!(f, "OVH answers {}", status.as_u16())?;
-                for part in [Some(complaint.code()), complaint.message.as_deref()].into_iter().flatten() {
+                for part in [Some(error_body.code()), error_body.message.as_deref()].into_iter().flatten() {
                     if !part.is_empty() {
                         write!(f, ", {}", part.trim())?;
                     }
                 }
                 write!(f, " (query {query})")?;
-                complaint.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
+                error_body.remedy().map_or(Ok(()), |remedy| write!(f, "; {remedy}"))
             }
             Self::NotUnderstood { why, query } => {
                 write!(f, "OVH's answer makes no sense: {why} (query {query})")
@@ -124,8 +124,8 @@ impl fmt::Display for CallError {
     }
 }
 
-impl From<NoAnswer> for CallError {
-    fn from(why: NoAnswer) -> Self {
+impl From<HttpsError> for CallError {
+    fn from(why: HttpsError) -> Self {
         Self::NoAnswer(why)
     }
 }
@@ -134,9 +134,9 @@ impl From<NoAnswer> for CallError {
 impl From<CallError> for RoutedError {
     fn from(error: CallError) -> Self {
         let is_no = match &error {
-            CallError::NoAnswer(NoAnswer::NotSent(_)) => true,
+            CallError::NoAnswer(HttpsError::NotSent(_)) => true,
             CallError::Said { status, .. } => status.is_client_error(),
-            CallError::NoAnswer(NoAnswer::Lost(_)) | CallError::NotUnderstood { .. } => false,
+            CallError::NoAnswer(HttpsError::Lost(_)) | CallError::NotUnderstood { .. } => false,
         };
         if is_no { Self::Refused(error.to_string()) } else { Self::Unanswered(error.to_string()) }
     }
@@ -150,10 +150,10 @@ struct Bearer {
 }
 
 pub(super) struct Client {
-    https: Https,
+    https: HttpsClient,
     login: OvhLogin,
     /// OVH's clock, once fetched.
-    time: Mutex<Option<TheirTime>>,
+    time: Mutex<Option<ServerClockOffset>>,
     bearer: Mutex<Option<Bearer>>,
     /// End of the pause after a rate limit response.
     limited_until: Mutex<Option<Instant>>,
@@ -164,9 +164,9 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Client {
-    pub(super) fn new(config: OvhConfig) -> Result<Self, TlsSetupError> {
+    pub(super) fn new(config: OvhClientConfig) -> Result<Self, TlsSetupError> {
         Ok(Self {
-            https: Https::new(config.endpoint, config.authorities.as_deref())?,
+            https: HttpsClient::new(config.endpoint, config.authorities.as_deref())?,
             login: config.login,
             time: Mutex::default(),
             bearer: Mutex::default(),
@@ -182,12 +182,12 @@ impl Client {
         loop {
             let rest = deadline.saturating_duration_since(Instant::now());
             let called = self.call(&Method::GET, path, String::new(), rest.min(ATTEMPT_WITHIN), None).await;
-            let error = match called.and_then(|(answer, query)| understood(&answer, query)) {
+            let error = match called.and_then(|(answer, query)| parse_body(&answer, query)) {
                 Ok((value, _)) => return Ok(value),
                 Err(error) => error,
             };
             let is_new = self.renew_after(&error) && !std::mem::replace(&mut renewed, true);
-            if !is_new && !error.may_pass() || Instant::now() + pause >= deadline {
+            if !is_new && !error.is_transient() || Instant::now() + pause >= deadline {
                 return Err(error);
             }
             if !is_new {
@@ -206,7 +206,7 @@ impl Client {
     ) -> Result<(T, String), CallError> {
         let within = until.since(boot_now());
         let called = self.call(&Method::POST, path, body, within, Some(until)).await;
-        let called = called.and_then(|(answer, query)| understood(&answer, query));
+        let called = called.and_then(|(answer, query)| parse_body(&answer, query));
         if let Err(error) = &called {
             tracing::warn!(path, %error, "OVH API call failed");
             self.renew_after(error);
@@ -215,13 +215,13 @@ impl Client {
     }
 
     /// Returns findings about the consumer key's permissions and expiry.
-    pub(super) async fn examine_credential(&self, moves: &str) -> Vec<String> {
+    pub(super) async fn check_credential(&self, moves: &str) -> Vec<String> {
         if matches!(self.login, OvhLogin::ServiceAccount { .. }) {
             return Vec::new(); // it never expires, and its permissions show only in use
         }
         match self.read::<Credential>("/auth/currentCredential").await {
             Ok(credential) => {
-                let now = locked(&self.time).map_or(0, TheirTime::now);
+                let now = locked(&self.time).map_or(0, ServerClockOffset::now);
                 findings(&credential, moves, now)
             }
             // Not every key may read its own details. Other checks reveal its permissions.
@@ -236,7 +236,7 @@ impl Client {
         let Some(until) = *locked(&self.limited_until) else { return Ok(()) };
         if until >= deadline {
             let why = "OVH has asked for a pause: too many calls".to_owned();
-            return Err(NoAnswer::NotSent(why).into());
+            return Err(HttpsError::NotSent(why).into());
         }
         tokio::time::sleep_until(until).await;
         Ok(())
@@ -259,10 +259,10 @@ impl Client {
         method: &Method,
         path: &str,
         body: String,
-        within: Duration,
+        timeout: Duration,
         until: Option<BootTime>,
-    ) -> Result<(Answer, String), CallError> {
-        let deadline = Instant::now() + within;
+    ) -> Result<(HttpResponse, String), CallError> {
+        let deadline = Instant::now() + timeout;
         let rest = || deadline.saturating_duration_since(Instant::now());
         let mut request = Request::builder().method(method);
         if !body.is_empty() {
@@ -270,9 +270,9 @@ impl Client {
         }
         match &self.login {
             OvhLogin::Application { key, secret, consumer } => {
-                let read = |secret: Result<String, String>| secret.map_err(NoAnswer::NotSent);
+                let read = |secret: Result<String, String>| secret.map_err(HttpsError::NotSent);
                 let (secret, consumer) = (read(secret.read().await)?, read(consumer.read().await)?);
-                let timestamp = self.their_time(rest()).await?.now();
+                let timestamp = self.server_clock(rest()).await?.now();
                 let url = format!("{}{path}", self.https.endpoint());
                 let signature = sign(&secret, &consumer, method.as_str(), &url, &body, timestamp);
                 request = request
@@ -286,7 +286,7 @@ impl Client {
                 request = request.header(header::AUTHORIZATION, secret_header(&format!("Bearer {token}"))?);
             }
         }
-        let answer = self.https.ask(request, path, body, rest(), until).await?;
+        let answer = self.https.send(request, path, body, rest(), until).await?;
         let query = query(&answer);
         let error = refusal(&answer, &query);
         if error.as_ref().is_some_and(CallError::is_rate_limit) {
@@ -298,20 +298,20 @@ impl Client {
         error.map_or(Ok((answer, query)), Err)
     }
 
-    async fn their_time(&self, within: Duration) -> Result<TheirTime, CallError> {
+    async fn server_clock(&self, timeout: Duration) -> Result<ServerClockOffset, CallError> {
         if let Some(time) = *locked(&self.time) {
             return Ok(time);
         }
         let request = Request::builder().method(Method::GET);
         // A failure here means that the actual call was not sent.
-        let answer = self.https.ask(request, "/auth/time", "", within, None).await.map_err(not_sent)?;
+        let answer = self.https.send(request, "/auth/time", "", timeout, None).await.map_err(not_sent)?;
         let query = query(&answer);
         if let Some(error) = refusal(&answer, &query) {
-            return Err(NoAnswer::NotSent(format!("what time it is there was not told: {error}")).into());
+            return Err(HttpsError::NotSent(format!("what time it is there was not told: {error}")).into());
         }
         let (seconds, _) =
-            understood(&answer, query).map_err(|error| NoAnswer::NotSent(error.to_string()))?;
-        let time = TheirTime::told(seconds);
+            parse_body(&answer, query).map_err(|error| HttpsError::NotSent(error.to_string()))?;
+        let time = ServerClockOffset::new(seconds);
         *locked(&self.time) = Some(time);
         Ok(time)
     }
@@ -319,15 +319,15 @@ impl Client {
     async fn token(
         &self,
         id: &str,
-        secret: &Secret,
-        tokens: &Endpoint,
-        within: Duration,
+        secret: &SecretFile,
+        tokens: &ProviderEndpoint,
+        timeout: Duration,
     ) -> Result<String, CallError> {
         let known = locked(&self.bearer).clone().filter(|bearer| Instant::now() < bearer.until);
         if let Some(bearer) = known {
             return Ok(bearer.token);
         }
-        let secret = secret.read().await.map_err(NoAnswer::NotSent)?;
+        let secret = secret.read().await.map_err(HttpsError::NotSent)?;
         let form = form_urlencoded::Serializer::new(String::new())
             .append_pair("grant_type", "client_credentials")
             .append_pair("client_id", id)
@@ -338,17 +338,17 @@ impl Client {
             .method(Method::POST)
             .header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
         let answer =
-            self.https.at(tokens.clone()).ask(request, "", form, within, None).await.map_err(not_sent)?;
+            self.https.at(tokens.clone()).send(request, "", form, timeout, None).await.map_err(not_sent)?;
         if !answer.status.is_success() {
             let why = format!(
                 "{} gives no token (it answers {}): see that id and secret are those of the service account",
                 tokens,
                 answer.status.as_u16()
             );
-            return Err(NoAnswer::NotSent(why).into());
+            return Err(HttpsError::NotSent(why).into());
         }
         let given: AccessToken = serde_json::from_slice(&answer.body)
-            .map_err(|_| NoAnswer::NotSent(format!("{tokens} gives something that is no token")))?;
+            .map_err(|_| HttpsError::NotSent(format!("{tokens} gives something that is no token")))?;
         let life = Duration::from_secs(given.expires_in).saturating_sub(TOKEN_SPARE);
         let bearer = Bearer { token: given.access_token.clone(), until: Instant::now() + life };
         *locked(&self.bearer) = Some(bearer);
@@ -357,26 +357,26 @@ impl Client {
 }
 
 /// Converts the error of a preparatory request: the call itself was not sent.
-fn not_sent(error: NoAnswer) -> NoAnswer {
+fn not_sent(error: HttpsError) -> HttpsError {
     match error {
-        NoAnswer::NotSent(why) | NoAnswer::Lost(why) => NoAnswer::NotSent(why),
+        HttpsError::NotSent(why) | HttpsError::Lost(why) => HttpsError::NotSent(why),
     }
 }
 
-fn query(answer: &Answer) -> String {
+fn query(answer: &HttpResponse) -> String {
     let id = answer.headers.get("x-ovh-queryid").and_then(|id| id.to_str().ok());
     id.unwrap_or("without a number").chars().take(80).collect()
 }
 
-fn refusal(answer: &Answer, query: &str) -> Option<CallError> {
+fn refusal(answer: &HttpResponse, query: &str) -> Option<CallError> {
     (!answer.status.is_success()).then(|| CallError::Said {
         status: answer.status,
-        complaint: serde_json::from_slice(&answer.body).unwrap_or_default(),
+        error_body: serde_json::from_slice(&answer.body).unwrap_or_default(),
         query: query.to_owned(),
     })
 }
 
-fn understood<T: DeserializeOwned>(answer: &Answer, query: String) -> Result<(T, String), CallError> {
+fn parse_body<T: DeserializeOwned>(answer: &HttpResponse, query: String) -> Result<(T, String), CallError> {
     match serde_json::from_slice(&answer.body) {
         Ok(value) => Ok((value, query)),
         Err(error) => Err(CallError::NotUnderstood { why: error.to_string(), query }),

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_covers_what_its_stars_do() {
+    fn rules_match_wildcards() {
         let path = "/ip/198.51.100.7%2F32/move";
         for rule in ["/*", "/ip/*", "/ip/*/move", "*", path, "/ip/*%2F*/move"] {
             assert!(fits(rule, path), "{rule}");
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_ends_or_may_not_move_is_spoken_of() {
+    fn an_expiring_or_unauthorised_key_is_reported() {
         let said = |json: serde_json::Value| {
             let credential = serde_json::from_value(json).unwrap();
             findings(&credential, "/ip/198.51.100.7%2F32/move", 86_400)

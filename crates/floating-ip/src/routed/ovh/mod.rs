@@ -4,34 +4,34 @@
 //! |---|---|
 //! | `client` | one call: authentication, safe retries, error messages |
 //! | `signature` | request signing, and OVH's clock |
-//! | `words` | the API's response types |
+//! | `api_types` | the API's response types |
 //! | `credential` | permissions and expiry of a consumer key |
 //!
 //! A task moves the address in about a minute. The task may not be listed yet when the call returns, and an
 //! unanswered call may have started one. Both cases count as busy until the task is seen to finish, or a
 //! timeout passes.
 
+mod api_types;
 mod client;
 mod credential;
 mod signature;
 #[cfg(test)]
 mod tests;
-mod words;
 
-pub use client::{OvhConfig, OvhLogin};
+pub use client::{OvhClientConfig, OvhLogin};
 
 use super::https::segment;
-use super::servers::{Destination, is_same, unnamed};
-use super::settling::Settling;
+use super::pending_call::PendingCall;
+use super::servers::{RouteTargets, is_same, unnamed};
 use super::{RoutedApi, RoutedError, Routing};
-use crate::provider::Work;
+use crate::provider::ProviderFuture;
+use api_types::{IpView, MoveDestinations, Task};
 use client::{CallError, Client};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use twinsite_connector::TlsSetupError;
-use twinsite_model::{BootTime, Errand};
-use words::{IpView, Movable, Task};
+use twinsite_model::{BootTime, ProviderCall};
 
 /// Time allowed for a task to be listed after its call returned. Users have seen more than three seconds.
 const SHOWN_WITHIN: Duration = Duration::from_secs(15);
@@ -44,46 +44,46 @@ const MOVES: &str = "genericMoveFloatingIp";
 
 /// OVH API client, shared by all addresses of one customer.
 #[derive(Clone)]
-pub struct Ovh(Arc<Client>);
+pub struct OvhClient(Arc<Client>);
 
-impl Ovh {
+impl OvhClient {
     /// Creates the client without making a call.
     ///
     /// # Errors
     ///
     /// See [`TlsSetupError`].
-    pub fn new(config: OvhConfig) -> Result<Self, TlsSetupError> {
+    pub fn new(config: OvhClientConfig) -> Result<Self, TlsSetupError> {
         Ok(Self(Arc::new(Client::new(config)?)))
     }
 
     /// Returns the API for one address.
-    pub fn route(&self, to: Destination) -> Arc<dyn RoutedApi> {
-        let path = format!("/ip/{}", segment(&to.moved()));
+    pub fn route(&self, to: RouteTargets) -> Arc<dyn RoutedApi> {
+        let path = format!("/ip/{}", segment(&to.prefix()));
         let client = Arc::clone(&self.0);
-        Arc::new(Route { client, to, path, settling: Settling::default(), ended: Mutex::default() })
+        Arc::new(Route { client, to, path, settling: PendingCall::default(), ended: Mutex::default() })
     }
 }
 
 /// The API for one address.
 struct Route {
     client: Arc<Client>,
-    to: Destination,
+    to: RouteTargets,
     /// `/ip/198.51.100.7%2F32`.
     path: String,
     /// This node's last call, with its task ID if it was answered.
-    settling: Settling<Option<u64>>,
+    settling: PendingCall<Option<u64>>,
     /// Tasks known to have finished. A task never restarts.
     ended: Mutex<BTreeSet<u64>>,
 }
 
 impl Route {
-    async fn look(&self) -> Result<Routing, CallError> {
+    async fn read_routing(&self) -> Result<Routing, CallError> {
         // Read the tasks first, so that the routing reflects any task that finishes in between.
         let busy = self.is_busy().await?;
         let view: IpView = self.client.read(&self.path).await?;
         let to = view.routed_to().and_then(|server| self.to.node_on(server));
         if to.is_some() && to == self.settling.call().map(|call| call.to) {
-            self.settling.over();
+            self.settling.clear();
         }
         Ok(Routing { to, busy })
     }
@@ -103,7 +103,7 @@ impl Route {
             // An answered call is settled when its task has been listed and has finished.
             Some(call) if call.told.is_some_and(|task| tasks.contains(&task)) => {
                 if !busy {
-                    self.settling.over();
+                    self.settling.clear();
                 }
                 Ok(busy)
             }
@@ -114,7 +114,7 @@ impl Route {
     async fn has_ended(&self, task: u64) -> Result<bool, CallError> {
         let ended = match self.client.read::<Task>(&format!("{}/task/{task}", self.path)).await {
             Ok(seen) => {
-                if let Some(trouble) = seen.trouble() {
+                if let Some(trouble) = seen.failure() {
                     tracing::warn!(ip = %self.to.ip, task, "OVH move task failed: {trouble}");
                 }
                 seen.has_ended()
@@ -132,7 +132,7 @@ impl Route {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn call(&self, errand: &Errand, until: BootTime) -> Result<(), RoutedError> {
+    async fn call(&self, errand: &ProviderCall, until: BootTime) -> Result<(), RoutedError> {
         let target = self.to.server_of(errand.to);
         let target = target.ok_or_else(|| RoutedError::Refused(unnamed(errand.to)))?;
         let body = serde_json::json!({ "to": target.server }).to_string();
@@ -150,7 +150,7 @@ impl Route {
             Err(error) => {
                 let error = RoutedError::from(error);
                 if matches!(error, RoutedError::Refused(_)) {
-                    self.settling.over();
+                    self.settling.clear();
                 }
                 Err(error)
             }
@@ -158,13 +158,13 @@ impl Route {
     }
 
     async fn findings(&self) -> Vec<String> {
-        let address = self.to.moved();
+        let address = self.to.prefix();
         let view: IpView = match self.client.read(&self.path).await {
             Ok(view) => view,
             Err(error) => return vec![format!("{address}: {error}")],
         };
-        let mut findings = self.client.examine_credential(&format!("{}/move", self.path)).await;
-        match self.client.read::<Movable>(&format!("{}/move", self.path)).await {
+        let mut findings = self.client.check_credential(&format!("{}/move", self.path)).await;
+        match self.client.read::<MoveDestinations>(&format!("{}/move", self.path)).await {
             Ok(movable) => {
                 let here = view.routed_to();
                 let candidates = self.to.servers.iter().filter(|server| server.is_candidate);
@@ -187,15 +187,19 @@ impl Route {
 }
 
 impl RoutedApi for Route {
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
-        Box::pin(async move { self.look().await.map_err(RoutedError::from) })
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        Box::pin(async move { self.read_routing().await.map_err(RoutedError::from) })
     }
 
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(self.call(errand, until))
     }
 
-    fn examine(&self) -> Work<'_, Vec<String>> {
+    fn preflight_check(&self) -> ProviderFuture<'_, Vec<String>> {
         Box::pin(self.findings())
     }
 }

@@ -7,14 +7,14 @@ use twinsite_model::BootTime;
 
 /// OVH's time, tracked on this machine's boot clock, which cannot be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct TheirTime {
+pub(super) struct ServerClockOffset {
     seconds: u64,
     at: BootTime,
 }
 
-impl TheirTime {
+impl ServerClockOffset {
     /// Records the time that OVH just returned, in seconds since 1970.
-    pub(super) fn told(seconds: u64) -> Self {
+    pub(super) fn new(seconds: u64) -> Self {
         Self { seconds, at: boot_now() }
     }
 

@@ -4,17 +4,17 @@ use super::signature::sign;
 use super::*;
 use crate::clock::boot_now;
 use crate::routed::servers::destination;
-use crate::routed::strict_server::{Asked, Said, StrictServer, says};
+use crate::routed::strict_server::{MockResponse, RecordedRequest, StrictServer, json_response};
 use serde_json::{Value, json};
 use std::sync::atomic::{AtomicBool, Ordering};
-use twinsite_model::{ErrandId, Incarnation, NodeId, Token, WallTime};
+use twinsite_model::{Incarnation, NodeId, ProviderCallId, Token, WallTime};
 
 const NOW: u64 = 1_457_018_875;
 const IP: &str = "/1.0/ip/198.51.100.7%2F32";
 
-fn errand(to: u64) -> Errand {
-    Errand {
-        id: ErrandId(3),
+fn provider_call(to: u64) -> ProviderCall {
+    ProviderCall {
+        id: ProviderCallId(3),
         by: NodeId(1),
         incarnation: Incarnation(1),
         token: Token::new(1, 7),
@@ -31,22 +31,22 @@ fn soon() -> BootTime {
 
 /// State and behaviour of the mock API.
 #[derive(Default)]
-struct Contract {
+struct MockApi {
     routed_to: Mutex<Option<&'static str>>,
     tasks: Mutex<Vec<(u64, &'static str)>>,
     /// Responses that override the usual ones, the next one last.
-    instead: Mutex<Vec<Said>>,
+    instead: Mutex<Vec<MockResponse>>,
     /// Whether the server's clock has jumped ahead.
     is_ahead: AtomicBool,
 }
 
-impl Contract {
-    fn answer(&self, asked: &Asked) -> Said {
+impl MockApi {
+    fn answer(&self, asked: &RecordedRequest) -> MockResponse {
         let time = NOW + if self.is_ahead.load(Ordering::Relaxed) { 3_600 } else { 0 };
         if asked.path == "/1.0/auth/time" {
-            return says(200, &json!(time));
+            return json_response(200, &json!(time));
         }
-        if let Some(wrong) = is_wrong(asked, time) {
+        if let Some(wrong) = signature_error(asked, time) {
             return wrong;
         }
         if let Some(said) = self.instead.lock().unwrap().pop() {
@@ -59,15 +59,15 @@ impl Contract {
         };
         let rest = asked.path.strip_prefix(IP).unwrap_or("?");
         match (&*asked.method, rest) {
-            ("GET", "") => says(
+            ("GET", "") => json_response(
                 200,
                 &json!({ "ip": "198.51.100.7/32", "type": "failover", "canBeTerminated": true, "country": "fr",
                          "routedTo": self.routed_to.lock().unwrap().map(|to| json!({ "serviceName": to })) }),
             ),
             ("GET", "/task?function=genericMoveFloatingIp") => {
-                says(200, &tasks.iter().map(|(id, _)| *id).collect::<Value>())
+                json_response(200, &tasks.iter().map(|(id, _)| *id).collect::<Value>())
             }
-            ("GET", "/move") => says(
+            ("GET", "/move") => json_response(
                 200,
                 &json!({ "dedicatedServer": [{ "service": "ns1.example.eu", "nexthop": [] }], "vps": null,
                          "cloudProject": [] }),
@@ -75,23 +75,24 @@ impl Contract {
             ("POST", "/move") => {
                 assert_eq!(asked.header("content-type"), "application/json");
                 assert_eq!(asked.body, r#"{"to":"ns2.example.eu"}"#);
-                says(200, &task(&(123_456, "todo")))
+                json_response(200, &task(&(123_456, "todo")))
             }
             ("GET", rest) => {
                 let found = tasks.iter().find(|(id, _)| rest == format!("/task/{id}"));
                 found.map_or_else(
-                    || says(404, &json!({ "message": "not found" })),
-                    |found| says(200, &task(found)),
+                    || json_response(404, &json!({ "message": "not found" })),
+                    |found| json_response(200, &task(found)),
                 )
             }
-            _ => says(405, &json!({})),
+            _ => json_response(405, &json!({})),
         }
     }
 }
 
 /// Returns the API's error response if the call is not signed correctly.
-fn is_wrong(asked: &Asked, time: u64) -> Option<Said> {
-    let refuses = |status, code: &str| Some(says(status, &json!({ "errorCode": code, "message": "no" })));
+fn signature_error(asked: &RecordedRequest, time: u64) -> Option<MockResponse> {
+    let refuses =
+        |status, code: &str| Some(json_response(status, &json!({ "errorCode": code, "message": "no" })));
     if asked.header("x-ovh-application") != "AK" {
         return refuses(403, "INVALID_KEY");
     }
@@ -104,14 +105,14 @@ fn is_wrong(asked: &Asked, time: u64) -> Option<Said> {
     if asked.header("x-ovh-signature") == signature { None } else { refuses(400, "INVALID_SIGNATURE") }
 }
 
-struct Set {
-    contract: Arc<Contract>,
+struct Fixture {
+    contract: Arc<MockApi>,
     server: StrictServer,
     api: Arc<dyn RoutedApi>,
 }
 
-async fn set() -> Set {
-    let contract = Arc::<Contract>::default();
+async fn fixture() -> Fixture {
+    let contract = Arc::<MockApi>::default();
     let answers = Arc::clone(&contract);
     let server = StrictServer::start(move |asked| answers.answer(asked)).await;
     let login = OvhLogin::Application {
@@ -120,18 +121,18 @@ async fn set() -> Set {
         consumer: server.secret("consumer", "CK\n"),
     };
     let api = route(&server, login);
-    Set { contract, server, api }
+    Fixture { contract, server, api }
 }
 
 fn route(server: &StrictServer, login: OvhLogin) -> Arc<dyn RoutedApi> {
     let config =
-        OvhConfig { endpoint: server.endpoint("/1.0"), authorities: Some(server.authorities()), login };
-    Ovh::new(config).unwrap().route(destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"]))
+        OvhClientConfig { endpoint: server.endpoint("/1.0"), authorities: Some(server.authorities()), login };
+    OvhClient::new(config).unwrap().route(destination("198.51.100.7", &["ns1.example.eu", "ns2.example.eu"]))
 }
 
 #[tokio::test]
-async fn an_address_is_where_it_is_routed_and_busy_as_long_as_a_task_works_on_it() {
-    let set = set().await;
+async fn reports_the_routing_and_is_busy_during_a_task() {
+    let set = fixture().await;
     let seen = |to: Option<u64>, busy| Ok(Routing { to: to.map(NodeId), busy });
     assert_eq!(set.api.routing().await, seen(None, false), "parked");
     *set.contract.routed_to.lock().unwrap() = Some("ns3.example.eu");
@@ -158,9 +159,9 @@ async fn an_address_is_where_it_is_routed_and_busy_as_long_as_a_task_works_on_it
 
 #[tokio::test]
 async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
-    let set = set().await;
+    let set = fixture().await;
     *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
-    assert_eq!(set.api.route(&errand(2), soon()).await, Ok(()));
+    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()));
     assert!(set.api.routing().await.unwrap().busy, "its task is not shown yet");
     *set.contract.tasks.lock().unwrap() = vec![(123_456, "doing")];
     assert!(set.api.routing().await.unwrap().busy);
@@ -170,13 +171,13 @@ async fn a_call_counts_as_busy_until_its_task_was_seen_to_end() {
         Ok(Routing { to: Some(NodeId(1)), busy: false }),
         "it has done nothing"
     );
-    let unknown = set.api.route(&errand(9), soon()).await;
+    let unknown = set.api.route(&provider_call(9), soon()).await;
     assert!(matches!(&unknown, Err(RoutedError::Refused(why)) if why.contains("node 9")), "{unknown:?}");
 }
 
 #[tokio::test]
-async fn every_no_has_changed_nothing_and_everything_else_may_have() {
-    let set = set().await;
+async fn only_a_rejection_proves_no_change() {
+    let set = fixture().await;
     set.api.routing().await.unwrap();
     let documented = [
         (400, "INVALID_PARAMETER"),
@@ -192,19 +193,24 @@ async fn every_no_has_changed_nothing_and_everything_else_may_have() {
         (460, "EXPIRED"),
     ];
     for (status, code) in documented {
-        let complaint =
+        let error_body =
             json!({ "class": "Client::X", "errorCode": code, "httpCode": status, "message": "This is why" });
-        set.contract.instead.lock().unwrap().push(says(status, &complaint));
-        let Err(RoutedError::Refused(why)) = set.api.route(&errand(2), soon()).await else {
+        set.contract.instead.lock().unwrap().push(json_response(status, &error_body));
+        let Err(RoutedError::Refused(why)) = set.api.route(&provider_call(2), soon()).await else {
             panic!("{status}")
         };
         let told = why.contains(&status.to_string()) && why.contains(code) && why.contains("This is why");
         assert!(told && why.contains("EU.ext-3.test"), "{why}");
     }
-    let maybe = [says(500, &json!({})), says(503, &json!({})), says(200, &json!({ "x": 1 })), Said::Nothing];
+    let maybe = [
+        json_response(500, &json!({})),
+        json_response(503, &json!({})),
+        json_response(200, &json!({ "x": 1 })),
+        MockResponse::Nothing,
+    ];
     for said in maybe {
         set.contract.instead.lock().unwrap().push(said);
-        assert!(matches!(set.api.route(&errand(2), soon()).await, Err(RoutedError::Unanswered(_))));
+        assert!(matches!(set.api.route(&provider_call(2), soon()).await, Err(RoutedError::Unanswered(_))));
         assert!(set.contract.instead.lock().unwrap().is_empty());
     }
     let calls = set.server.lines().iter().filter(|line| line.starts_with("POST")).count();
@@ -212,66 +218,74 @@ async fn every_no_has_changed_nothing_and_everything_else_may_have() {
 }
 
 #[tokio::test]
-async fn a_call_whose_time_is_over_is_not_made() {
-    let set = set().await;
+async fn no_call_is_made_after_the_deadline() {
+    let set = fixture().await;
     set.api.routing().await.unwrap();
-    assert!(matches!(set.api.route(&errand(2), boot_now()).await, Err(RoutedError::Refused(_))));
+    assert!(matches!(set.api.route(&provider_call(2), boot_now()).await, Err(RoutedError::Refused(_))));
     assert!(set.server.lines().iter().all(|line| line.starts_with("GET")));
     assert!(!set.api.routing().await.unwrap().busy, "nothing comes of it");
 }
 
 #[tokio::test]
-async fn questions_are_asked_again_where_that_may_help_and_only_there() {
-    let set = set().await;
-    set.contract.instead.lock().unwrap().extend([Said::Nothing, says(502, &json!({}))]);
+async fn reads_are_retried_only_after_transient_errors() {
+    let set = fixture().await;
+    set.contract.instead.lock().unwrap().extend([MockResponse::Nothing, json_response(502, &json!({}))]);
     assert!(set.api.routing().await.is_ok());
     assert!(set.contract.instead.lock().unwrap().is_empty());
 
-    let before = set.server.asked().len();
-    set.contract.instead.lock().unwrap().push(says(403, &json!({ "errorCode": "INVALID_CREDENTIAL" })));
+    let before = set.server.requests().len();
+    set.contract
+        .instead
+        .lock()
+        .unwrap()
+        .push(json_response(403, &json!({ "errorCode": "INVALID_CREDENTIAL" })));
     let refused = set.api.routing().await.unwrap_err().to_string();
     assert!(refused.contains("unlimited validity"), "{refused}");
-    assert_eq!(set.server.asked().len(), before + 1);
+    assert_eq!(set.server.requests().len(), before + 1);
 
     let pause = vec![("retry-after", "60".to_owned())];
-    set.contract.instead.lock().unwrap().push(Said::Answer(429, String::new(), pause));
+    set.contract.instead.lock().unwrap().push(MockResponse::Answer(429, String::new(), pause));
     assert!(set.api.routing().await.is_err());
-    let before = set.server.asked().len();
+    let before = set.server.requests().len();
     assert!(set.api.routing().await.unwrap_err().to_string().contains("asked for a pause"));
-    assert_eq!(set.server.asked().len(), before, "the pause is kept");
-    assert_eq!(set.api.route(&errand(2), soon()).await, Ok(()), "a move is tried all the same");
+    assert_eq!(set.server.requests().len(), before, "the pause is kept");
+    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "a move is tried all the same");
 }
 
 #[tokio::test]
-async fn the_time_is_asked_for_again_when_a_signature_is_refused_for_it() {
-    let set = set().await;
+async fn a_rejected_timestamp_refetches_the_server_time() {
+    let set = fixture().await;
     set.api.routing().await.unwrap();
     set.contract.is_ahead.store(true, Ordering::Relaxed);
     assert!(set.api.routing().await.is_ok());
     let times = set.server.lines().iter().filter(|line| line.ends_with("/auth/time")).count();
     assert_eq!(times, 2);
     set.contract.is_ahead.store(false, Ordering::Relaxed);
-    let refused = set.api.route(&errand(2), soon()).await;
+    let refused = set.api.route(&provider_call(2), soon()).await;
     assert!(
         matches!(&refused, Err(RoutedError::Refused(why)) if why.contains("QUERY_TIME_OUT")),
         "{refused:?}"
     );
-    assert_eq!(set.api.route(&errand(2), soon()).await, Ok(()), "the next errand");
+    assert_eq!(set.api.route(&provider_call(2), soon()).await, Ok(()), "the next errand");
 }
 
 #[tokio::test]
-async fn what_would_keep_an_address_from_moving_is_found() {
-    let set = set().await;
+async fn preflight_finds_obstacles_to_a_move() {
+    let set = fixture().await;
     *set.contract.routed_to.lock().unwrap() = Some("ns1.example.eu");
-    let found = set.api.examine().await;
+    let found = set.api.preflight_check().await;
     assert!(found.len() == 1 && found[0].contains("move to ns2.example.eu (node-2)"), "{found:?}");
-    set.contract.instead.lock().unwrap().push(says(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
-    let found = set.api.examine().await;
+    set.contract
+        .instead
+        .lock()
+        .unwrap()
+        .push(json_response(403, &json!({ "errorCode": "NOT_GRANTED_CALL" })));
+    let found = set.api.preflight_check().await;
     assert!(found.len() == 1 && found[0].contains("may GET /ip/*"), "{found:?}");
 }
 
 #[tokio::test]
-async fn a_service_account_has_a_token_until_shortly_before_its_end() {
+async fn a_token_is_cached_until_shortly_before_expiry() {
     let (given, life) = (Arc::new(Mutex::new(0_u64)), Arc::new(Mutex::new(3_600)));
     let (count, lasts) = (Arc::clone(&given), Arc::clone(&life));
     let server = StrictServer::start(move |asked| {
@@ -283,12 +297,12 @@ async fn a_service_account_has_a_token_until_shortly_before_its_end() {
             assert_eq!(asked.body, form);
             let token = format!("token-{given}");
             let lasts = *lasts.lock().unwrap();
-            return says(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
+            return json_response(200, &json!({ "access_token": token, "token_type": "Bearer", "expires_in": lasts, "scope": "all" }));
         }
         if asked.header("authorization") != format!("Bearer token-{given}") || *given == 2 {
-            return says(401, &json!({ "message": "the token has ended" }));
+            return json_response(401, &json!({ "message": "the token has ended" }));
         }
-        if asked.path.ends_with(MOVES) { says(200, &json!([])) } else { says(200, &json!({ "routedTo": null })) }
+        if asked.path.ends_with(MOVES) { json_response(200, &json!([])) } else { json_response(200, &json!({ "routedTo": null })) }
     })
     .await;
     let login = OvhLogin::ServiceAccount {

@@ -73,7 +73,7 @@ fn the_breaker_never_holds_back_the_replacement_of_a_lost_owner() {
 }
 
 #[test]
-fn one_lost_node_is_one_failover_however_many_addresses_it_held() {
+fn a_lost_node_counts_as_one_failover() {
     let mut cluster = cluster();
     let other: FloatingIpName = cluster.state.spec.as_ref().unwrap().floating_ips[1].name.clone();
     // The second address is placed at the same node, by the same journal.
@@ -89,7 +89,7 @@ fn one_lost_node_is_one_failover_however_many_addresses_it_held() {
 }
 
 #[test]
-fn an_owner_that_never_served_is_remembered_until_something_changes() {
+fn a_failed_owner_is_remembered_until_a_change_or_success() {
     let mut cluster = cluster();
     replace(&mut cluster, Reason::OwnerSilent, 2, false);
     replace(&mut cluster, Reason::OwnerStopped, 3, false);
@@ -109,7 +109,7 @@ fn an_owner_that_never_served_is_remembered_until_something_changes() {
 }
 
 #[test]
-fn a_persons_move_makes_every_node_a_candidate_again() {
+fn a_manual_move_clears_failed_owners() {
     let mut cluster = cluster();
     replace(&mut cluster, Reason::OwnerSilent, 2, false);
     replace(&mut cluster, Reason::OwnerStopped, 3, false);
@@ -121,7 +121,7 @@ fn a_persons_move_makes_every_node_a_candidate_again() {
 }
 
 #[test]
-fn a_held_address_that_is_taken_out_goes_when_its_last_token_is_fenced() {
+fn a_removed_address_stays_until_it_is_fenced() {
     let mut cluster = cluster();
     let without = changed(&cluster, |spec| drop(spec.floating_ips.remove(0)));
     cluster.done(without.clone());
@@ -140,7 +140,7 @@ fn a_held_address_that_is_taken_out_goes_when_its_last_token_is_fenced() {
 }
 
 #[test]
-fn an_address_under_another_name_waits_for_the_fence_of_the_old_one() {
+fn a_renamed_address_waits_for_the_fence() {
     let mut cluster = cluster();
     let renamed: FloatingIpName = "renamed".parse().unwrap();
     let other: FloatingIpName = "other".parse().unwrap();
@@ -159,7 +159,7 @@ fn an_address_under_another_name_waits_for_the_fence_of_the_old_one() {
 }
 
 #[test]
-fn a_rollback_during_a_move_is_accepted_and_ends_what_it_undoes() {
+fn a_rollback_during_a_move_clears_the_pending_specification() {
     let mut cluster = cluster();
     let before = changed(&cluster, |_| {});
     let moved = "127.0.0.99".parse().unwrap();
@@ -174,7 +174,7 @@ fn a_rollback_during_a_move_is_accepted_and_ends_what_it_undoes() {
 }
 
 #[test]
-fn ports_of_a_held_address_change_at_once() {
+fn ports_of_a_held_address_change_immediately() {
     let mut cluster = cluster();
     cluster.done(changed(&cluster, |spec| spec.floating_ips[0].ports.push(8_443)));
     assert!(in_force(&cluster, &ip()).unwrap().ports.contains(&8_443));

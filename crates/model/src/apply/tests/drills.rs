@@ -3,7 +3,7 @@
 use super::super::DrillBlock;
 use super::{
     Cluster, Command, Effect, Event, Format, Incarnation, NodeId, OperationKind, Refusal, Step, WallTime,
-    finish, ip, life, samples,
+    finish, ip, record_incarnation, samples,
 };
 use crate::drill::{DRILL_LENGTH_MAX, DRILL_TEXT_BYTES_MAX, DRILLS_MAX, DrillOutcome, SUMMARY_BYTES_MAX};
 use crate::ids::DrillId;
@@ -20,18 +20,18 @@ fn cluster() -> Cluster {
     cluster
 }
 
-fn begin(cluster: &Cluster, within: Duration) -> Command {
+fn begin(cluster: &Cluster, timeout: Duration) -> Command {
     Command::BeginDrill {
         name: "switchover-and-back".to_owned(),
         by: "operator anna".to_owned(),
         runner: NodeId(3),
         incarnation: Incarnation(30),
         // The next proposal comes 10 ms later.
-        until: WallTime(cluster.wall + 10).plus(within),
+        until: WallTime(cluster.wall + 10).plus(timeout),
     }
 }
 
-fn begun(cluster: &mut Cluster) -> DrillId {
+fn start_drill(cluster: &mut Cluster) -> DrillId {
     let command = begin(cluster, MINUTE);
     cluster.done(command);
     cluster.state.drill.as_ref().unwrap().id
@@ -41,8 +41,8 @@ fn end(drill: DrillId) -> Command {
     Command::EndDrill { drill, outcome: DrillOutcome::Passed, summary: "{}".to_owned() }
 }
 
-fn blocked(cluster: &mut Cluster, within: Duration) -> DrillBlock {
-    let command = begin(cluster, within);
+fn blocked(cluster: &mut Cluster, timeout: Duration) -> DrillBlock {
+    let command = begin(cluster, timeout);
     match cluster.propose(command).result {
         Err(Refusal::DrillBlocked(why)) => why,
         other => panic!("{other:?}"),
@@ -76,9 +76,9 @@ fn a_drill_begins_is_stopped_and_ends() {
 }
 
 #[test]
-fn one_at_a_time_by_a_node_that_lives() {
+fn one_drill_at_a_time_on_a_live_node() {
     let mut cluster = cluster();
-    let drill = begun(&mut cluster);
+    let drill = start_drill(&mut cluster);
     let second = begin(&cluster, MINUTE);
     cluster.refused(second, &Refusal::DrillRunning(drill));
     cluster.done(end(drill));
@@ -93,13 +93,13 @@ fn one_at_a_time_by_a_node_that_lives() {
 }
 
 #[test]
-fn no_drill_begins_while_something_moves_and_a_drill_keeps_nothing_from_moving() {
+fn moves_block_drills_but_drills_do_not_block_moves() {
     let mut cluster = cluster();
     let operation = cluster.begin(OperationKind::Placement, 1);
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Moving(operation));
     let mut cluster = self::cluster();
     cluster.move_to(OperationKind::Placement, 1);
-    let drill = begun(&mut cluster);
+    let drill = start_drill(&mut cluster);
     // A real failure during the drill.
     cluster.move_to(OperationKind::Failover, 3);
     assert_eq!(cluster.state.drill.as_ref().map(|running| running.id), Some(drill));
@@ -110,14 +110,14 @@ fn no_drill_begins_while_something_moves_and_a_drill_keeps_nothing_from_moving()
 }
 
 #[test]
-fn no_drill_begins_while_somebody_has_paused() {
+fn a_pause_blocks_drills() {
     let mut cluster = cluster();
     let until = WallTime(cluster.wall).plus(MINUTE);
     cluster.done(Command::Pause { until, reason: "a kernel update".to_owned() });
     assert_eq!(blocked(&mut cluster, MINUTE), DrillBlock::Paused("controller".to_owned()));
     // An expired pause does not block a drill, even before its end is recorded.
     cluster.wall = until.0;
-    begun(&mut cluster);
+    start_drill(&mut cluster);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_drill_lasts_two_hours_at_most() {
 }
 
 #[test]
-fn the_specification_says_when_drills_are_wanted() {
+fn the_specification_restricts_drill_times() {
     let mut cluster = cluster();
     let apply = |cluster: &mut Cluster, change: &dyn Fn(&mut ClusterSpec)| {
         let mut spec = samples::spec_with_windows();
@@ -146,7 +146,7 @@ fn the_specification_says_when_drills_are_wanted() {
     let why = blocked(&mut cluster, 31 * MINUTE);
     assert!(matches!(why, DrillBlock::Window(..)), "it would reach into the window: {why}");
     assert!(why.to_string().contains("mon,tue 08:00-18:00 UTC"), "{why}");
-    let drill = begun(&mut cluster);
+    let drill = start_drill(&mut cluster);
     // A window that begins during a drill does not end it.
     cluster.wall += 60 * 60_000;
     cluster.done(end(drill));
@@ -164,7 +164,7 @@ fn long_texts_are_refused() {
         let refused = cluster.propose(command).result;
         assert!(matches!(refused, Err(Refusal::DrillTextTooLong { .. })), "{refused:?}");
     }
-    let drill = begun(&mut cluster);
+    let drill = start_drill(&mut cluster);
     let refused = cluster.propose(Command::StopDrill { drill, reason: long }).result;
     assert!(matches!(refused, Err(Refusal::DrillTextTooLong { .. })), "{refused:?}");
     let summary = "x".repeat(SUMMARY_BYTES_MAX + 1);
@@ -177,7 +177,7 @@ fn long_texts_are_refused() {
 fn the_history_is_bounded() {
     let mut cluster = cluster();
     for _ in 0..DRILLS_MAX + 3 {
-        let drill = begun(&mut cluster);
+        let drill = start_drill(&mut cluster);
         cluster.done(end(drill));
     }
     assert_eq!(cluster.state.drills.len(), DRILLS_MAX);
@@ -185,7 +185,7 @@ fn the_history_is_bounded() {
 }
 
 #[test]
-fn an_older_format_knows_no_drills() {
+fn an_older_format_rejects_drills() {
     let mut cluster = Cluster::new();
     let command = begin(&cluster, MINUTE);
     cluster.refused(command, &Refusal::FormatTooNew(Format::DRILLS));
@@ -194,5 +194,5 @@ fn an_older_format_knows_no_drills() {
     // A new cluster cannot raise its format before it has a specification.
     let mut new = Cluster { state: crate::State::default(), index: 0, wall: 0 };
     new.done(with_windows);
-    assert_eq!(new.propose(life(1, 10)).result, Ok(Effect::Done));
+    assert_eq!(new.propose(record_incarnation(1, 10)).result, Ok(Effect::Done));
 }

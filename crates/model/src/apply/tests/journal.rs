@@ -4,7 +4,7 @@ use super::specification::changed;
 use super::{
     Cluster, Command, Effect, Event, Fence, Incarnation, NodeId, OperationId, OperationKind, Outcome,
     Proposal, Refusal, Step, StepResult, Token, WallTime, abort, assign, begin, close, fence, finish, ip,
-    life, samples, start,
+    record_incarnation, samples, start,
 };
 use crate::state::{HISTORY_MAX, State};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ fn a_switchover_drains_before_the_right_to_renew_ends() {
 }
 
 #[test]
-fn a_failover_revokes_at_once() {
+fn a_failover_revokes_immediately() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     cluster.begin(OperationKind::Failover, 3);
@@ -82,7 +82,7 @@ fn a_failover_revokes_at_once() {
 }
 
 #[test]
-fn beginning_is_refused_for_good_reasons() {
+fn invalid_operations_cannot_begin() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let from = Some(Token::new(1, 1));
@@ -92,7 +92,7 @@ fn beginning_is_refused_for_good_reasons() {
     cluster.refused(failover(stale, 3), &Refusal::OwnerChanged { given: stale, current: from });
     cluster.refused(failover(from, 9), &Refusal::UnknownNode(NodeId(9)));
     cluster.refused(failover(from, 5), &Refusal::UnknownNode(NodeId(5))); // a witness never owns
-    cluster.done(life(3, 31)); // restarted: the caller knew an earlier incarnation
+    cluster.done(record_incarnation(3, 31)); // restarted: the caller knew an earlier incarnation
     cluster.refused(failover(from, 3), &Refusal::UnknownNode(NodeId(3)));
     let mut unknown = failover(from, 4);
     if let Command::BeginOperation { ip, .. } = &mut unknown {
@@ -119,7 +119,7 @@ fn each_address_has_an_operation_of_its_own() {
 }
 
 #[test]
-fn nothing_is_assigned_before_the_fence() {
+fn no_token_is_assigned_before_the_fence() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let operation = cluster.begin(OperationKind::Failover, 3);
@@ -132,11 +132,11 @@ fn nothing_is_assigned_before_the_fence() {
 }
 
 #[test]
-fn nothing_is_assigned_to_a_life_that_has_ended() {
+fn no_token_is_assigned_to_an_old_incarnation() {
     let mut cluster = Cluster::new();
     let operation = cluster.begin(OperationKind::Placement, 1);
     cluster.done(fence(operation));
-    cluster.done(life(1, 11));
+    cluster.done(record_incarnation(1, 11));
     cluster.refused(assign(operation), &Refusal::UnknownNode(NodeId(1)));
     cluster.refused(retarget(operation, 1), &Refusal::UnknownNode(NodeId(1)));
     cluster.done(retarget(operation, 2));
@@ -241,7 +241,7 @@ fn an_abort_after_the_fence_leaves_no_owner() {
 }
 
 #[test]
-fn there_is_no_way_back_once_the_target_has_the_token() {
+fn no_abort_or_retarget_after_assignment() {
     let mut cluster = Cluster::new();
     let operation = cluster.begin(OperationKind::Placement, 1);
     cluster.done(fence(operation));
@@ -333,7 +333,7 @@ fn history_keeps_the_newest() {
 }
 
 #[test]
-fn tokens_grow_through_a_forced_recovery_and_through_removal_of_the_address() {
+fn tokens_grow_across_recovery_and_address_removal() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let generation = crate::ids::Generation(2);
@@ -359,7 +359,7 @@ fn tokens_grow_through_a_forced_recovery_and_through_removal_of_the_address() {
 }
 
 #[test]
-fn without_a_specification_nothing_moves() {
+fn a_move_needs_a_specification() {
     let mut cluster = Cluster { state: State::default(), index: 0, wall: 0 };
     cluster.refused(begin(OperationKind::Placement, None, 1), &Refusal::UnknownFloatingIp(ip()));
 }

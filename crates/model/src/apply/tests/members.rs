@@ -43,7 +43,7 @@ fn an_older_format_replaces_the_member_as_it_always_did() {
 }
 
 #[test]
-fn a_certificate_is_withdrawn_once_and_for_good() {
+fn a_withdrawal_is_idempotent_and_permanent() {
     let mut cluster = with_availability();
     let withdraw = |serial: &str| Command::WithdrawCertificate {
         serial: serial.parse().unwrap(),

@@ -1,8 +1,8 @@
 //! Simple records (specification, nodes, verdicts, drains, pauses, announcements) and duplicate requests.
 
 use super::{
-    Applied, Cluster, Command, Effect, Event, Format, NewVerdict, NodeId, OperationKind, Proposal, Refusal,
-    Revision, State, Token, Verdict, WallTime, ip, life, samples, verdict,
+    ApplyResult, Cluster, Command, Effect, Event, Format, NewVerdict, NodeId, OperationKind, Proposal,
+    Refusal, Revision, State, Token, Verdict, WallTime, ip, record_incarnation, samples, verdict,
 };
 use crate::ids::RequestId;
 use crate::samples::upstream;
@@ -14,7 +14,7 @@ fn empty() -> Cluster {
 }
 
 #[test]
-fn a_specification_is_applied_once_and_never_anothers() {
+fn a_specification_is_idempotent_and_bound_to_its_cluster() {
     let mut cluster = Cluster::new();
     cluster.unchanged(Command::ApplySpec { spec: Arc::new(samples::spec()) });
     let mut other = samples::spec();
@@ -23,7 +23,7 @@ fn a_specification_is_applied_once_and_never_anothers() {
 }
 
 #[test]
-fn what_a_specification_no_longer_names_is_forgotten() {
+fn records_of_removed_items_are_dropped() {
     let mut cluster = Cluster::new();
     let name = upstream("gra-meet-2");
     let token = cluster.state.session_token();
@@ -48,7 +48,7 @@ fn what_a_specification_no_longer_names_is_forgotten() {
 }
 
 #[test]
-fn nodes_are_put_and_retired_for_good() {
+fn nodes_are_added_and_retired_permanently() {
     let mut cluster = Cluster::new();
     let mut node = samples::spec().nodes[1].clone();
     cluster.unchanged(Command::PutNode { node: node.clone() });
@@ -60,24 +60,24 @@ fn nodes_are_put_and_retired_for_good() {
     node.peer.set_port(7_300);
     node.api.set_port(7_301);
     cluster.done(Command::PutNode { node: node.clone() });
-    cluster.done(life(6, 60));
+    cluster.done(record_incarnation(6, 60));
     assert_eq!(cluster.done(Command::RetireNode { node: NodeId(6) }), [Event::NodeRetired(NodeId(6))]);
     assert!(!cluster.state.nodes.contains_key(&NodeId(6)));
     cluster.unchanged(Command::RetireNode { node: NodeId(6) });
     cluster.refused(Command::PutNode { node: node.clone() }, &Refusal::RetiredNode(NodeId(6)));
-    cluster.refused(life(6, 61), &Refusal::RetiredNode(NodeId(6)));
+    cluster.refused(record_incarnation(6, 61), &Refusal::RetiredNode(NodeId(6)));
     let mut with = samples::spec();
     with.nodes.push(node);
     cluster.refused(Command::ApplySpec { spec: Arc::new(with) }, &Refusal::RetiredNode(NodeId(6)));
 }
 
 #[test]
-fn lives_only_grow() {
+fn incarnations_only_grow() {
     let mut cluster = Cluster::new();
-    cluster.unchanged(life(1, 10));
-    cluster.unchanged(life(1, 9));
-    cluster.done(life(1, 11));
-    cluster.refused(life(8, 1), &Refusal::UnknownNode(NodeId(8)));
+    cluster.unchanged(record_incarnation(1, 10));
+    cluster.unchanged(record_incarnation(1, 9));
+    cluster.done(record_incarnation(1, 11));
+    cluster.refused(record_incarnation(8, 1), &Refusal::UnknownNode(NodeId(8)));
 }
 
 #[test]
@@ -182,7 +182,7 @@ fn most_commands_need_a_specification() {
     cluster.refused(Command::PutNode { node: samples::spec().nodes[0].clone() }, &Refusal::NoSpec);
     cluster.refused(Command::RetireNode { node: NodeId(1) }, &Refusal::NoSpec);
     cluster.refused(Command::RaiseFormat { format: Format(2) }, &Refusal::NoSpec);
-    cluster.refused(life(1, 1), &Refusal::NoSpec);
+    cluster.refused(record_incarnation(1, 1), &Refusal::NoSpec);
     cluster.refused(verdict("gra-meet-1", Verdict::Healthy), &Refusal::NoSpec);
     cluster.refused(
         Command::SetDrain { upstream: name.clone(), draining: true, deadline: None },
@@ -193,7 +193,7 @@ fn most_commands_need_a_specification() {
     cluster.refused(Command::PinRoom { room, upstream: name, replace: None, token }, &Refusal::NoSpec);
 }
 
-fn request(cluster: &mut Cluster, id: &str, expected: Option<u64>, command: Command) -> Applied {
+fn request(cluster: &mut Cluster, id: &str, expected: Option<u64>, command: Command) -> ApplyResult {
     let proposal = Proposal {
         request: RequestId::new(id),
         expected_revision: expected.map(Revision),

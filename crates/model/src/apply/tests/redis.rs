@@ -2,7 +2,7 @@
 
 use super::{Cluster, Command, Event, Format, NodeId, Refusal, Token, samples};
 use crate::ids::{Epoch, Generation};
-use crate::redis::{REDIS_MOVES_MAX, RedisCommand, RedisLife, RedisLoss, RedisMode};
+use crate::redis::{REDIS_MOVES_MAX, RedisCommand, RedisIncarnation, RedisLoss, RedisMode};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn appoint_with(after: Option<u64>, node: u64, loss: Option<RedisLoss>) -> Comma
     Command::Redis(RedisCommand::Appoint {
         after: after.map(|epoch| Token::new(1, epoch)),
         node: NodeId(node),
-        life: RedisLife(node),
+        life: RedisIncarnation(node),
         mode: RedisMode::Solo,
         permit: Duration::from_millis(1_600),
         loss,
@@ -38,7 +38,7 @@ fn fence(epoch: u64) -> Command {
 }
 
 #[test]
-fn there_is_no_new_primary_before_nobody_can_use_the_last_one() {
+fn no_new_primary_before_the_old_one_is_fenced() {
     let mut cluster = managed();
     cluster.done(appoint(None, 1));
     assert_eq!(cluster.state.redis.usable().unwrap().node, NodeId(1));
@@ -77,7 +77,7 @@ fn decisions_about_an_earlier_primary_are_refused() {
 }
 
 #[test]
-fn after_a_forced_recovery_the_primary_is_chosen_anew() {
+fn a_forced_recovery_starts_a_primary_switch() {
     let mut cluster = managed();
     cluster.done(appoint(None, 1));
     cluster.done(Command::RaiseGeneration { generation: Generation(2), statement: String::new() });
@@ -99,7 +99,7 @@ fn the_primary_stays_in_the_specification_and_tokens_outlive_the_servers() {
 }
 
 #[test]
-fn only_the_newest_moves_are_remembered_with_what_they_may_have_lost() {
+fn the_newest_moves_are_retained_with_their_loss() {
     let mut cluster = managed();
     cluster.done(appoint(None, 1));
     let loss = RedisLoss { last: Some(Duration::from_millis(9)), bytes: 7 };
@@ -114,7 +114,7 @@ fn only_the_newest_moves_are_remembered_with_what_they_may_have_lost() {
 
 /// A replacement machine joins with a new id and the old name.
 #[test]
-fn a_node_with_a_server_beside_it_can_be_replaced() {
+fn a_node_with_a_redis_server_can_be_replaced() {
     let mut cluster = managed();
     cluster.done(appoint(None, 1));
     let former = cluster.state.spec.as_ref().unwrap().node(NodeId(1)).unwrap().clone();

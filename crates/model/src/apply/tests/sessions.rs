@@ -21,7 +21,7 @@ fn place(cluster: &mut Cluster, command: Command) -> Pin {
 }
 
 #[test]
-fn the_first_place_of_a_room_wins() {
+fn the_first_placement_of_a_room_wins() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     let events = cluster.done(pin(ROOM, "gra-meet-1", None, token));
@@ -34,7 +34,7 @@ fn the_first_place_of_a_room_wins() {
 }
 
 #[test]
-fn a_place_is_replaced_only_by_who_knows_it() {
+fn replacing_a_pin_requires_its_current_upstream() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     place(&mut cluster, pin(ROOM, "gra-meet-1", None, token));
@@ -88,7 +88,7 @@ fn a_token_from_the_future_is_not_kept() {
 }
 
 #[test]
-fn rooms_that_nobody_uses_expire() {
+fn unused_rooms_expire() {
     let mut cluster = Cluster::new();
     let token = cluster.state.session_token();
     let other = RoomKey([2; 16]);

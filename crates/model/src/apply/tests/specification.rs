@@ -2,7 +2,7 @@
 
 use super::{
     Cluster, Command, Effect, Format, NodeId, OperationKind, Proposal, Refusal, WallTime, abort, begin,
-    fence, ip, life, samples,
+    fence, ip, record_incarnation, samples,
 };
 use crate::encoding::{decode_state, encode_state};
 use crate::spec::{ClusterSpec, HumanDuration, NodeKind};
@@ -43,7 +43,7 @@ fn a_held_address_is_neither_renamed_nor_changed_nor_given_away() {
 }
 
 #[test]
-fn an_address_comes_back_under_another_name_when_nobody_holds_it_any_more() {
+fn a_released_address_can_return_under_another_name() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let removed = cluster.state.spec.as_ref().unwrap().floating_ips[0].clone();
@@ -75,7 +75,7 @@ fn an_address_that_is_being_moved_stays_in_the_specification() {
 }
 
 #[test]
-fn a_file_that_leaves_a_node_out_does_not_take_it_out() {
+fn omitting_a_node_does_not_remove_it() {
     let mut cluster = Cluster::new();
     let without = changed(&cluster, |spec| drop(spec.nodes.remove(1)));
     let missing = Refusal::NodeMissing(NodeId(2));
@@ -86,7 +86,7 @@ fn a_file_that_leaves_a_node_out_does_not_take_it_out() {
 }
 
 #[test]
-fn members_change_only_to_what_can_be_used() {
+fn invalid_member_changes_are_refused() {
     let mut cluster = Cluster::new();
     let node = |change: &dyn Fn(&mut crate::spec::NodeSpec)| {
         let mut node = samples::spec().nodes[1].clone();
@@ -113,7 +113,7 @@ fn members_change_only_to_what_can_be_used() {
 }
 
 #[test]
-fn the_last_possible_owner_is_taken_out_by_a_recovery_only() {
+fn only_a_recovery_removes_the_last_possible_owner() {
     let mut cluster = Cluster::new();
     for node in [1, 2, 3] {
         cluster.done(Command::RetireNode { node: NodeId(node) });
@@ -145,16 +145,16 @@ fn the_longest_lease_outlives_the_specification_that_had_it() {
 }
 
 #[test]
-fn a_node_that_does_not_read_the_clusters_format_is_told_so() {
+fn a_node_with_an_older_format_is_refused() {
     let mut cluster = Cluster::new();
     cluster.state.format = Format(2);
     let refusal = Refusal::FormatTooOld { node: NodeId(1), reads: Format(1), used: Format(2) };
     assert_eq!(refusal.to_string(), "node 1 reads format 1 at most, and the cluster uses 2: upgrade it");
-    cluster.refused(life(1, 11), &refusal);
+    cluster.refused(record_incarnation(1, 11), &refusal);
 }
 
 #[test]
-fn pauses_and_drains_end_within_reach() {
+fn pause_and_drain_deadlines_are_bounded() {
     let mut cluster = Cluster::new();
     let pause = |until| Command::Pause { until, reason: "update".to_owned() };
     let drain = |deadline| Command::SetDrain {
@@ -173,7 +173,7 @@ fn pauses_and_drains_end_within_reach() {
 }
 
 #[test]
-fn the_clock_of_whoever_places_a_room_moves_nobody_elses() {
+fn session_writers_do_not_advance_the_state_clock() {
     let mut cluster = Cluster::new();
     let (at, wrong) = (cluster.state.wall, WallTime(2_000_000_000_000));
     let (room, token) = (crate::ids::RoomKey([1; 16]), cluster.state.session_token());
@@ -196,7 +196,7 @@ fn the_clock_of_whoever_places_a_room_moves_nobody_elses() {
 }
 
 #[test]
-fn an_owner_that_was_stopped_in_good_order_does_not_count_as_failed() {
+fn a_graceful_stop_does_not_count_as_a_failure() {
     let mut cluster = Cluster::new();
     cluster.move_to(OperationKind::Placement, 1);
     let from = cluster.owner().map(|owner| owner.token);
@@ -230,7 +230,7 @@ fn with_newest_format() -> Cluster {
 }
 
 #[test]
-fn what_the_specification_was_before_is_kept_and_not_for_ever() {
+fn the_specification_history_is_kept_and_bounded() {
     let mut cluster = with_newest_format();
     let first = Arc::clone(cluster.state.spec.as_ref().unwrap());
     let applied_at = cluster.state.spec_revision;
@@ -250,7 +250,7 @@ fn what_the_specification_was_before_is_kept_and_not_for_ever() {
 }
 
 #[test]
-fn long_earlier_specifications_are_fewer() {
+fn the_specification_history_is_bounded_in_bytes() {
     let mut cluster = with_newest_format();
     for number in 0..20_u32 {
         cluster.done(changed(&cluster, |spec| {
@@ -265,14 +265,14 @@ fn long_earlier_specifications_are_fewer() {
 }
 
 #[test]
-fn an_older_format_keeps_no_earlier_ones() {
+fn an_older_format_keeps_no_specification_history() {
     let mut cluster = Cluster::new();
     cluster.done(changed(&cluster, |spec| spec.policy.failovers_max = 7));
     assert!(cluster.state.earlier_specs.is_empty());
 }
 
 #[test]
-fn session_tickets_get_a_new_key_when_it_is_due_and_not_before() {
+fn ticket_keys_rotate_only_when_due() {
     let mut cluster = with_newest_format();
     let secret = |byte: u8| TicketSecret::new([byte; 32]);
     let rotate = |byte: u8| Command::RotateTicketKey { secret: secret(byte) };

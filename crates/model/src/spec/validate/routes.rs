@@ -64,7 +64,7 @@ fn check_route(index: usize, route: &RouteSpec, known: &BTreeSet<&UpstreamName>,
         }
     }
     check_match(&key("match"), &route.matches, findings);
-    check_own_answer(&key, route, findings);
+    check_direct_response(&key, route, findings);
     for (field, edits) in
         [("request_headers", &route.request_headers), ("response_headers", &route.response_headers)]
     {
@@ -158,7 +158,7 @@ fn check_match(key: &str, wanted: &MatchSpec, findings: &mut Findings) {
 }
 
 /// Checks that a route with a redirect or a fixed response has only one of them, and no upstreams.
-fn check_own_answer(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
+fn check_direct_response(key: &impl Fn(&str) -> String, route: &RouteSpec, findings: &mut Findings) {
     let (redirect, respond) = (route.redirect.as_ref(), route.respond.as_ref());
     if let Some(redirect) = redirect {
         if !matches!(redirect.status, 301 | 302 | 303 | 307 | 308) {

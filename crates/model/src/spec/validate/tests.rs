@@ -435,7 +435,7 @@ fn a_specification_must_fit_into_one_entry_of_the_log() {
 }
 
 #[test]
-fn all_findings_are_reported_at_once() {
+fn all_findings_are_reported_together() {
     let all = findings(|s| {
         s.nodes[1].id = NodeId(1);
         s.floating_ips[0].ports.clear();
@@ -469,7 +469,7 @@ fn on_one_machine() -> ClusterSpec {
 }
 
 #[test]
-fn a_loopback_address_stops_with_its_lease_and_nothing_else_can_be_written() {
+fn unrouted_addresses_must_stop_with_their_lease() {
     for wrong in [OnQuorumUnknown::ServeFrozen, OnQuorumUnknown::Drain] {
         found("floating_ip[1] (public).on_quorum_unknown", "always stops with its lease", |s| {
             s.floating_ips[0].on_quorum_unknown = Some(wrong);
@@ -490,7 +490,7 @@ fn a_loopback_address_stops_with_its_lease_and_nothing_else_can_be_written() {
 }
 
 #[test]
-fn a_change_is_judged_by_what_it_makes_wrong() {
+fn only_newly_introduced_findings_count() {
     let mut former = spec();
     former.floating_ips[0].on_quorum_unknown = Some(OnQuorumUnknown::Drain);
     let mut new = former.clone();
@@ -502,7 +502,7 @@ fn a_change_is_judged_by_what_it_makes_wrong() {
 }
 
 #[test]
-fn warnings_say_what_is_weak() {
+fn weak_configurations_get_warnings() {
     let warned = |key: &str, problem: &str, change: &dyn Fn(&mut ClusterSpec)| {
         let mut spec = on_one_machine();
         assert_eq!(warnings(&spec), [], "the sample is sound");

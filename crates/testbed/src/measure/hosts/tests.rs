@@ -11,7 +11,7 @@ fn name(host: usize) -> NodeName {
 }
 
 /// The unblocked periods of each host, in microseconds.
-type Lights = Vec<Vec<(u64, u64)>>;
+type UnblockedPeriods = Vec<Vec<(u64, u64)>>;
 
 /// The network between the prober and the hosts. Times are in microseconds.
 #[derive(Debug, Clone)]
@@ -29,8 +29,8 @@ impl Network {
     }
 
     /// Probes each host until `end`.
-    fn ask(&self, start: Instant, lights: &Lights, end: u64) -> Probing {
-        let mut hosts: Vec<_> = (0..lights.len()).map(|host| Asked::new(name(host))).collect();
+    fn ask(&self, start: Instant, lights: &UnblockedPeriods, end: u64) -> ProbeRecording {
+        let mut hosts: Vec<_> = (0..lights.len()).map(|host| HostProbeLog::new(name(host))).collect();
         let mut late = self.late.iter().cycle();
         let mut lost = self.lost.iter().cycle();
         let (mut now, mut last, mut rounds, mut apart) = (0, 0, 0, 0);
@@ -52,7 +52,7 @@ impl Network {
             now += every;
         }
         let between = Some((start, start + u32::try_from(last).unwrap() * US));
-        Probing { hosts, rounds, between, apart: Duration::from_micros(apart) }
+        ProbeRecording { hosts, rounds, between, apart: Duration::from_micros(apart) }
     }
 }
 
@@ -60,16 +60,16 @@ fn whole(start: Instant) -> Period {
     Period { from: start, to: start + Duration::from_secs(1_000) }
 }
 
-fn looked_at(lights: Lights, end: u64) -> Answering {
+fn analyse(lights: UnblockedPeriods, end: u64) -> HostProbeAnalysis {
     let start = Instant::now();
     find(&Network::prompt().ask(start, &lights, end), whole(start))
 }
 
 #[test]
-fn a_handover_shows_nobody_for_a_while_and_never_two() {
-    let found = looked_at(vec![vec![(0, 100_000)], vec![(150_000, 300_000)]], 299_000);
-    assert_eq!(found.two_hosts, Share::default());
-    assert_eq!(found.nobody, Share { longest: 50 * MS, total: 50 * MS });
+fn a_handover_shows_an_outage_but_no_overlap() {
+    let found = analyse(vec![vec![(0, 100_000)], vec![(150_000, 300_000)]], 299_000);
+    assert_eq!(found.two_hosts, DurationSummary::default());
+    assert_eq!(found.nobody, DurationSummary { longest: 50 * MS, total: 50 * MS });
     assert_eq!((found.every, found.apart), (MS, MS));
     assert_eq!(found.hosts.iter().map(|host| host.periods.len()).collect::<Vec<_>>(), [1, 1]);
     assert_eq!((found.hosts[0].answers, found.hosts[0].probes), (100, 300));
@@ -78,7 +78,7 @@ fn a_handover_shows_nobody_for_a_while_and_never_two() {
 
 #[test]
 fn two_hosts_are_found_for_as_long_as_both_answered() {
-    let found = looked_at(vec![vec![(0, 200_000)], vec![(150_000, 300_000)]], 299_000);
+    let found = analyse(vec![vec![(0, 200_000)], vec![(150_000, 300_000)]], 299_000);
     // The new host's first reply was read at 150.1 ms. The old host's last answered probe was sent at 199 ms.
     assert_eq!(found.two_hosts.total, Duration::from_micros(48_900));
     assert_eq!(found.evidence[0].line, "gra-1 and gra-2 both answered probes for 48.9ms");
@@ -88,57 +88,57 @@ fn two_hosts_are_found_for_as_long_as_both_answered() {
 /// A thawed owner that answers one more probe.
 #[test]
 fn a_single_answer_within_the_time_of_another_host_is_found() {
-    let found = looked_at(vec![vec![(0, 100_000), (200_000, 200_500)], vec![(150_000, 300_000)]], 299_000);
-    assert_eq!(found.two_hosts, Share { longest: MS, total: MS });
+    let found = analyse(vec![vec![(0, 100_000), (200_000, 200_500)], vec![(150_000, 300_000)]], 299_000);
+    assert_eq!(found.two_hosts, DurationSummary { longest: MS, total: MS });
 }
 
 /// Two single replies do not prove an overlap, because either may have come before the other.
 #[test]
-fn single_answers_of_two_hosts_prove_nothing() {
-    let found = looked_at(vec![vec![(100_000, 100_900)], vec![(100_000, 100_900)]], 200_000);
-    assert_eq!(found.two_hosts, Share::default());
+fn single_replies_of_two_hosts_prove_no_overlap() {
+    let found = analyse(vec![vec![(100_000, 100_900)], vec![(100_000, 100_900)]], 200_000);
+    assert_eq!(found.two_hosts, DurationSummary::default());
     assert_eq!(found.hosts.iter().map(|host| host.answers).collect::<Vec<_>>(), [1, 1]);
 }
 
 /// The address moved away and back between two probes.
 #[test]
-fn a_time_in_which_nothing_was_asked_proves_nothing() {
+fn a_period_without_probes_proves_no_overlap() {
     let start = Instant::now();
     let mut network = Network::prompt();
     network.every = [vec![1_000; 100], vec![100_000], vec![1_000; 100]].concat();
     let lights = vec![vec![(0, 110_000), (180_000, 400_000)], vec![(120_000, 170_000)]];
     let probing = network.ask(start, &lights, 298_000);
     let found = find(&probing, whole(start));
-    assert_eq!(found.two_hosts, Share::default());
+    assert_eq!(found.two_hosts, DurationSummary::default());
     assert_eq!(found.apart, 100 * MS);
     assert_eq!(found.hosts[0].periods.len(), 1, "no probe says that it was dark");
 }
 
 #[test]
-fn a_lost_probe_is_a_blink_and_no_change() {
+fn a_lost_probe_does_not_split_a_period() {
     let start = Instant::now();
     let network =
         Network { lost: [vec![false; 50], vec![true], vec![false; 49]].concat(), ..Network::prompt() };
     let found = find(&network.ask(start, &vec![vec![(0, 100_000)]], 99_000), whole(start));
     assert_eq!(found.hosts[0].periods.len(), 1);
-    assert_eq!(found.nobody, Share { longest: MS, total: MS }, "it may as well have been dark");
+    assert_eq!(found.nobody, DurationSummary { longest: MS, total: MS }, "it may as well have been dark");
 }
 
 #[test]
-fn nobody_is_looked_for_in_the_window_only() {
+fn outages_are_counted_only_in_the_window() {
     let start = Instant::now();
     let probing = Network::prompt().ask(start, &vec![vec![(100_000, 200_000)], vec![]], 299_000);
     let window = Period { from: start + 90 * MS, to: start + 205 * MS };
-    assert_eq!(find(&probing, window).nobody, Share { longest: 10 * MS, total: 15 * MS });
+    assert_eq!(find(&probing, window).nobody, DurationSummary { longest: 10 * MS, total: 15 * MS });
 }
 
 #[test]
-fn without_any_answer_nothing_is_proven() {
-    assert!(looked_at(vec![vec![], vec![]], 100_000).unproven);
+fn without_any_reply_the_result_is_unproven() {
+    assert!(analyse(vec![vec![], vec![]], 100_000).unproven);
 }
 
 #[test]
-fn what_a_dark_host_sends_is_held_against_it_and_what_comes_late_is_not() {
+fn frames_of_a_blocked_host_count_unless_merely_delayed() {
     let start = Instant::now();
     let lights = vec![vec![(0, 100_000), (300_000, 400_000)]];
     let with = |frame, moments: &[u32]| {
@@ -161,7 +161,7 @@ fn what_a_dark_host_sends_is_held_against_it_and_what_comes_late_is_not() {
 }
 
 /// Generates consecutive unblocked periods with outages between them. Each period is longer than the longest reply delay.
-fn handovers() -> impl Strategy<Value = (Lights, u64)> {
+fn handovers() -> impl Strategy<Value = (UnblockedPeriods, u64)> {
     proptest::collection::vec((0_usize..3, 30_000_u64..80_000, 0_u64..20_000), 1..8).prop_map(|tenures| {
         let mut lights = vec![Vec::new(); 3];
         let mut now = 0;
@@ -176,7 +176,7 @@ fn handovers() -> impl Strategy<Value = (Lights, u64)> {
 proptest::proptest! {
     /// A correct handover never shows an overlap, regardless of delays, reordering and losses.
     #[test]
-    fn right_handovers_never_show_two(
+    fn correct_handovers_never_show_an_overlap(
         (lights, end) in handovers(),
         every in proptest::collection::vec(200_u64..40_000, 1..50),
         late in proptest::collection::vec((0_u64..30_000, 0_u64..30_000), 1..50),
@@ -184,12 +184,12 @@ proptest::proptest! {
     ) {
         let start = Instant::now();
         let found = find(&Network { every, late, lost }.ask(start, &lights, end), whole(start));
-        prop_assert_eq!(found.two_hosts, Share::default());
+        prop_assert_eq!(found.two_hosts, DurationSummary::default());
     }
 
     /// The reported overlap never exceeds the real one, and falls short by at most the documented bound.
     #[test]
-    fn two_at_once_are_found_and_not_made_longer(
+    fn overlaps_are_found_and_never_overestimated(
         from in 0_u64..50_000,
         both in 5_000_u64..100_000,
         late in proptest::collection::vec((0_u64..800, 0_u64..800), 1..50),

@@ -10,21 +10,21 @@ use twinsite_model::{FloatingIpName, NodeId, Token};
 
 /// History of the nodes that answered for each address.
 #[derive(Default)]
-pub(super) struct Addresses {
+pub(super) struct OwnershipChecker {
     answering: BTreeMap<FloatingIpName, Option<(NodeId, Token)>>,
     newest: BTreeMap<FloatingIpName, Token>,
     /// Number of times that a node began to answer.
     pub(super) taken_over: u64,
 }
 
-impl Addresses {
+impl OwnershipChecker {
     pub(super) fn new(ips: Vec<FloatingIpName>) -> Self {
         Self { answering: ips.into_iter().map(|ip| (ip, None)).collect(), ..Self::default() }
     }
 
     /// Checks that at most one node answers for an address, and that tokens never decrease. Checking at each
     /// step suffices, because no node begins to answer between steps.
-    pub(super) fn look(&mut self, nodes: &[Node], now: TrueTime, trace: &mut Trace, oracle: &mut Oracle) {
+    pub(super) fn check(&mut self, nodes: &[Node], now: TrueTime, trace: &mut Trace, oracle: &mut Oracle) {
         for (ip, known) in &mut self.answering {
             let mut answering = None;
             for node in nodes {

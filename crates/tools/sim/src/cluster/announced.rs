@@ -4,10 +4,10 @@
 //! * An older announcement never follows a newer one.
 //! * The final announcements match the agreed owners.
 
-use super::instances::{Files, Written};
+use super::instances::{Files, WriteRecord};
 use super::oracle::Oracle;
+use super::probe_model::ProbeModel;
 use super::provider::SimProvider;
-use super::sight::Sight;
 use crate::clock::{TrueTime, nanos};
 use crate::violation::Rule;
 use std::collections::BTreeSet;
@@ -22,15 +22,15 @@ fn routing_age_max(timing: &Timing) -> TrueTime {
 }
 
 /// Checks a write. `clock_gap`: longest time for which a clock was stopped, which its node cannot measure.
-pub(super) fn look(
-    written: &Written,
+pub(super) fn check(
+    written: &WriteRecord,
     spec: &ClusterSpec,
-    (provider, sight): (&SimProvider, &Sight),
+    (provider, sight): (&SimProvider, &ProbeModel),
     clock_gap: TrueTime,
     now: TrueTime,
     oracle: &mut Oracle,
 ) {
-    let Written { upstream, site, by, wanted, decided, newest, answered } = written;
+    let WriteRecord { upstream, site, by, wanted, decided, newest, answered } = written;
     if let Some(newest) = newest.filter(|newest| *newest > wanted.token) {
         let detail = format!("{upstream}: {by} writes under {} after {newest}", wanted.token);
         oracle.report(Rule::AnnouncedGrows, now, detail);

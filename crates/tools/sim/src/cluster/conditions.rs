@@ -1,34 +1,34 @@
 //! Collects the condition of a simulated cluster for the liveness rule.
 
-use super::life::Life;
-use super::liveness::{Condition, Places};
+use super::liveness::{Condition, NodeSet};
 use super::obstacles::Obstacle;
-use super::pending::Undo;
+use super::pending::FaultRepair;
+use super::run_seed::SimulationRun;
 use crate::clock::nanos;
 use crate::runtime::Executor;
 use twinsite_model::Format;
 
 /// Returns the set of node indexes whose value is true.
-fn places(holds: impl IntoIterator<Item = bool>) -> Places {
-    holds.into_iter().enumerate().fold(0, |places, (place, holds)| places | Places::from(holds) << place)
+fn node_set(holds: impl IntoIterator<Item = bool>) -> NodeSet {
+    holds.into_iter().enumerate().fold(0, |places, (place, holds)| places | NodeSet::from(holds) << place)
 }
 
-impl Life {
+impl SimulationRun {
     /// Updates the liveness checker with the cluster's condition, and checks every address.
-    pub(super) fn look_at_liveness(&mut self) {
+    pub(super) fn check_liveness(&mut self) {
         let now = Executor::now();
         self.liveness.note(self.condition(), now);
         let known_to_all = now.saturating_sub(nanos(self.plan.spec.timing().lease));
         let expected = self.oracle.reached_by(known_to_all);
         let has_applied =
             |raft: &crate::runtime::Raft| (raft.generation(), raft.state().revision) >= expected;
-        let applied = places(self.nodes.iter().map(|node| node.peek(has_applied).unwrap_or_default()));
+        let applied = node_set(self.nodes.iter().map(|node| node.peek(has_applied).unwrap_or_default()));
         for ip in self.addresses.all() {
             let answering = self.addresses.answers(ip).map(|(node, _)| node);
             let routing = self.provider.routing(ip);
             let reached = answering.filter(|node| routing.is_none_or(|routing| routing.to == Some(*node)));
-            let holders = places(self.nodes.iter().map(|node| Some(node.id) == reached));
-            self.liveness.look(ip, holders, applied, now, &mut self.oracle);
+            let holders = node_set(self.nodes.iter().map(|node| Some(node.id) == reached));
+            self.liveness.check(ip, holders, applied, now, &mut self.oracle);
         }
     }
 
@@ -38,21 +38,21 @@ impl Life {
         let obstacles = || self.nodes.iter().map(|node| node.kernel.obstacle());
         let links = |holds: &dyn Fn(bool, bool) -> bool| {
             let of = |from: &_| {
-                places(ids.iter().map(|to| holds(self.net.is_cut(*from, *to), self.net.is_cut(*to, *from))))
+                node_set(ids.iter().map(|to| holds(self.net.is_cut(*from, *to), self.net.is_cut(*to, *from))))
             };
             let mut links = [0; super::liveness::PLACES_MAX];
             links.iter_mut().zip(&ids).for_each(|(link, from)| *link = of(from));
             links
         };
-        let running = places(self.nodes.iter().map(|node| node.raft().is_some()));
+        let running = node_set(self.nodes.iter().map(|node| node.raft().is_some()));
         Condition {
             // No voters count during a membership change, because the majority is about to change.
-            voters: if self.is_itself() { places(ids.iter().map(|_| true)) } else { 0 },
+            voters: if self.is_complete() { node_set(ids.iter().map(|_| true)) } else { 0 },
             running,
-            crashed: places(self.nodes.iter().map(super::node::Node::has_crashed)),
-            well: running & places((0..ids.len()).map(|place| self.is_within_timings(place))),
-            able: running & places(obstacles().map(|obstacle| obstacle.is_none() && is_served)),
-            serving: places(obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences))),
+            crashed: node_set(self.nodes.iter().map(super::node::Node::has_crashed)),
+            well: running & node_set((0..ids.len()).map(|place| self.is_within_timings(place))),
+            able: running & node_set(obstacles().map(|obstacle| obstacle.is_none() && is_served)),
+            serving: node_set(obstacles().map(|obstacle| !obstacle.is_some_and(Obstacle::silences))),
             hears: links(&|there, back| !there && !back),
             apart: links(&|there, back| there && back),
             provider: self.provider.is_reached(),
@@ -60,7 +60,7 @@ impl Life {
     }
 
     /// Whether the cluster has all its members, and a log format that supports the liveness rule.
-    fn is_itself(&self) -> bool {
+    fn is_complete(&self) -> bool {
         let mut states = self.nodes.iter().filter_map(|node| node.peek(|raft| raft.state().format));
         let is_whole = self.replacement.is_none()
             && self.disaster.lost.is_empty()
@@ -70,14 +70,16 @@ impl Life {
 
     /// Whether the network and the disks meet the timing assumptions.
     fn is_fair(&self) -> bool {
-        let (weather, disk) = (self.net.weather(), self.plan.disk);
-        let there_and_back = 2 * weather.delay_max + nanos(disk.sync_max);
-        weather.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
+        let (network_conditions, disk) = (self.net.conditions(), self.plan.disk);
+        let there_and_back = 2 * network_conditions.delay_max + nanos(disk.sync_max);
+        network_conditions.lost == 0 && there_and_back <= nanos(self.plan.spec.timing().heartbeat)
     }
 
     fn is_within_timings(&self, place: usize) -> bool {
         let node = &self.nodes[place];
-        let disturbs = |undo: &Undo| matches!(undo, Undo::Thaw | Undo::GoOn | Undo::FastDisk);
+        let disturbs = |undo: &FaultRepair| {
+            matches!(undo, FaultRepair::Thaw | FaultRepair::GoOn | FaultRepair::FastDisk)
+        };
         let mut later = self.later.values();
         !later.any(|(node, undo)| *node == place && disturbs(undo))
             && !node.kernel.is_excused()

@@ -1,8 +1,8 @@
 //! Disaster recovery: all machines but one are lost, and an operator recovers the cluster from the survivor.
 //! One lost machine later returns with its disk and must not rejoin.
 
-use super::life::Life;
-use super::pending::{Disaster, Heard, RESTART_MAX, Undo};
+use super::pending::{Disaster, FaultRepair, RESTART_MAX, RequestOutcome};
+use super::run_seed::SimulationRun;
 use crate::clock::MS;
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::collections::BTreeSet;
@@ -15,7 +15,7 @@ use twinsite_model::Generation;
 /// Maximum time that the operator takes to decide.
 const DECIDED_WITHIN: Duration = Duration::from_secs(2);
 
-impl Life {
+impl SimulationRun {
     /// Starts a disaster. The survivor is a member that may own an address. This happens at most once per
     /// run, and never during a membership change. An operator who has just replaced a machine would know
     /// which of the two is the member.
@@ -38,7 +38,7 @@ impl Life {
         let note = RecoveryNote { generation: Generation(2), lost: named.collect(), attested: true };
         let back = lost.iter().copied().nth(self.random.usize(..lost.len()));
         self.disaster = Disaster { lost, returns: None, recovering: Some(survivor), note: None };
-        self.undo_later(survivor, Undo::StartRedis, RESTART_MAX);
+        self.undo_later(survivor, FaultRepair::StartRedis, RESTART_MAX);
         // The operator frees disk space before recovering a node.
         let health = self.plan.disk;
         self.nodes[survivor].disk.set_health(|present| *present = health);
@@ -49,7 +49,7 @@ impl Life {
             SimRuntime::sleep(decided).await;
             let recovered =
                 recover_disk(&disk, id, note.generation).await.map(drop).map_err(|error| error.to_string());
-            let what = Heard::Recovered(recovered.map(|()| (survivor, note, back)));
+            let what = RequestOutcome::Recovered(recovered.map(|()| (survivor, note, back)));
             heard.lock().unwrap_or_else(PoisonError::into_inner).push(what);
         }));
     }
@@ -77,7 +77,7 @@ impl Life {
         self.managed.iter_mut().for_each(|managed| managed.start(survivor));
         if let Some(back) = back {
             self.start_within(back, 6_000 * MS);
-            self.undo_later(back, Undo::StartRedis, 6_000 * MS);
+            self.undo_later(back, FaultRepair::StartRedis, 6_000 * MS);
         }
     }
 
@@ -88,7 +88,7 @@ impl Life {
     }
 
     fn power_off(&mut self, node: usize) {
-        let _missed = Executor::go_on(self.nodes[node].machine);
+        let _missed = Executor::resume_machine(self.nodes[node].machine);
         self.nodes[node].power_off();
         self.managed.iter_mut().for_each(|managed| managed.power_off(node));
     }

@@ -3,14 +3,16 @@
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use twinsite_consensus::{AsyncRuntime, Contents, Disk, DiskError, Done, MemoryDisk, Urgency, Write};
+use twinsite_consensus::{
+    AsyncRuntime, Disk, DiskContents, DiskError, DiskWrite, MemoryDisk, WriteCallback, WritePriority,
+};
 
 /// Maximum time that a non-urgent batch stays unsynced.
 const EVENTUALLY: Duration = Duration::from_millis(100);
 
 /// The behaviour of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Health {
+pub(super) struct DiskBehaviour {
     /// Minimum duration of a sync.
     pub(super) sync_min: Duration,
     /// Maximum duration of a sync.
@@ -26,15 +28,15 @@ pub(super) struct Health {
 }
 
 struct Batch {
-    writes: Vec<Write>,
-    urgency: Urgency,
-    done: Option<Done>,
+    writes: Vec<DiskWrite>,
+    urgency: WritePriority,
+    done: Option<WriteCallback>,
 }
 
 struct State {
     synced: MemoryDisk,
     waiting: Vec<Batch>,
-    health: Health,
+    health: DiskBehaviour,
     syncing: bool,
     /// Incarnation of the process that uses the disk. Pending work of earlier incarnations is ignored.
     life: u64,
@@ -49,7 +51,7 @@ struct State {
 pub(super) struct SimDisk(Arc<Mutex<State>>);
 
 impl SimDisk {
-    pub(super) fn new(number: u64, health: Health) -> Self {
+    pub(super) fn new(number: u64, health: DiskBehaviour) -> Self {
         let synced = MemoryDisk::new(number);
         let random = Executor::random();
         let state = State {
@@ -70,7 +72,7 @@ impl SimDisk {
     }
 
     /// Changes the disk's behaviour.
-    pub(super) fn set_health(&self, change: impl FnOnce(&mut Health)) {
+    pub(super) fn set_health(&self, change: impl FnOnce(&mut DiskBehaviour)) {
         change(&mut self.state().health);
     }
 
@@ -79,7 +81,7 @@ impl SimDisk {
         let mut state = self.state();
         let Ok(contents) = state.synced.load() else { return };
         match contents.log.get(contents.log.len() / 2) {
-            Some((index, _)) if state.health.guesses => state.keep(vec![Write::TruncateFrom(*index)]),
+            Some((index, _)) if state.health.guesses => state.keep(vec![DiskWrite::TruncateFrom(*index)]),
             _ => state.is_damaged = true,
         }
     }
@@ -112,7 +114,7 @@ impl SimDisk {
         }
         state.syncing = true;
         let (life, count) = (state.life, state.waiting.len());
-        let Health { sync_min, sync_max, .. } = state.health;
+        let DiskBehaviour { sync_min, sync_max, .. } = state.health;
         let span = u64::try_from(sync_max.saturating_sub(sync_min).as_nanos()).unwrap_or(u64::MAX);
         let takes = sync_min + Duration::from_nanos(state.random.u64(..=span));
         let disk = self.clone();
@@ -142,7 +144,7 @@ impl SimDisk {
             }
             done.extend(batch.done);
         }
-        if state.waiting.iter().any(|batch| batch.urgency == Urgency::Now) {
+        if state.waiting.iter().any(|batch| batch.urgency == WritePriority::Now) {
             self.begin_sync(&mut state);
         }
         drop(state);
@@ -153,16 +155,16 @@ impl SimDisk {
 }
 
 impl State {
-    fn keep(&self, mut writes: Vec<Write>) {
+    fn keep(&self, mut writes: Vec<DiskWrite>) {
         if self.health.loses_votes {
-            writes.retain(|write| !matches!(write, Write::Vote(_)));
+            writes.retain(|write| !matches!(write, DiskWrite::Vote(_)));
         }
-        self.synced.submit(writes, Urgency::Now, Box::new(drop));
+        self.synced.submit(writes, WritePriority::Now, Box::new(drop));
     }
 }
 
 impl Disk for SimDisk {
-    fn load(&self) -> Result<Contents, DiskError> {
+    fn load(&self) -> Result<DiskContents, DiskError> {
         let state = self.state();
         if state.is_damaged {
             return Err(DiskError::Damaged { path: "simulated".to_owned(), what: "an entry".to_owned() });
@@ -170,18 +172,18 @@ impl Disk for SimDisk {
         state.synced.load()
     }
 
-    fn submit(&self, writes: Vec<Write>, urgency: Urgency, done: Done) {
+    fn submit(&self, writes: Vec<DiskWrite>, urgency: WritePriority, done: WriteCallback) {
         let mut state = self.state();
         if let Some(error) = state.closed.clone() {
             drop(state);
             return done(Err(error));
         }
-        let lies = state.health.lies && urgency == Urgency::Now;
+        let lies = state.health.lies && urgency == WritePriority::Now;
         let (early, late) = if lies { (Some(done), None) } else { (None, Some(done)) };
         state.waiting.push(Batch { writes, urgency, done: late });
         match urgency {
-            Urgency::Now => self.begin_sync(&mut state),
-            Urgency::Eventually => {
+            WritePriority::Now => self.begin_sync(&mut state),
+            WritePriority::Eventually => {
                 let (disk, life) = (self.clone(), state.life);
                 drop(spawn(ProcessId::WORLD, async move {
                     SimRuntime::sleep(EVENTUALLY).await;

@@ -32,7 +32,7 @@ mod tests {
     use twinsite_model::Epoch;
 
     #[test]
-    fn states_of_one_revision_differ_by_their_content_and_not_by_their_clock() {
+    fn the_hash_covers_content_but_not_the_clock() {
         let mut fingerprints = Fingerprints::default();
         let first = fingerprints.of(&Arc::default());
         assert_eq!(fingerprints.of(&Arc::new(State { wall: WallTime(7), ..State::default() })), first);

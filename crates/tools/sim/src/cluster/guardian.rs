@@ -1,17 +1,17 @@
 //! A model of a node's guardian. It kills a hung node and removes the node's addresses from the kernel after
-//! the process exits. It then broadcasts the release with the real `tell`.
+//! the process exits. It then broadcasts the release with the real `broadcast_release`.
 
 use super::kernel::Kernel;
-use super::net::End;
+use super::net::NetHandle;
 use crate::runtime::{ProcessId, SimRuntime, spawn};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
-use twinsite_agents::{Guarded, Machine, tell};
+use twinsite_agents::{GuardianApi, NodeRuntime, broadcast_release};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::{Release, ReleasedBy};
-use twinsite_floating_ip::guardian::{GuardianError, Holding};
+use twinsite_controller::{Release, ReleaseSource};
+use twinsite_floating_ip::guardian::{GuardianError, HeldAddress};
 use twinsite_model::{BootTime, FloatingIpName, Incarnation, Token};
 
 #[derive(Debug, Clone, Copy)]
@@ -23,7 +23,7 @@ struct Entry {
 }
 
 #[derive(Default)]
-struct Watched {
+struct WatchState {
     entries: BTreeMap<FloatingIpName, Entry>,
     /// The node's process must be killed.
     hangs: bool,
@@ -34,22 +34,22 @@ struct Watched {
 pub(super) struct Guardian {
     process: ProcessId,
     kernel: Kernel,
-    end: End,
+    end: NetHandle,
     speaks_too_soon: bool,
-    watched: Arc<Mutex<Watched>>,
+    watched: Arc<Mutex<WatchState>>,
     again: Arc<Notify>,
 }
 
 impl Guardian {
     /// Starts the guardian in its own process.
-    pub(super) fn start(process: ProcessId, kernel: Kernel, end: End, speaks_too_soon: bool) -> Self {
+    pub(super) fn start(process: ProcessId, kernel: Kernel, end: NetHandle, speaks_too_soon: bool) -> Self {
         let this =
             Self { process, kernel, end, speaks_too_soon, watched: Arc::default(), again: Arc::default() };
         drop(spawn(process, this.clone().watch()));
         this
     }
 
-    fn watched(&self) -> MutexGuard<'_, Watched> {
+    fn watched(&self) -> MutexGuard<'_, WatchState> {
         self.watched.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -72,7 +72,7 @@ impl Guardian {
     }
 
     /// Whether the node must be killed now.
-    pub(super) fn takes_it_to_hang(&self) -> bool {
+    pub(super) fn take_hang_flag(&self) -> bool {
         std::mem::take(&mut self.watched().hangs)
     }
 
@@ -99,9 +99,9 @@ impl Guardian {
                 node: self.end.node,
                 incarnation: entry.incarnation,
                 token: entry.token,
-                by: ReleasedBy::Guardian,
+                by: ReleaseSource::Guardian,
             };
-            drop(spawn(self.process, tell::<SimRuntime, _>(self.end.clone(), release)));
+            drop(spawn(self.process, broadcast_release::<SimRuntime, _>(self.end.clone(), release)));
         }
     }
 
@@ -111,19 +111,19 @@ impl Guardian {
     }
 
     /// Returns the connection of one node incarnation to this guardian.
-    pub(super) fn line(&self, incarnation: Incarnation) -> Line {
-        Line { guardian: self.clone(), incarnation }
+    pub(super) fn line(&self, incarnation: Incarnation) -> SimGuardianLink {
+        SimGuardianLink { guardian: self.clone(), incarnation }
     }
 }
 
 /// The connection of one node incarnation to its guardian.
-pub(super) struct Line {
+pub(super) struct SimGuardianLink {
     guardian: Guardian,
     incarnation: Incarnation,
 }
 
-impl Guarded for Line {
-    fn holding(&self, holding: Holding, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
+impl GuardianApi for SimGuardianLink {
+    fn holding(&self, holding: HeldAddress, until: BootTime, slack: Duration) -> Result<(), GuardianError> {
         let (token, incarnation) = (holding.token, self.incarnation);
         let entry = Entry { token, incarnation, overdue: until - slack };
         self.guardian.watched().entries.insert(holding.ip, entry);

@@ -1,7 +1,7 @@
 //! The announcement files of the meeting instances: one address file and one token per instance. The files
 //! outlive the nodes, and every node writes the files of its site.
 
-use super::sight::Sight;
+use super::probe_model::ProbeModel;
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, Raft, SimRuntime};
 use std::collections::BTreeMap;
@@ -10,8 +10,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use twinsite_agents::{Instances, timing};
-use twinsite_announce::{AnnounceError, Announcement, Missing, Reconciled, There, compare};
+use twinsite_agents::{InstanceClient, timing};
+use twinsite_announce::{
+    AnnounceError, Announcement, AnnouncementDiff, ReconcileResult, StoredAnnouncement, compare,
+};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{ClusterSpec, NodeId, SiteName, Token, UpstreamName};
 
@@ -27,7 +29,7 @@ const HURRIED: u32 = 10;
 
 /// Record of one write by a node.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriteRecord {
     pub(super) upstream: UpstreamName,
     pub(super) site: SiteName,
     pub(super) by: NodeId,
@@ -43,50 +45,54 @@ pub(super) struct Written {
 #[derive(Debug)]
 struct File {
     site: SiteName,
-    there: There,
+    there: StoredAnnouncement,
     newest: Option<Token>,
     lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 #[derive(Debug, Default)]
-struct Shelf {
+struct FileStore {
     files: BTreeMap<UpstreamName, File>,
-    written: Vec<Written>,
+    written: Vec<WriteRecord>,
     late: u64,
 }
 
 /// The files of all instances. Clones share them.
 #[derive(Debug, Clone)]
-pub(super) struct Files(Arc<Mutex<Shelf>>);
+pub(super) struct Files(Arc<Mutex<FileStore>>);
 
 impl Files {
     /// Creates an empty file for every instance.
     pub(super) fn new(spec: &ClusterSpec) -> Self {
         let file = |site: &SiteName| File {
             site: site.clone(),
-            there: There::default(),
+            there: StoredAnnouncement::default(),
             newest: None,
             lock: Arc::default(),
         };
         let files = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), file(&upstream.site)));
-        Self(Arc::new(Mutex::new(Shelf { files: files.collect(), ..Shelf::default() })))
+        Self(Arc::new(Mutex::new(FileStore { files: files.collect(), ..FileStore::default() })))
     }
 
-    fn shelf(&self) -> MutexGuard<'_, Shelf> {
+    fn store(&self) -> MutexGuard<'_, FileStore> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns every instance's site and announced address.
     pub(super) fn announced(&self) -> Vec<(UpstreamName, SiteName, Option<IpAddr>)> {
-        let shelf = self.shelf();
-        let files = shelf.files.iter();
+        let file_store = self.store();
+        let files = file_store.files.iter();
         files.map(|(upstream, file)| (upstream.clone(), file.site.clone(), file.there.address)).collect()
     }
 
     /// Simulates a manual edit of one file.
-    pub(super) fn touch(&self, place: usize, change: impl FnOnce(&mut There)) -> Option<UpstreamName> {
-        let mut shelf = self.shelf();
-        let (upstream, file) = shelf.files.iter_mut().nth(place)?;
+    pub(super) fn touch(
+        &self,
+        place: usize,
+        change: impl FnOnce(&mut StoredAnnouncement),
+    ) -> Option<UpstreamName> {
+        let mut file_store = self.store();
+        let (upstream, file) = file_store.files.iter_mut().nth(place)?;
         change(&mut file.there);
         file.newest = file.there.token;
         Some(upstream.clone())
@@ -94,18 +100,18 @@ impl Files {
 
     /// Returns the number of files.
     pub(super) fn count(&self) -> usize {
-        self.shelf().files.len()
+        self.store().files.len()
     }
 
     /// Takes the writes since the last call, and the number of writes rejected as stale.
-    pub(super) fn take_written(&self) -> (Vec<Written>, u64) {
-        let mut shelf = self.shelf();
-        (std::mem::take(&mut shelf.written), std::mem::take(&mut shelf.late))
+    pub(super) fn take_written(&self) -> (Vec<WriteRecord>, u64) {
+        let mut file_store = self.store();
+        (std::mem::take(&mut file_store.written), std::mem::take(&mut file_store.late))
     }
 
     fn of(&self, site: &SiteName) -> BTreeMap<UpstreamName, Option<IpAddr>> {
-        let shelf = self.shelf();
-        let files = shelf.files.iter().filter(|(_, file)| file.site == *site);
+        let file_store = self.store();
+        let files = file_store.files.iter().filter(|(_, file)| file.site == *site);
         files.map(|(upstream, file)| (upstream.clone(), file.there.address)).collect()
     }
 
@@ -154,18 +160,18 @@ pub(super) struct Writer {
     pub(super) site: SiteName,
     pub(super) files: Files,
     /// Source of the tokens under which each site has answered.
-    pub(super) sight: Sight,
+    pub(super) sight: ProbeModel,
     /// Notified when a read-back is worthwhile.
     pub(super) soon: Arc<Notify>,
     pub(super) random: fastrand::Rng,
 }
 
-impl Instances for Writer {
-    async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<Reconciled>> {
+impl InstanceClient for Writer {
+    async fn deliver(&mut self, wanted: Announcement) -> Option<Vec<ReconcileResult>> {
         let (decided, mut done) = (Executor::now(), Vec::new());
         for upstream in self.files.of(&self.site).into_keys() {
             let result = self.write(&upstream, wanted, decided).await;
-            done.push(Reconciled { upstream, result });
+            done.push(ReconcileResult { upstream, result });
         }
         Some(done)
     }
@@ -183,7 +189,7 @@ impl Writer {
         wanted: Announcement,
         decided: TrueTime,
     ) -> Result<bool, AnnounceError> {
-        let lock = self.files.shelf().files.get(upstream).map(|file| Arc::clone(&file.lock));
+        let lock = self.files.store().files.get(upstream).map(|file| Arc::clone(&file.lock));
         let lock = lock.unwrap_or_default();
         let _held = SimRuntime::timeout(LOCK_PATIENCE, lock.lock_owned()).await.ok();
         let missing = self.write_token(upstream, wanted, decided)?;
@@ -201,15 +207,15 @@ impl Writer {
         upstream: &UpstreamName,
         wanted: Announcement,
         decided: TrueTime,
-    ) -> Result<Missing, AnnounceError> {
-        let mut shelf = self.files.shelf();
-        let Some(file) = shelf.files.get_mut(upstream) else {
-            return Ok(Missing { token: false, address: false });
+    ) -> Result<AnnouncementDiff, AnnounceError> {
+        let mut file_store = self.files.store();
+        let Some(file) = file_store.files.get_mut(upstream) else {
+            return Ok(AnnouncementDiff { token: false, address: false });
         };
         let missing = match compare(file.there, &wanted) {
             Ok(missing) => missing,
             Err(why) => {
-                shelf.late += 1;
+                file_store.late += 1;
                 return Err(AnnounceError::Stale { path: PathBuf::from(upstream.as_str()), why });
             }
         };
@@ -219,19 +225,19 @@ impl Writer {
             file.newest = newest.max(Some(wanted.token));
             let answered = self.sight.has_answered(&site, wanted.address);
             let (upstream, by) = (upstream.clone(), self.me);
-            shelf.written.push(Written { upstream, site, by, wanted, decided, newest, answered });
+            file_store.written.push(WriteRecord { upstream, site, by, wanted, decided, newest, answered });
         }
         Ok(missing)
     }
 
     fn write_address(&self, upstream: &UpstreamName, wanted: Announcement, decided: TrueTime) {
-        let mut shelf = self.files.shelf();
-        let Some(file) = shelf.files.get_mut(upstream) else { return };
+        let mut file_store = self.files.store();
+        let Some(file) = file_store.files.get_mut(upstream) else { return };
         file.there.address = Some(wanted.address);
         // A node that was paused meanwhile may write next to a newer token. The next comparison repairs that.
         let (site, by) = (file.site.clone(), self.me);
         let answered = self.sight.has_answered(&site, wanted.address);
         let upstream = upstream.clone();
-        shelf.written.push(Written { upstream, site, by, wanted, decided, newest: None, answered });
+        file_store.written.push(WriteRecord { upstream, site, by, wanted, decided, newest: None, answered });
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use twinsite_model::{FloatingIpName, Timing};
 
 /// A set of nodes, with one bit per index in the specification.
-pub(super) type Places = u8;
+pub(super) type NodeSet = u8;
 
 /// Maximum number of nodes in a simulated cluster.
 pub(super) const PLACES_MAX: usize = 5;
@@ -22,21 +22,21 @@ pub(super) const PLACES_MAX: usize = 5;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Condition {
     /// Nodes that have a vote.
-    pub(super) voters: Places,
+    pub(super) voters: NodeSet,
     /// Nodes that run.
-    pub(super) running: Places,
+    pub(super) running: NodeSet,
     /// Nodes whose program has ended, on hosts that run.
-    pub(super) crashed: Places,
+    pub(super) crashed: NodeSet,
     /// Nodes that run within the timings.
-    pub(super) well: Places,
+    pub(super) well: NodeSet,
     /// Hosts that could serve external clients if they held the address.
-    pub(super) able: Places,
+    pub(super) able: NodeSet,
     /// Hosts that serve external clients on the addresses that they hold.
-    pub(super) serving: Places,
+    pub(super) serving: NodeSet,
     /// For each node, the nodes with which it exchanges messages in both directions.
-    pub(super) hears: [Places; PLACES_MAX],
+    pub(super) hears: [NodeSet; PLACES_MAX],
     /// For each node, the nodes from and to which every message is lost.
-    pub(super) apart: [Places; PLACES_MAX],
+    pub(super) apart: [NodeSet; PLACES_MAX],
     /// Whether the provider of routed addresses executes calls.
     pub(super) provider: bool,
 }
@@ -44,13 +44,13 @@ pub(super) struct Condition {
 /// Time for which a routed address waits for its crashed owner to restart.
 const RESTART: Duration = Duration::from_secs(10);
 
-fn members(places: Places) -> impl Iterator<Item = usize> {
+fn members(places: NodeSet) -> impl Iterator<Item = usize> {
     (0..PLACES_MAX).filter(move |place| places >> place & 1 == 1)
 }
 
 impl Condition {
     /// Whether the majority and the candidate are healthy, and no other node disrupts their elections.
-    fn is_well(&self, quorum: Places, candidate: usize) -> bool {
+    fn is_well(&self, quorum: NodeSet, candidate: usize) -> bool {
         let all = quorum | 1 << candidate;
         let hear_all = |place: usize| (self.hears[place] | 1 << place) & all == all;
         let hear_none = |place: usize| self.apart[place] & all == all;
@@ -98,7 +98,7 @@ impl Limits {
 /// A majority and a candidate owner.
 #[derive(Debug, Clone, Copy)]
 struct Group {
-    quorum: Places,
+    quorum: NodeSet,
     candidate: usize,
     is_well: bool,
     /// When the group was last unhealthy.
@@ -109,7 +109,7 @@ struct Group {
 #[derive(Debug, Clone)]
 struct Address {
     /// Nodes that may own it.
-    candidates: Places,
+    candidates: NodeSet,
     is_routed: bool,
     /// When an external client was last served.
     answered: TrueTime,
@@ -124,7 +124,7 @@ struct Address {
 const VOTERS_WAIT: TrueTime = 30_000_000_000;
 
 /// State of the liveness checker.
-pub(super) struct Liveness {
+pub(super) struct LivenessChecker {
     limits: Limits,
     condition: Condition,
     groups: Vec<Group>,
@@ -141,11 +141,11 @@ pub(super) struct Liveness {
     pub(super) judged: u64,
 }
 
-impl Liveness {
+impl LivenessChecker {
     /// Creates a checker for all addresses of a run, except those whose provider fails at random.
     pub(super) fn of(plan: &Plan) -> Self {
         let spec = &plan.spec;
-        let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.habits.is_calm());
+        let ips = spec.floating_ips.iter().filter(|ip| !ip.provider.is_routed() || plan.behaviour.is_calm());
         let addresses = ips.map(|ip| {
             let owners: Vec<_> = spec.candidates(ip).map(|node| node.id).collect();
             let places = spec.nodes.iter().enumerate().filter(|(_, node)| owners.contains(&node.id));
@@ -159,10 +159,10 @@ impl Liveness {
     fn new(
         timing: &Timing,
         nodes: usize,
-        addresses: impl IntoIterator<Item = (FloatingIpName, Places, bool)>,
+        addresses: impl IntoIterator<Item = (FloatingIpName, NodeSet, bool)>,
     ) -> Self {
         let majorities =
-            (1..1 << nodes).filter(|places: &Places| places.count_ones() as usize == nodes / 2 + 1);
+            (1..1 << nodes).filter(|places: &NodeSet| places.count_ones() as usize == nodes / 2 + 1);
         let group = |quorum, candidate| Group { quorum, candidate, is_well: false, since: 0 };
         let groups = majorities.flat_map(|quorum| (0..nodes).map(move |candidate| group(quorum, candidate)));
         let addresses = addresses.into_iter().map(|(ip, candidates, is_routed)| {
@@ -222,11 +222,11 @@ impl Liveness {
     }
 
     /// Checks one address. `holders` are the nodes that answer for it and to which it is routed.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         ip: &FloatingIpName,
-        holders: Places,
-        applied: Places,
+        holders: NodeSet,
+        applied: NodeSet,
         now: TrueTime,
         oracle: &mut Oracle,
     ) {
@@ -304,7 +304,7 @@ mod tests {
     use twinsite_model::Profile;
 
     const MS: TrueTime = 1_000_000;
-    const WHOLE: Places = 0b11111;
+    const WHOLE: NodeSet = 0b11111;
 
     fn ip() -> FloatingIpName {
         "public".parse().unwrap()
@@ -325,26 +325,30 @@ mod tests {
         }
     }
 
-    fn liveness() -> Liveness {
-        Liveness::new(&Timing::of(Profile::Lan), 5, [(ip(), 0b01111, false)])
+    fn liveness() -> LivenessChecker {
+        LivenessChecker::new(&Timing::of(Profile::Lan), 5, [(ip(), 0b01111, false)])
     }
 
     /// Returns how long the address was unserved under this condition before the rule was violated.
-    fn broken_after(liveness: &mut Liveness, condition: Condition, holders: Places) -> Option<TrueTime> {
+    fn broken_after(
+        liveness: &mut LivenessChecker,
+        condition: Condition,
+        holders: NodeSet,
+    ) -> Option<TrueTime> {
         let mut oracle = Oracle::default();
         let began = 10_000 * MS;
         liveness.note(well(), 0);
-        liveness.look(&ip(), 1, WHOLE, began, &mut oracle);
+        liveness.check(&ip(), 1, WHOLE, began, &mut oracle);
         liveness.note(condition, began);
         let mut moments = (1..60_000).map(|ms| began + ms * MS);
         moments.find_map(|now| {
-            liveness.look(&ip(), holders, WHOLE, now, &mut oracle);
+            liveness.check(&ip(), holders, WHOLE, now, &mut oracle);
             oracle.violation().map(|_| now - began)
         })
     }
 
     #[test]
-    fn a_dark_address_breaks_the_rule_while_a_majority_and_a_candidate_are_well() {
+    fn downtime_violates_the_rule_with_a_healthy_majority() {
         let limits = Limits::of(&Timing::of(Profile::Lan));
         assert!((1_600 * MS..1_700 * MS).contains(&limits.takeover), "{}", limits.takeover);
         let after = broken_after(&mut liveness(), well(), 0).unwrap();
@@ -361,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_hears_some_of_a_majority_excuses_it() {
+    fn a_partially_connected_node_suspends_the_rule() {
         let mut bridged = well();
         (bridged.hears[0], bridged.apart[0]) = (0b00010, 0b11100);
         (bridged.hears[1], bridged.apart[1]) = (0b00001, 0b11100);
@@ -375,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn an_owner_that_strangers_do_not_reach_is_given_more_time() {
+    fn an_unreachable_owner_gets_extra_time() {
         let unreached = Condition { able: 0b01110, serving: 0b01110, ..well() };
         let limits = Limits::of(&Timing::of(Profile::Lan));
         let after = broken_after(&mut liveness(), unreached, 0b00001).unwrap();
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_has_to_be_answered_right_after_a_person_has_moved_something() {
+    fn downtime_after_an_operator_move_is_excused() {
         let mut excused = liveness();
         excused.excuse(12_000 * MS);
         let after = broken_after(&mut excused, well(), 0).unwrap();

@@ -1,9 +1,9 @@
 //! The simulated managed Redis: servers on some hosts, an endpoint on every serving host, and their faults.
 
-use super::managed_check::Kept;
-use super::managed_endpoints::{Endpoint, Story};
-use super::managed_servers::{OnHost, Servers};
-use super::net::{End, Net};
+use super::managed_check::DurabilityChecker;
+use super::managed_endpoints::{Endpoint, EndpointEvents};
+use super::managed_servers::{HostRedis, Servers};
+use super::net::{Net, NetHandle};
 use super::node::Node;
 use super::oracle::Oracle;
 use crate::clock::{TrueTime, nanos};
@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
-use twinsite_agents::{Peers, Permits};
+use twinsite_agents::{PeerRpc, PermitIssuer};
 use twinsite_model::spec::RedisServerSpec;
 use twinsite_model::{ClusterSpec, NodeId, RedisMode, State};
 
@@ -29,7 +29,7 @@ pub(super) struct ManagedPlan {
 
 /// A fault that affects only the managed Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum ManagedRedisFault {
     /// A server is killed and restarted.
     ServerKilled,
     /// A server hangs.
@@ -42,7 +42,7 @@ pub(super) enum Trouble {
     Switched,
 }
 
-impl Trouble {
+impl ManagedRedisFault {
     pub(super) const ALL: [Self; 5] =
         [Self::ServerKilled, Self::ServerHangs, Self::EndpointKilled, Self::EndpointHangs, Self::Switched];
 
@@ -63,24 +63,24 @@ pub(super) struct Host {
     pub(super) machine: MachineId,
     pub(super) server: Option<SocketAddr>,
     pub(super) endpoint: Option<ProcessId>,
-    pub(super) line: watch::Sender<Option<Permits>>,
+    pub(super) line: watch::Sender<Option<PermitIssuer>>,
     /// End of the period in which this host is exempt from the checks, because it was paused together with its clock.
     pub(super) excused: TrueTime,
 }
 
 /// All servers and endpoints, with their checker.
-pub(super) struct Managed {
+pub(super) struct SimManagedRedis {
     pub(super) servers: Servers,
-    pub(super) story: Arc<Mutex<Story>>,
+    pub(super) story: Arc<Mutex<EndpointEvents>>,
     /// The network of the endpoints. They ask every node that has ever existed.
-    pub(super) peers: End,
+    pub(super) peers: NetHandle,
     /// Validity of a permit in the first specification.
     pub(super) permit: Duration,
     pub(super) plan: ManagedPlan,
     pub(super) looks_too_early: bool,
     /// The hosts by node index; `None` for a witness.
     pub(super) hosts: Vec<Option<Host>>,
-    pub(super) kept: Kept,
+    pub(super) kept: DurabilityChecker,
     /// Number of responses dropped because they arrived after the permit expired.
     pub(super) late: u64,
 }
@@ -95,23 +95,23 @@ pub(super) fn specify(spec: &mut ClusterSpec) {
     spec.redis.servers = servers.into();
 }
 
-impl Managed {
+impl SimManagedRedis {
     pub(super) fn new(plan: ManagedPlan, net: Net, permit: Duration, looks_too_early: bool) -> Self {
         Self {
-            peers: End::new(net.clone(), NodeId(0), BTreeSet::new()),
+            peers: NetHandle::new(net.clone(), NodeId(0), BTreeSet::new()),
             permit,
             servers: Servers::new(net, plan.lag_max),
             story: Arc::default(),
             plan,
             looks_too_early,
             hosts: Vec::new(),
-            kept: Kept::default(),
+            kept: DurabilityChecker::default(),
             late: 0,
         }
     }
 
     pub(super) fn introduce(&self, node: NodeId) {
-        self.peers.know(self.peers.everybody().into_iter().chain([node]).collect());
+        self.peers.set_nodes(self.peers.all_nodes().into_iter().chain([node]).collect());
     }
 
     /// Adds the host of the next node.
@@ -129,9 +129,9 @@ impl Managed {
     }
 
     /// Returns the Redis resources that the node on this host uses.
-    pub(super) fn on_host(&self, place: usize) -> Option<OnHost> {
+    pub(super) fn on_host(&self, place: usize) -> Option<HostRedis> {
         let host = self.hosts[place].as_ref()?;
-        Some(OnHost { servers: self.servers.clone(), line: host.line.clone() })
+        Some(HostRedis { servers: self.servers.clone(), line: host.line.clone() })
     }
 
     /// Starts the host's server and endpoint, unless they are running.
@@ -180,22 +180,24 @@ impl Managed {
         }
     }
 
-    pub(super) fn freeze(&self, place: usize, which: Trouble, frozen: bool) {
+    pub(super) fn freeze(&self, place: usize, which: ManagedRedisFault, frozen: bool) {
         let Some(host) = &self.hosts[place] else { return };
         match which {
-            Trouble::ServerHangs => host.server.into_iter().for_each(|at| self.servers.freeze(at, frozen)),
+            ManagedRedisFault::ServerHangs => {
+                host.server.into_iter().for_each(|at| self.servers.freeze(at, frozen));
+            }
             _ => host.endpoint.into_iter().for_each(|endpoint| Executor::freeze(endpoint, frozen)),
         }
     }
 
     /// Resumes the host's hung server and endpoint.
     pub(super) fn thaw(&self, place: usize) {
-        self.freeze(place, Trouble::ServerHangs, false);
-        self.freeze(place, Trouble::EndpointHangs, false);
+        self.freeze(place, ManagedRedisFault::ServerHangs, false);
+        self.freeze(place, ManagedRedisFault::EndpointHangs, false);
     }
 
     /// Checks the acknowledged writes against the agreed state.
-    pub(super) fn look<'a>(
+    pub(super) fn check<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a Node>,
         drift_ppm: u32,
@@ -203,7 +205,7 @@ impl Managed {
         oracle: &mut Oracle,
     ) {
         let story = std::mem::take(&mut *self.story.lock().unwrap_or_else(PoisonError::into_inner));
-        let Story { acknowledged, late, sent_after_stop } = story;
+        let EndpointEvents { acknowledged, late, sent_after_stop } = story;
         for (node, token) in sent_after_stop {
             let detail =
                 format!("the endpoint of {node} sends a write under {token} after its confirmed stop");
@@ -218,14 +220,14 @@ impl Managed {
         }
         for node in nodes {
             if let Some(state) = node.peek(Raft::state) {
-                self.kept.look(&state, &self.servers, drift_ppm, now, oracle);
+                self.kept.check(&state, &self.servers, drift_ppm, now, oracle);
             }
         }
     }
 
     /// Describes the first unmet expectation for these healthy nodes: a primary, its replica, and successful
     /// writes at every endpoint.
-    pub(super) fn what_is_wrong(&self, state: &State, kept: &BTreeSet<NodeId>) -> Option<String> {
+    pub(super) fn convergence_problem(&self, state: &State, kept: &BTreeSet<NodeId>) -> Option<String> {
         let hosts = || self.hosts.iter().flatten().filter(|host| kept.contains(&host.node));
         let servers = hosts().filter(|host| host.server.is_some()).count();
         if servers == 0 {

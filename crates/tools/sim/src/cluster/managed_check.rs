@@ -1,26 +1,26 @@
 //! Checks the guarantees of the managed Redis. No write is acknowledged under a revoked token. Acknowledged
 //! writes are kept, except for the loss that the cluster reports.
 
-use super::managed_endpoints::Acknowledged;
+use super::managed_endpoints::EndpointWrite;
 use super::managed_servers::{Servers, WRITE_BYTES};
 use super::oracle::Oracle;
 use crate::clock::{TrueTime, nanos};
 use crate::violation::Rule;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use twinsite_model::{NodeId, RedisLife, RedisLoss, State, Token};
+use twinsite_model::{NodeId, RedisIncarnation, RedisLoss, State, Token};
 
 /// History of the agreed primaries and acknowledged writes.
-pub(super) struct Kept {
+pub(super) struct DurabilityChecker {
     /// Primaries up to this token must no longer be used.
     over: Option<Token>,
     over_since: TrueTime,
     /// The newest primary.
     newest: Option<Token>,
     /// The incarnation of the newest primary's server.
-    last: Option<RedisLife>,
+    last: Option<RedisIncarnation>,
     /// The agreed server incarnation for each token.
-    lives: BTreeMap<Token, RedisLife>,
+    lives: BTreeMap<Token, RedisIncarnation>,
     /// Reported loss that is not checked yet: the time since which writes may be lost, and the number of
     /// bytes before that time.
     said: (TrueTime, u64),
@@ -36,7 +36,7 @@ pub(super) struct Kept {
     pub(super) appointed: u64,
 }
 
-impl Default for Kept {
+impl Default for DurabilityChecker {
     fn default() -> Self {
         Self {
             over: None,
@@ -54,10 +54,10 @@ impl Default for Kept {
     }
 }
 
-impl Kept {
+impl DurabilityChecker {
     /// Checks and records a write that was acknowledged to a meeting server.
-    pub(super) fn acknowledge(&mut self, done: &Acknowledged, now: TrueTime, oracle: &mut Oracle) {
-        let Acknowledged { write, written, by, under, life } = *done;
+    pub(super) fn acknowledge(&mut self, done: &EndpointWrite, now: TrueTime, oracle: &mut Oracle) {
+        let EndpointWrite { write, written, by, under, life } = *done;
         if Some(under) <= self.over || Some(under) < self.newest {
             let detail = format!(
                 "a write through the endpoint of {by} is answered under {under}, and {:?} is over, {:?} agreed",
@@ -81,7 +81,7 @@ impl Kept {
     }
 
     /// Checks and records a node's view of the agreed state.
-    pub(super) fn look(
+    pub(super) fn check(
         &mut self,
         state: &State,
         servers: &Servers,
@@ -101,10 +101,10 @@ impl Kept {
         self.lives.insert(primary.token, primary.life);
         let former = self.last.replace(primary.life);
         let change = redis.moves.back().filter(|change| change.token == primary.token);
-        let said = self.said(change.and_then(|change| change.loss), former, servers, drift_ppm);
+        let said = self.reported_loss(change.and_then(|change| change.loss), former, servers, drift_ppm);
         self.said = (self.said.0.min(said.0), self.said.1 + said.1);
         let there = address(state, primary.node).and_then(|at| {
-            servers.with(at, |server| server.lives(primary.life).then(|| server.lacks(&self.writes)))
+            servers.with(at, |server| server.is_running(primary.life).then(|| server.lacks(&self.writes)))
         });
         // If the server has exited or restarted, it is not this primary and will not be used. The missing
         // writes are then checked for the next primary.
@@ -127,10 +127,10 @@ impl Kept {
     }
 
     /// Converts a reported loss into the time since which writes may be lost, and the number of bytes before that time.
-    fn said(
+    fn reported_loss(
         &self,
         loss: Option<RedisLoss>,
-        former: Option<RedisLife>,
+        former: Option<RedisIncarnation>,
         servers: &Servers,
         drift_ppm: u32,
     ) -> (TrueTime, u64) {

@@ -2,17 +2,18 @@
 //! them continuously. Acknowledged writes are recorded, because they must not be lost unreported.
 
 use super::managed_servers::Servers;
-use super::net::End;
+use super::net::NetHandle;
 use crate::clock::TrueTime;
 use crate::runtime::{Executor, MachineId, ProcessId, SimRuntime, spawn};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 use twinsite_agents::{
-    Guidance, HeldPermit, Machine, Peers, PermitClient, PermitGrant, PermitHolder, Permits, renew_from_peers,
+    HeldPermit, NodeRuntime, PeerRpc, PermitClient, PermitGrant, PermitHolder, PermitIssuer,
+    RedisRouteUpdate, renew_from_peers,
 };
 use twinsite_consensus::AsyncRuntime;
-use twinsite_model::{NodeId, RedisLife, Token};
+use twinsite_model::{NodeId, RedisIncarnation, Token};
 
 /// Maximum latency of a message between node and endpoint.
 const LINE_MAX: Duration = Duration::from_millis(10);
@@ -21,20 +22,20 @@ const FOUND_WITHIN: Duration = Duration::from_millis(150);
 
 /// A write that was acknowledged to a meeting server.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Acknowledged {
+pub(super) struct EndpointWrite {
     pub(super) write: u64,
     /// When the server applied it.
     pub(super) written: TrueTime,
     pub(super) by: NodeId,
     pub(super) under: Token,
     /// The incarnation of the server that applied it.
-    pub(super) life: RedisLife,
+    pub(super) life: RedisIncarnation,
 }
 
 /// Events at the endpoints since the last check.
 #[derive(Default)]
-pub(super) struct Story {
-    pub(super) acknowledged: Vec<Acknowledged>,
+pub(super) struct EndpointEvents {
+    pub(super) acknowledged: Vec<EndpointWrite>,
     /// Number of responses that were dropped, because the permit had ended.
     pub(super) late: u64,
     /// Writes sent under a token that their endpoint had confirmed as stopped.
@@ -44,15 +45,15 @@ pub(super) struct Story {
 /// An endpoint. Clones share its state.
 #[derive(Clone)]
 pub(super) struct Endpoint {
-    peers: End,
+    peers: NetHandle,
     servers: Servers,
     /// The node's instructions. Each node incarnation has its own channel.
-    line: watch::Receiver<Option<Permits>>,
+    line: watch::Receiver<Option<PermitIssuer>>,
     holder: Arc<Mutex<PermitHolder>>,
     /// The newest token that the endpoint has confirmed as stopped. Only the check reads it.
     confirmed: watch::Sender<Option<Token>>,
     permit_duration: Duration,
-    story: Arc<Mutex<Story>>,
+    story: Arc<Mutex<EndpointEvents>>,
     write_every: Duration,
     /// Seeded bug: checks the permit when a command is sent, not when its response arrives.
     looks_too_early: bool,
@@ -62,10 +63,10 @@ impl Endpoint {
     /// Starts an endpoint on a machine, together with a writing client.
     pub(super) fn start(
         machine: MachineId,
-        peers: End,
+        peers: NetHandle,
         servers: Servers,
-        line: watch::Receiver<Option<Permits>>,
-        story: Arc<Mutex<Story>>,
+        line: watch::Receiver<Option<PermitIssuer>>,
+        story: Arc<Mutex<EndpointEvents>>,
         (write_every, permit_duration, looks_too_early): (Duration, Duration, bool),
     ) -> ProcessId {
         let process = Executor::add_process(machine);
@@ -82,7 +83,7 @@ impl Endpoint {
         };
         let client = endpoint.clone();
         drop(spawn(process, async move { renew_from_peers::<SimRuntime>(&client).await }));
-        drop(spawn(process, endpoint.clone().obey(Executor::random())));
+        drop(spawn(process, endpoint.clone().follow_node(Executor::random())));
         drop(spawn(process, endpoint.write(Executor::random())));
         process
     }
@@ -91,12 +92,12 @@ impl Endpoint {
         self.holder.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn story(&self) -> MutexGuard<'_, Story> {
+    fn events(&self) -> MutexGuard<'_, EndpointEvents> {
         self.story.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Applies the node's instructions. If the node exits, the current permit stays valid until it expires.
-    async fn obey(mut self, mut random: fastrand::Rng) {
+    async fn follow_node(mut self, mut random: fastrand::Rng) {
         let mut pause = async move |most: Duration| {
             SimRuntime::sleep(Duration::from_nanos(random.u64(..=most.as_nanos() as u64))).await;
         };
@@ -109,20 +110,20 @@ impl Endpoint {
                 continue;
             };
             pause(FOUND_WITHIN).await;
-            let mut guidance = permits.guidance();
+            let mut route_update = permits.subscribe();
             loop {
-                let said = guidance.borrow_and_update().clone();
+                let said = route_update.borrow_and_update().clone();
                 pause(LINE_MAX).await;
                 self.apply(&said);
-                if let Guidance::Stop { upto: Some(upto) } = said {
+                if let RedisRouteUpdate::Stop { upto: Some(upto) } = said {
                     pause(LINE_MAX).await;
-                    permits.obeyed(upto);
+                    permits.confirm_stopped(upto);
                     self.confirmed.send_replace(Some(upto));
                 }
                 tokio::select! {
                     biased;
                     _ = self.line.changed() => break,
-                    Ok(()) = guidance.changed() => {}
+                    Ok(()) = route_update.changed() => {}
                 }
             }
         }
@@ -135,7 +136,7 @@ impl Endpoint {
             let may = self.permit();
             if let Some(way) = may.filter(|may| SimRuntime::boot_now() < may.until) {
                 if Some(way.token) <= *self.confirmed.borrow() {
-                    self.story().sent_after_stop.push((self.peers.node, way.token));
+                    self.events().sent_after_stop.push((self.peers.node, way.token));
                 }
                 drop(SimRuntime::spawn(self.clone().write_once(way)));
             }
@@ -148,10 +149,10 @@ impl Endpoint {
         let Some(Some((written, life))) = done else { return };
         let permits = |may: HeldPermit| may.token == way.token && SimRuntime::boot_now() < may.until;
         let counts = self.looks_too_early || self.permit().is_some_and(permits);
-        let mut story = self.story();
+        let mut story = self.events();
         if counts {
             let (by, under) = (self.peers.node, way.token);
-            story.acknowledged.push(Acknowledged { write, written, by, under, life });
+            story.acknowledged.push(EndpointWrite { write, written, by, under, life });
         } else {
             story.late += 1;
         }
@@ -160,7 +161,7 @@ impl Endpoint {
 
 impl PermitClient for Endpoint {
     fn nodes(&self) -> Vec<NodeId> {
-        self.peers.everybody()
+        self.peers.all_nodes()
     }
 
     fn permit_duration(&self) -> Duration {
@@ -181,7 +182,7 @@ impl PermitClient for Endpoint {
         Some(grant)
     }
 
-    fn apply(&self, guidance: &Guidance) {
-        self.holder().apply(guidance);
+    fn apply(&self, route_update: &RedisRouteUpdate) {
+        self.holder().apply(route_update);
     }
 }

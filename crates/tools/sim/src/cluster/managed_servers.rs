@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
-use twinsite_agents::{Order, Permits, RedisControl, Seen};
+use twinsite_agents::{PermitIssuer, RedisControl, RedisObservation, RedisRoleChange};
 use twinsite_consensus::AsyncRuntime;
-use twinsite_controller::{RedisPart, RedisServerView};
-use twinsite_model::{NodeId, RedisLife};
+use twinsite_controller::{RedisRole, RedisServerView};
+use twinsite_model::{NodeId, RedisIncarnation};
 
 const MS: TrueTime = 1_000_000;
 /// Number of bytes that one write adds to the replication offset.
@@ -30,7 +30,7 @@ const SENT_AGAIN_AFTER: Duration = Duration::from_millis(200);
 const SENT_AGAIN_MAX: u32 = 15;
 
 /// A write's number, and the time at which the first server applied it.
-pub(super) type Written = (u64, TrueTime);
+pub(super) type TimedWrite = (u64, TrueTime);
 
 /// The observable state of a server.
 pub(super) struct Server {
@@ -38,7 +38,7 @@ pub(super) struct Server {
     pub(super) node: NodeId,
     machine: MachineId,
     process: Option<ProcessId>,
-    life: RedisLife,
+    life: RedisIncarnation,
     leads: bool,
     follows: Option<SocketAddr>,
     linked: bool,
@@ -49,7 +49,7 @@ pub(super) struct Server {
     /// Target of the hand-over in progress. The server then accepts neither writes nor role changes.
     hands_over: Option<SocketAddr>,
     /// All of the server's writes, in order.
-    has: Vec<Written>,
+    has: Vec<TimedWrite>,
     offset: u64,
     /// Time of the last contact with its primary.
     heard: Option<TrueTime>,
@@ -63,7 +63,7 @@ impl Server {
             node,
             machine,
             process: None,
-            life: RedisLife(0),
+            life: RedisIncarnation(0),
             leads: false,
             follows: None,
             linked: false,
@@ -78,7 +78,7 @@ impl Server {
     }
 
     /// Whether this incarnation is still running.
-    pub(super) fn lives(&self, life: RedisLife) -> bool {
+    pub(super) fn is_running(&self, life: RedisIncarnation) -> bool {
         self.life == life && self.process.is_some()
     }
 
@@ -88,7 +88,7 @@ impl Server {
     }
 
     /// Applies a write, and returns the time and the incarnation.
-    pub(super) fn write(&mut self, write: u64) -> Option<(TrueTime, RedisLife)> {
+    pub(super) fn write(&mut self, write: u64) -> Option<(TrueTime, RedisIncarnation)> {
         let refuses = !self.leads || self.hands_over.is_some() || self.paired && self.good_replicas() == 0;
         (!refuses).then(|| {
             let now = Executor::now();
@@ -107,11 +107,11 @@ impl Server {
         missing
     }
 
-    fn seen(&mut self) -> Option<Seen> {
+    fn status(&mut self) -> Option<RedisObservation> {
         let part = if self.leads {
-            RedisPart::Primary { replicas: u32::try_from(self.good_replicas()).unwrap_or(u32::MAX) }
+            RedisRole::Primary { replicas: u32::try_from(self.good_replicas()).unwrap_or(u32::MAX) }
         } else {
-            RedisPart::Replica { linked: self.linked }
+            RedisRole::Replica { linked: self.linked }
         };
         // Redis reports whole seconds.
         let silence = |heard| Duration::from_secs((Executor::now() - heard) / (1_000 * MS) + 1);
@@ -123,11 +123,11 @@ impl Server {
             age: Duration::ZERO,
             silence: self.heard.filter(|_| !self.leads).map(silence),
         };
-        (!self.partial).then_some(Seen { server, follows: self.follows, paired: self.paired })
+        (!self.partial).then_some(RedisObservation { server, follows: self.follows, paired: self.paired })
     }
 
     /// Returns the writes after `last` if the replica's history matches, and all writes otherwise.
-    fn history(&self, last: Option<Written>, known: usize) -> (usize, Vec<Written>) {
+    fn history(&self, last: Option<TimedWrite>, known: usize) -> (usize, Vec<TimedWrite>) {
         let is_ours = known.checked_sub(1).and_then(|place| self.has.get(place).copied()) == last;
         let from = if is_ours { known } else { 0 };
         (from, self.has.get(from..).unwrap_or_default().to_vec())
@@ -139,7 +139,7 @@ impl Server {
 pub(super) struct Servers {
     known: Arc<Mutex<BTreeMap<SocketAddr, Server>>>,
     /// The exit time of each past incarnation.
-    ended: Arc<Mutex<BTreeMap<RedisLife, TrueTime>>>,
+    ended: Arc<Mutex<BTreeMap<RedisIncarnation, TrueTime>>>,
     net: Net,
     /// Maximum replication lag.
     lag_max: TrueTime,
@@ -162,7 +162,7 @@ impl Servers {
     /// Adds an empty server on a node's host.
     pub(super) fn add(&self, at: SocketAddr, node: NodeId, machine: MachineId) {
         let mut known = self.known();
-        let life = known.get(&at).map_or(RedisLife(0), |former| former.life);
+        let life = known.get(&at).map_or(RedisIncarnation(0), |former| former.life);
         known.insert(at, Server { life, ..Server::new(node, machine) });
     }
 
@@ -172,7 +172,7 @@ impl Servers {
             if server.process.is_some() {
                 return None;
             }
-            let life = RedisLife(Executor::number());
+            let life = RedisIncarnation(Executor::number());
             let has = std::mem::take(&mut server.has);
             let process = Executor::add_process(server.machine);
             *server =
@@ -199,7 +199,7 @@ impl Servers {
     }
 
     /// Returns the exit time of an incarnation, if it has exited.
-    pub(super) fn ended(&self, life: RedisLife) -> Option<TrueTime> {
+    pub(super) fn ended(&self, life: RedisIncarnation) -> Option<TrueTime> {
         self.ended.lock().unwrap_or_else(PoisonError::into_inner).get(&life).copied()
     }
 
@@ -240,7 +240,7 @@ impl Servers {
             if from == to {
                 return Some(()); // over the loopback interface
             }
-            if let Some(way) = self.net.way(from, to) {
+            if let Some(way) = self.net.draw_delay(from, to) {
                 SimRuntime::sleep(way).await;
                 return Some(());
             }
@@ -349,18 +349,18 @@ impl Servers {
 }
 
 /// A node's control connection to its local server.
-pub(super) struct Beside {
+pub(super) struct LocalRedisControl {
     pub(super) servers: Servers,
     pub(super) node: NodeId,
 }
 
-impl RedisControl for Beside {
-    async fn look(&self, at: SocketAddr) -> Option<Seen> {
-        self.servers.ask(self.node, at, Server::seen).await?
+impl RedisControl for LocalRedisControl {
+    async fn inspect(&self, at: SocketAddr) -> Option<RedisObservation> {
+        self.servers.ask(self.node, at, Server::status).await?
     }
 
-    async fn order(&self, at: SocketAddr, order: Order) {
-        if let Order::HandOver(to) = order {
+    async fn change_role(&self, at: SocketAddr, order: RedisRoleChange) {
+        if let RedisRoleChange::HandOver(to) = order {
             let process = self.servers.with(at, |server| server.process).flatten();
             if let Some(process) = process {
                 drop(spawn(process, self.servers.clone().hand_over(at, to)));
@@ -372,9 +372,9 @@ impl RedisControl for Beside {
             server.hands_over = None;
             (server.linked, server.heard) = (false, None);
             (server.leads, server.follows, server.paired) = match order {
-                Order::Follow(other) => (false, Some(other), false),
-                Order::Lead { paired } => (true, None, paired),
-                Order::HandOver(_) => unreachable!("dealt with above"),
+                RedisRoleChange::Follow(other) => (false, Some(other), false),
+                RedisRoleChange::Lead { paired } => (true, None, paired),
+                RedisRoleChange::HandOver(_) => unreachable!("dealt with above"),
             };
         };
         self.servers.ask(self.node, at, change).await;
@@ -383,8 +383,8 @@ impl RedisControl for Beside {
 
 /// The managed Redis resources of a node's host.
 #[derive(Clone)]
-pub(super) struct OnHost {
+pub(super) struct HostRedis {
     pub(super) servers: Servers,
     /// The channel on which the host's endpoint receives permits.
-    pub(super) line: watch::Sender<Option<Permits>>,
+    pub(super) line: watch::Sender<Option<PermitIssuer>>,
 }

@@ -5,29 +5,31 @@
 mod addresses;
 mod announced;
 mod conditions;
+mod convergence;
 mod disaster;
 mod disk;
+mod driver;
+mod external_probes;
+mod faults;
 mod fingerprints;
+mod gossip;
 mod guardian;
-mod holding;
 mod instances;
 mod kernel;
-mod life;
 mod liveness;
 mod managed;
 mod managed_check;
 mod managed_endpoints;
 mod managed_faults;
 mod managed_servers;
-mod misfortunes;
 mod net;
 mod node;
 mod obstacles;
+mod operators;
 mod oracle;
-mod outside;
 mod pending;
-mod people;
 mod plan;
+mod probe_model;
 mod process;
 mod provider;
 mod redis;
@@ -37,21 +39,19 @@ mod room_log;
 mod rooms;
 mod rooms_check;
 mod run;
+mod run_seed;
 mod shrink;
-mod sight;
-mod spread;
 mod sweep;
 mod watch;
-mod wellness;
 
-pub use run::{Report, Run};
+pub use run::{Run, SeedReport};
 pub use shrink::shrink;
-pub use sweep::{Found, sweep};
-use twinsite_model::{Fault, Faults};
+pub use sweep::{SweepReport, sweep};
+use twinsite_model::{DisabledRule, DisabledRules};
 
 /// A deliberate bug that shows whether the checks detect it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Mistake {
+pub enum SeededBug {
     /// The disk acknowledges a write before syncing it.
     AcknowledgeBeforeSync,
     /// A vote is granted without being persisted.
@@ -83,35 +83,39 @@ pub enum Mistake {
     /// An endpoint of the managed Redis checks its permit when it sends a command, not when the response arrives.
     AnswerAfterPermit,
     /// Disables one safety rule in the product's code. Requires a build with `--cfg seeded_faults`.
-    Rule(Fault),
+    Rule(DisabledRule),
 }
 
-impl Mistake {
+impl SeededBug {
     /// Whether the bug can only appear with a managed Redis.
     const fn is_about_managed_redis(self) -> bool {
         matches!(
             self,
             Self::AnswerAfterPermit
                 | Self::Rule(
-                    Fault::RedisNotWaitedFor
-                        | Fault::RedisLifeIgnored
-                        | Fault::PermitFromReceipt
-                        | Fault::PermitAfterStop
-                        | Fault::EndpointNotWaitedFor
+                    DisabledRule::RedisNotWaitedFor
+                        | DisabledRule::RedisLifeIgnored
+                        | DisabledRule::PermitFromReceipt
+                        | DisabledRule::PermitAfterStop
+                        | DisabledRule::EndpointNotWaitedFor
                 )
         )
     }
 
     /// Whether the bug can only appear with provider calls.
-    const fn is_about_errands(self) -> bool {
-        matches!(self, Self::Rule(Fault::ErrandWithoutRecheck | Fault::ErrandWithoutEnd))
+    const fn is_about_provider_calls(self) -> bool {
+        matches!(self, Self::Rule(DisabledRule::ErrandWithoutRecheck | DisabledRule::ErrandWithoutEnd))
     }
 
     /// Whether the bug can only appear when external clients cannot reach a running owner.
     const fn is_about_hidden_owners(self) -> bool {
         matches!(
             self,
-            Self::Rule(Fault::SilenceMovesNothing | Fault::FailedOwnersForgotten | Fault::UnableOwnerStays)
+            Self::Rule(
+                DisabledRule::SilenceMovesNothing
+                    | DisabledRule::FailedOwnersForgotten
+                    | DisabledRule::UnableOwnerStays
+            )
         )
     }
 
@@ -134,7 +138,7 @@ impl Mistake {
             Self::YoungStoreAsksNobody,
             Self::AnswerAfterPermit,
         ];
-        let rules = Fault::ALL.into_iter().filter(|_| Faults::AVAILABLE).map(Self::Rule);
+        let rules = DisabledRule::ALL.into_iter().filter(|_| DisabledRules::AVAILABLE).map(Self::Rule);
         own.into_iter().chain(rules).collect()
     }
 }

@@ -7,12 +7,13 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, oneshot};
-use twinsite_agents::{Desk, Heard, Noted, Peers, PermitGrant};
+use twinsite_agents::{PeerRequestHandler, PeerRpc, PermitGrant, ReleaseAck, ReportAck};
 use twinsite_consensus::{
-    AsyncRuntime, Destination, Inbound, Lane, LogIndex, SnapshotTransfer, Transport, TransportError, pb,
+    AsyncRuntime, InboundHandler, LogIndex, RaftDestination, RaftTrafficClass, SnapshotTransfer, Transport,
+    TransportError, pb,
 };
 use twinsite_controller::{NodeReport, Release, Renewal, RenewalAnswer};
-use twinsite_model::{Applied, NodeId, Proposal};
+use twinsite_model::{ApplyResult, NodeId, Proposal};
 use twinsite_sessions::Sessions;
 
 /// Maximum jitter of a healthy network, in nanoseconds.
@@ -20,7 +21,7 @@ const HEALTHY_SPREAD: TrueTime = 2_000_000;
 
 /// Delay, loss and duplication of messages.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Weather {
+pub(super) struct NetworkConditions {
     /// Minimum one-way delay, in nanoseconds.
     pub(super) delay_min: TrueTime,
     /// Maximum one-way delay, in nanoseconds.
@@ -33,17 +34,17 @@ pub(super) struct Weather {
 
 /// The message handlers of a node's process.
 #[derive(Clone)]
-pub(super) struct Door {
-    pub(super) inbound: Inbound<SimRuntime>,
-    pub(super) desk: Desk<SimRuntime, End>,
+pub(super) struct MessageHandlers {
+    pub(super) inbound: InboundHandler<SimRuntime>,
+    pub(super) request_handler: PeerRequestHandler<SimRuntime, NetHandle>,
     pub(super) sessions: Sessions,
 }
 
 struct Links {
-    weather: Weather,
+    network_conditions: NetworkConditions,
     /// The cut links, as (sender, receiver) pairs.
     cut: BTreeSet<(NodeId, NodeId)>,
-    nodes: BTreeMap<NodeId, (ProcessId, Arc<Door>)>,
+    nodes: BTreeMap<NodeId, (ProcessId, Arc<MessageHandlers>)>,
     random: fastrand::Rng,
     /// Notified when the network is healed: connections with lost messages break then.
     healed: Arc<Notify>,
@@ -51,27 +52,28 @@ struct Links {
 
 impl Links {
     /// Draws the delay of each copy of a message. The result is empty if the message is lost.
-    fn ways(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
-        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.weather.lost {
+    fn draw_delays(&mut self, from: NodeId, to: NodeId) -> Vec<Duration> {
+        if self.cut.contains(&(from, to)) || self.random.u32(..1_000) < self.network_conditions.lost {
             return Vec::new();
         }
-        let copies = 1 + u32::from(self.random.u32(..1_000) < self.weather.doubled);
-        let (min, max) = (self.weather.delay_min, self.weather.delay_max);
+        let copies = 1 + u32::from(self.random.u32(..1_000) < self.network_conditions.doubled);
+        let (min, max) = (self.network_conditions.delay_min, self.network_conditions.delay_max);
         (0..copies).map(|_| Duration::from_nanos(self.random.u64(min..=max))).collect()
     }
 }
 
 /// The caller's response channel, consumed by the first response.
-type Waiting<A> = Arc<Mutex<Option<oneshot::Sender<Result<A, TransportError>>>>>;
+type ResponseSlot<A> = Arc<Mutex<Option<oneshot::Sender<Result<A, TransportError>>>>>;
 
 /// The network. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Net(Arc<Mutex<Links>>);
 
 impl Net {
-    pub(super) fn new(weather: Weather) -> Self {
+    pub(super) fn new(network_conditions: NetworkConditions) -> Self {
         let (random, healed) = (Executor::random(), Arc::default());
-        let links = Links { weather, cut: BTreeSet::new(), nodes: BTreeMap::new(), random, healed };
+        let links =
+            Links { network_conditions, cut: BTreeSet::new(), nodes: BTreeMap::new(), random, healed };
         Self(Arc::new(Mutex::new(links)))
     }
 
@@ -87,7 +89,7 @@ impl Net {
     }
 
     /// Connects a node's process to the network.
-    pub(super) fn attach(&self, node: NodeId, process: ProcessId, door: Door) {
+    pub(super) fn attach(&self, node: NodeId, process: ProcessId, door: MessageHandlers) {
         self.links().nodes.insert(node, (process, Arc::new(door)));
     }
 
@@ -120,8 +122,8 @@ impl Net {
     }
 
     /// Returns the current network conditions.
-    pub(super) fn weather(&self) -> Weather {
-        self.links().weather
+    pub(super) fn conditions(&self) -> NetworkConditions {
+        self.links().network_conditions
     }
 
     /// Whether this direction is cut.
@@ -140,15 +142,16 @@ impl Net {
     pub(super) fn heal(&self) {
         let mut links = self.links();
         links.cut.clear();
-        links.weather.delay_max = links.weather.delay_max.min(links.weather.delay_min + HEALTHY_SPREAD);
-        links.weather.lost = 0;
-        links.weather.doubled = 0;
+        links.network_conditions.delay_max =
+            links.network_conditions.delay_max.min(links.network_conditions.delay_min + HEALTHY_SPREAD);
+        links.network_conditions.lost = 0;
+        links.network_conditions.doubled = 0;
         links.healed.notify_waiters();
     }
 
     /// Draws the delay of a single message; `None` if it is lost.
-    pub(super) fn way(&self, from: NodeId, to: NodeId) -> Option<Duration> {
-        self.links().ways(from, to).first().copied()
+    pub(super) fn draw_delay(&self, from: NodeId, to: NodeId) -> Option<Duration> {
+        self.links().draw_delays(from, to).first().copied()
     }
 
     /// Delivers a request to a node and returns its response.
@@ -156,7 +159,7 @@ impl Net {
         &self,
         from: NodeId,
         to: NodeId,
-        ask: impl Fn(Arc<Door>) -> F + Clone + Send + 'static,
+        ask: impl Fn(Arc<MessageHandlers>) -> F + Clone + Send + 'static,
     ) -> Result<A, TransportError>
     where
         A: Send + 'static,
@@ -165,17 +168,17 @@ impl Net {
         let (answer, answered) = oneshot::channel();
         // If the request is duplicated, the first response counts.
         let answer = Arc::new(Mutex::new(Some(answer)));
-        for way in self.links().ways(from, to) {
+        for way in self.links().draw_delays(from, to) {
             let (net, ask, answer) = (self.clone(), ask.clone(), Arc::clone(&answer));
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let target = net.links().nodes.get(&to).cloned();
                 let Some((process, door)) = target else {
-                    return net.bring_back(to, from, Err(refused()), answer);
+                    return net.send_response(to, from, Err(refused()), answer);
                 };
                 drop(spawn(process, async move {
                     let result = ask(door).await;
-                    net.bring_back(to, from, result, answer);
+                    net.send_response(to, from, result, answer);
                 }));
             }));
         }
@@ -191,14 +194,14 @@ impl Net {
         }
     }
 
-    fn bring_back<A: Send + 'static>(
+    fn send_response<A: Send + 'static>(
         &self,
         from: NodeId,
         to: NodeId,
         result: Result<A, TransportError>,
-        answer: Waiting<A>,
+        answer: ResponseSlot<A>,
     ) {
-        let Some(&way) = self.links().ways(from, to).first() else { return };
+        let Some(&way) = self.links().draw_delays(from, to).first() else { return };
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(way).await;
             let first = answer.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -215,13 +218,13 @@ fn refused() -> TransportError {
 
 /// One node's network handle, with its list of cluster nodes. Clones share the list.
 #[derive(Clone)]
-pub(super) struct End {
+pub(super) struct NetHandle {
     pub(super) net: Net,
     pub(super) node: NodeId,
     known: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
-impl End {
+impl NetHandle {
     pub(super) fn new(net: Net, node: NodeId, known: BTreeSet<NodeId>) -> Self {
         Self { net, node, known: Arc::new(Mutex::new(known)) }
     }
@@ -232,7 +235,7 @@ impl End {
     }
 
     /// Replaces the list of nodes.
-    pub(super) fn know(&self, nodes: BTreeSet<NodeId>) {
+    pub(super) fn set_nodes(&self, nodes: BTreeSet<NodeId>) {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = nodes;
     }
 
@@ -240,8 +243,8 @@ impl End {
     async fn ask<A, F>(
         &self,
         to: NodeId,
-        within: Duration,
-        ask: impl Fn(Desk<SimRuntime, Self>) -> F + Clone + Send + 'static,
+        timeout: Duration,
+        ask: impl Fn(PeerRequestHandler<SimRuntime, Self>) -> F + Clone + Send + 'static,
     ) -> Result<A, TransportError>
     where
         A: Send + 'static,
@@ -249,26 +252,28 @@ impl End {
     {
         let answer = self.net.carry(self.node, to, move |door| {
             let ask = ask.clone();
-            async move { ask(door.desk.clone()).await.ok_or_else(busy) }
+            async move { ask(door.request_handler.clone()).await.ok_or_else(busy) }
         });
-        SimRuntime::timeout(within, answer).await.unwrap_or_else(|_| Err(silent()))
+        SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
     }
 
     /// Sends a request to a node's session service.
     pub(super) async fn ask_rooms<A: Send + 'static>(
         &self,
         to: NodeId,
-        within: Duration,
+        timeout: Duration,
         ask: impl Fn(&Sessions) -> A + Clone + Send + 'static,
     ) -> Result<A, TransportError> {
         let answer = self.net.carry(self.node, to, move |door| std::future::ready(Ok(ask(&door.sessions))));
-        SimRuntime::timeout(within, answer).await.unwrap_or_else(|_| Err(silent()))
+        SimRuntime::timeout(timeout, answer).await.unwrap_or_else(|_| Err(silent()))
     }
 
     /// Asks a node for a permit for this host's Redis endpoint.
     pub(super) async fn redis_permit(&self, to: NodeId, timeout: Duration) -> Option<PermitGrant> {
         let from = self.node;
-        self.ask(to, timeout, move |desk| async move { desk.redis_permit(from).await }).await.ok()
+        self.ask(to, timeout, move |request_handler| async move { request_handler.redis_permit(from).await })
+            .await
+            .ok()
     }
 
     /// Forwards a proposal to another node.
@@ -276,11 +281,11 @@ impl End {
         &self,
         to: NodeId,
         proposal: Proposal,
-        within: Duration,
-    ) -> Result<Applied, TransportError> {
-        self.ask(to, within, move |desk| {
+        timeout: Duration,
+    ) -> Result<ApplyResult, TransportError> {
+        self.ask(to, timeout, move |request_handler| {
             let proposal = proposal.clone();
-            async move { desk.raft.propose(&proposal).await.ok() }
+            async move { request_handler.raft.propose(&proposal).await.ok() }
         })
         .await
     }
@@ -294,14 +299,14 @@ fn silent() -> TransportError {
     TransportError::Unreachable("no answer in time".to_owned())
 }
 
-impl Peers for End {
+impl PeerRpc for NetHandle {
     type Error = TransportError;
 
     fn others(&self) -> Vec<NodeId> {
-        self.everybody().into_iter().filter(|node| *node != self.node).collect()
+        self.all_nodes().into_iter().filter(|node| *node != self.node).collect()
     }
 
-    fn everybody(&self) -> Vec<NodeId> {
+    fn all_nodes(&self) -> Vec<NodeId> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
     }
 
@@ -309,62 +314,75 @@ impl Peers for End {
         &self,
         to: NodeId,
         report: NodeReport,
-        within: Duration,
-    ) -> Result<Heard, TransportError> {
+        timeout: Duration,
+    ) -> Result<ReportAck, TransportError> {
         let from = self.node;
-        self.ask(to, within, move |desk| {
+        self.ask(to, timeout, move |request_handler| {
             let report = report.clone();
-            async move { if desk.raft.is_retired(from) { None } else { desk.report(report).await.ok() } }
+            async move {
+                if request_handler.raft.is_retired(from) {
+                    None
+                } else {
+                    request_handler.report(report).await.ok()
+                }
+            }
         })
         .await
     }
 
-    async fn ping(&self, to: NodeId, within: Duration) -> Result<(), TransportError> {
-        self.ask(to, within, |_| std::future::ready(Some(()))).await
+    async fn ping(&self, to: NodeId, timeout: Duration) -> Result<(), TransportError> {
+        self.ask(to, timeout, |_| std::future::ready(Some(()))).await
     }
 
     async fn renew(
         &self,
         to: NodeId,
         renewal: Renewal,
-        within: Duration,
+        timeout: Duration,
     ) -> Result<RenewalAnswer, TransportError> {
         let from = self.node;
-        self.ask(to, within, move |desk| {
+        self.ask(to, timeout, move |request_handler| {
             let renewal = renewal.clone();
-            async move { if desk.raft.is_retired(from) { None } else { Some(desk.renew(renewal).await) } }
+            async move {
+                if request_handler.raft.is_retired(from) {
+                    None
+                } else {
+                    Some(request_handler.renew(renewal).await)
+                }
+            }
         })
         .await
     }
 
-    async fn read_index(&self, to: NodeId, within: Duration) -> Result<LogIndex, TransportError> {
-        self.ask(to, within, |desk| async move { desk.raft.read_index().await.ok() }).await
+    async fn read_index(&self, to: NodeId, timeout: Duration) -> Result<LogIndex, TransportError> {
+        self.ask(to, timeout, |request_handler| async move { request_handler.raft.read_index().await.ok() })
+            .await
     }
 
     async fn release(
         &self,
         to: NodeId,
         release: &Release,
-        within: Duration,
-    ) -> Result<Noted, TransportError> {
+        timeout: Duration,
+    ) -> Result<ReleaseAck, TransportError> {
         let release = release.clone();
-        self.ask(to, within, move |desk| {
+        self.ask(to, timeout, move |request_handler| {
             let release = release.clone();
-            async move { desk.release(release).await.ok() }
+            async move { request_handler.release(release).await.ok() }
         })
         .await
     }
 }
 
-impl Transport for End {
+impl Transport for NetHandle {
     async fn exchange(
         &self,
-        to: &Destination,
-        _: Lane,
+        to: &RaftDestination,
+        _: RaftTrafficClass,
         message: pb::ExchangeRequest,
         _: Duration,
     ) -> Result<pb::ExchangeResponse, TransportError> {
-        let ask = move |door: Arc<Door>| {
+        let ask = move |door: Arc<MessageHandlers>| {
             let message = message.clone();
             async move { Ok(door.inbound.exchange(message).await?) }
         };
@@ -373,11 +391,11 @@ impl Transport for End {
 
     async fn install_snapshot(
         &self,
-        to: &Destination,
+        to: &RaftDestination,
         snapshot: SnapshotTransfer,
         _: Duration,
     ) -> Result<pb::InstallSnapshotResponse, TransportError> {
-        let ask = move |door: Arc<Door>| {
+        let ask = move |door: Arc<MessageHandlers>| {
             let snapshot = snapshot.clone();
             async move { Ok(door.inbound.install_snapshot(snapshot).await?) }
         };

@@ -1,27 +1,27 @@
 //! A machine with its node. Consensus, controller and agents are real; everything below them is simulated.
 
-use super::Mistake;
+use super::SeededBug;
 use super::disk::SimDisk;
 use super::guardian::Guardian;
 use super::kernel::Kernel;
-use super::net::{End, Net};
-use super::process::{Birth, Running, begin};
+use super::net::{Net, NetHandle};
+use super::process::{NodeHandles, ProcessStart, begin};
 use crate::runtime::{Executor, MachineId, ProcessId, Raft, spawn};
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-use twinsite_consensus::{Disk, DiskError, StartError};
+use twinsite_consensus::{Disk, DiskError, RaftStartError};
 use twinsite_model::{Format, Incarnation, NodeId};
 
 /// The state of a node's process.
 #[derive(Clone)]
-pub(super) enum Life {
+pub(super) enum NodeProcessState {
     /// The node is reading its disk.
     Starting,
     /// The node participates in the cluster, or is about to.
-    Running(Running),
+    Running(NodeHandles),
     /// The node refused to start.
-    Refused(StartError),
+    Refused(RaftStartError),
     /// A supervised task ended unexpectedly, usually by a panic.
     Broken(String),
     /// The node shut down gracefully.
@@ -34,7 +34,7 @@ pub(super) struct Node {
     pub(super) machine: MachineId,
     pub(super) disk: SimDisk,
     pub(super) kernel: Kernel,
-    pub(super) end: End,
+    pub(super) end: NetHandle,
     pub(super) process: Option<ProcessId>,
     /// The newest log format that the installed binary reads.
     pub(super) format: Format,
@@ -43,7 +43,7 @@ pub(super) struct Node {
     /// Number of starts.
     pub(super) lives: u64,
     guardian: Option<(ProcessId, Guardian)>,
-    life: Arc<Mutex<Life>>,
+    life: Arc<Mutex<NodeProcessState>>,
 }
 
 impl Node {
@@ -59,13 +59,13 @@ impl Node {
             machine,
             disk,
             kernel: Kernel::new(machine),
-            end: End::new(net.clone(), id, known),
+            end: NetHandle::new(net.clone(), id, known),
             process: None,
             format: Format::NEWEST,
             runs_format: Format::NEWEST,
             lives: 0,
             guardian: None,
-            life: Arc::new(Mutex::new(Life::Starting)),
+            life: Arc::new(Mutex::new(NodeProcessState::Starting)),
         }
     }
 
@@ -89,43 +89,47 @@ impl Node {
         guardian.clone()
     }
 
-    /// Starts a process on the existing disk. `birth` builds its inputs.
+    /// Starts a process on the existing disk. `process_start` builds its inputs.
     pub(super) fn start(
         &mut self,
-        mistake: Option<Mistake>,
-        birth: impl FnOnce(ProcessId, Incarnation, Guardian) -> Birth,
+        mistake: Option<SeededBug>,
+        process_start: impl FnOnce(ProcessId, Incarnation, Guardian) -> ProcessStart,
     ) {
         let process = Executor::add_process(self.machine);
         self.process = Some(process);
         self.runs_format = self.format;
-        let guardian = self.guardian(mistake == Some(Mistake::GuardianSpeaksTooSoon));
+        let guardian = self.guardian(mistake == Some(SeededBug::GuardianSpeaksTooSoon));
         guardian.clear(self.incarnation());
         self.lives += 1;
-        let birth = birth(process, self.incarnation(), guardian);
-        let life = Arc::new(Mutex::new(Life::Starting));
+        let process_start = process_start(process, self.incarnation(), guardian);
+        let life = Arc::new(Mutex::new(NodeProcessState::Starting));
         self.life = Arc::clone(&life);
         let disk: Arc<dyn Disk> = Arc::new(self.disk.clone());
         drop(spawn(process, async move {
             let become_ = |to| *life.lock().unwrap_or_else(PoisonError::into_inner) = to;
-            match begin(birth, disk).await {
+            match begin(process_start, disk).await {
                 Ok(running) => {
                     let supervisor = running.supervisor.clone();
-                    become_(Life::Running(running));
+                    become_(NodeProcessState::Running(running));
                     let failed = supervisor.failed().await;
-                    become_(Life::Broken(failed.to_string()));
+                    become_(NodeProcessState::Broken(failed.to_string()));
                 }
-                Err(error) => become_(Life::Refused(error)),
+                Err(error) => become_(NodeProcessState::Refused(error)),
             }
         }));
     }
 
     /// Starts a graceful shutdown.
     pub(super) fn end(&self) {
-        let (Some(process), Life::Running(running)) = (self.process, self.life().clone()) else { return };
+        let (Some(process), NodeProcessState::Running(running)) =
+            (self.process, self.process_state().clone())
+        else {
+            return;
+        };
         let (life, me) = (Arc::clone(&self.life), self.id);
         drop(spawn(process, async move {
             running.end(me).await;
-            *life.lock().unwrap_or_else(PoisonError::into_inner) = Life::Ended;
+            *life.lock().unwrap_or_else(PoisonError::into_inner) = NodeProcessState::Ended;
         }));
     }
 
@@ -134,7 +138,7 @@ impl Node {
         let Some(process) = self.process.take() else { return 0 };
         self.end.net.detach(self.id);
         Executor::kill(process);
-        *self.life() = Life::Starting;
+        *self.process_state() = NodeProcessState::Starting;
         if let Some((_, guardian)) = &self.guardian {
             guardian.node_ended(self.incarnation(), noticed_after);
         }
@@ -156,14 +160,14 @@ impl Node {
         }
     }
 
-    fn life(&self) -> MutexGuard<'_, Life> {
+    fn process_state(&self) -> MutexGuard<'_, NodeProcessState> {
         self.life.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the node's handles, if it has finished starting.
-    pub(super) fn running(&self) -> Option<Running> {
-        match &*self.life() {
-            Life::Running(running) => Some(running.clone()),
+    pub(super) fn running(&self) -> Option<NodeHandles> {
+        match &*self.process_state() {
+            NodeProcessState::Running(running) => Some(running.clone()),
             _ => None,
         }
     }
@@ -175,29 +179,32 @@ impl Node {
 
     /// Reads from the consensus, if it is running, without cloning its handle.
     pub(super) fn peek<T>(&self, look: impl FnOnce(&Raft) -> T) -> Option<T> {
-        match &*self.life() {
-            Life::Running(running) => Some(look(&running.raft)),
+        match &*self.process_state() {
+            NodeProcessState::Running(running) => Some(look(&running.raft)),
             _ => None,
         }
     }
 
     /// Returns the reason why the node refused to start.
     pub(super) fn refusal(&self) -> Option<String> {
-        match &*self.life() {
-            Life::Refused(error) => Some(error.to_string()),
+        match &*self.process_state() {
+            NodeProcessState::Refused(error) => Some(error.to_string()),
             _ => None,
         }
     }
 
     /// Whether the node refused to start because its disk is damaged.
     pub(super) fn is_damaged(&self) -> bool {
-        matches!(&*self.life(), Life::Refused(StartError::Disk(DiskError::Damaged { .. })))
+        matches!(
+            &*self.process_state(),
+            NodeProcessState::Refused(RaftStartError::Disk(DiskError::Damaged { .. }))
+        )
     }
 
     /// Returns the failure of a supervised task, if any.
     pub(super) fn broken(&self) -> Option<String> {
-        match &*self.life() {
-            Life::Broken(why) => Some(why.clone()),
+        match &*self.process_state() {
+            NodeProcessState::Broken(why) => Some(why.clone()),
             _ => None,
         }
     }
@@ -209,16 +216,16 @@ impl Node {
 
     /// Whether a graceful shutdown is in progress.
     pub(super) fn is_ending(&self) -> bool {
-        matches!(&*self.life(), Life::Running(running) if running.is_ending())
+        matches!(&*self.process_state(), NodeProcessState::Running(running) if running.is_ending())
     }
 
     /// Whether a graceful shutdown has finished.
     pub(super) fn has_ended(&self) -> bool {
-        matches!(&*self.life(), Life::Ended)
+        matches!(&*self.process_state(), NodeProcessState::Ended)
     }
 
     /// Whether the guardian considers the node hung.
     pub(super) fn hangs(&self) -> bool {
-        self.guardian.as_ref().is_some_and(|(_, guardian)| guardian.takes_it_to_hang())
+        self.guardian.as_ref().is_some_and(|(_, guardian)| guardian.take_hang_flag())
     }
 }

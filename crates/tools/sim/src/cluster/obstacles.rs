@@ -1,7 +1,7 @@
 //! Faults that keep an otherwise healthy host from serving external clients. Those clients use a separate
 //! network from the nodes.
 
-use twinsite_floating_ip::ProviderError;
+use twinsite_floating_ip::AddressProviderError;
 
 /// A host fault that affects only external clients.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,11 +40,11 @@ impl Obstacle {
     }
 
     /// Returns the error that keeps the host from acquiring an address.
-    pub(super) fn holding_error(self) -> Option<ProviderError> {
+    pub(super) fn holding_error(self) -> Option<AddressProviderError> {
         let address = ([203, 0, 113, 10], 443).into();
         match self {
-            Self::PortInUse => Some(ProviderError::Held(address)),
-            Self::NoInterface => Some(ProviderError::Interface {
+            Self::PortInUse => Some(AddressProviderError::Held(address)),
+            Self::NoInterface => Some(AddressProviderError::Interface {
                 ip: address.ip(),
                 interface: "enp3s0".to_owned(),
                 why: "this host has no such interface".to_owned(),

@@ -13,7 +13,7 @@ use twinsite_model::state::FloatingIpState;
 use twinsite_model::{FloatingIpName, Generation, NodeId, Pin, RequestId, Revision, RoomKey, State, Token};
 
 /// The last observed state of a node.
-struct Seen {
+struct NodeObservation {
     /// The node's incarnation. After a crash, a node may show an older state until a leader contacts it.
     life: u64,
     state: Arc<State>,
@@ -22,7 +22,7 @@ struct Seen {
 
 /// The history of one generation. A forced recovery starts a new one from the survivor's state.
 #[derive(Default)]
-struct Era {
+struct GenerationHistory {
     leaders: BTreeMap<u64, NodeId>,
     /// The state's hash at each revision, and the request that produced it.
     history: BTreeMap<Revision, (u64, Option<RequestId>)>,
@@ -32,14 +32,14 @@ struct Era {
 /// The history and the first rule violation of one run.
 #[derive(Default)]
 pub(super) struct Oracle {
-    seen: BTreeMap<NodeId, Seen>,
-    eras: BTreeMap<Generation, Era>,
+    seen: BTreeMap<NodeId, NodeObservation>,
+    eras: BTreeMap<Generation, GenerationHistory>,
     /// When a node first reached each of the newest revisions.
     reached: BTreeMap<(Generation, Revision), TrueTime>,
     violation: Option<Violation>,
     fingerprints: Fingerprints,
     /// The owners after each move.
-    pub(super) agreed: Agreed,
+    pub(super) agreed: OwnerHistory,
     /// Whether the first specification has been committed.
     pub(super) is_founded: bool,
     /// Terms that had a leader.
@@ -54,7 +54,7 @@ impl Oracle {
     }
 
     /// Whether no rule was violated so far.
-    pub(super) fn is_content(&self) -> bool {
+    pub(super) fn has_no_violation(&self) -> bool {
         self.violation.is_none()
     }
 
@@ -68,8 +68,8 @@ impl Oracle {
 
     /// Returns the newest revision that was acknowledged to a client.
     pub(super) fn acknowledged(&self) -> (Generation, Revision) {
-        let newest = self.eras.iter().rev().find_map(|(generation, era)| {
-            era.acknowledged.last_key_value().map(|(revision, _)| (*generation, *revision))
+        let newest = self.eras.iter().rev().find_map(|(generation, generation_history)| {
+            generation_history.acknowledged.last_key_value().map(|(revision, _)| (*generation, *revision))
         });
         newest.unwrap_or_default()
     }
@@ -84,7 +84,7 @@ impl Oracle {
     }
 
     /// Checks the present state of these nodes.
-    pub(super) fn look<'a>(
+    pub(super) fn check<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a Node>,
         now: TrueTime,
@@ -95,11 +95,11 @@ impl Oracle {
             if self.seen.get(&node.id).is_some_and(|seen| seen.life != node.lives) {
                 self.seen.remove(&node.id);
             }
-            self.look_at(node, generation, leads.then_some(term), state, now, trace);
+            self.check_node(node, generation, leads.then_some(term), state, now, trace);
         }
     }
 
-    fn look_at(
+    fn check_node(
         &mut self,
         node: &Node,
         generation: Generation,
@@ -134,7 +134,7 @@ impl Oracle {
             }
             self.moved(id, generation, was, &state, now, trace);
         }
-        self.seen.insert(id, Seen { life, state, leads });
+        self.seen.insert(id, NodeObservation { life, state, leads });
     }
 
     fn moved(
@@ -156,14 +156,14 @@ impl Oracle {
         let print = self.fingerprints.of(state);
         trace.mix(&[now, id.0, revision.0, print]);
         let newest = state.requests.back().filter(|(_, at)| *at == revision).map(|(request, _)| request);
-        let era = self.eras.entry(generation).or_default();
-        if !era.history.contains_key(&revision) {
+        let generation_history = self.eras.entry(generation).or_default();
+        if !generation_history.history.contains_key(&revision) {
             self.changed_during_a_call +=
                 state.floating_ips.values().filter(|ip| overtaken(ip)).count() as u64;
         }
         let (known, request) =
-            era.history.entry(revision).or_insert_with(|| (print, newest.cloned())).clone();
-        let acknowledged = era.acknowledged.get(&revision).cloned();
+            generation_history.history.entry(revision).or_insert_with(|| (print, newest.cloned())).clone();
+        let acknowledged = generation_history.acknowledged.get(&revision).cloned();
         if known != print {
             let detail = format!("{id} has another state at {revision} than was seen there before");
             self.report(Rule::SameState, now, detail);
@@ -184,9 +184,9 @@ impl Oracle {
         revision: Revision,
         now: TrueTime,
     ) {
-        let era = self.eras.entry(generation).or_default();
-        let known = era.history.get(&revision).map(|(_, known)| known.clone());
-        era.acknowledged.insert(revision, request.clone());
+        let generation_history = self.eras.entry(generation).or_default();
+        let known = generation_history.history.get(&revision).map(|(_, known)| known.clone());
+        generation_history.acknowledged.insert(revision, request.clone());
         if let Some(known) = known
             && known.as_ref() != Some(&request)
         {
@@ -263,9 +263,9 @@ pub(super) struct Fence {
 
 /// The token of every address's owner, indexed by the token that counts all moves.
 #[derive(Default)]
-pub(super) struct Agreed(pub(super) BTreeMap<Token, BTreeMap<FloatingIpName, Token>>);
+pub(super) struct OwnerHistory(pub(super) BTreeMap<Token, BTreeMap<FloatingIpName, Token>>);
 
-impl Agreed {
+impl OwnerHistory {
     /// Records a state that a node has reached.
     pub(super) fn note(&mut self, state: &State) {
         self.0.entry(state.session_token()).or_insert_with(|| {

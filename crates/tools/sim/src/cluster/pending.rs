@@ -10,7 +10,7 @@ use twinsite_model::{Generation, NodeId, RequestId, Revision};
 pub(super) const RESTART_MAX: TrueTime = 2_000 * MS;
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Undo {
+pub(super) enum FaultRepair {
     Start,
     Thaw,
     GoOn,
@@ -24,7 +24,7 @@ pub(super) enum Undo {
 }
 
 /// The result of a client or operator request, queued by its task for the simulation loop.
-pub(super) enum Heard {
+pub(super) enum RequestOutcome {
     Acknowledged(Generation, RequestId, Revision),
     Late,
     Unknown,

@@ -1,12 +1,12 @@
 //! The plan of one seed: the cluster, the faults and their rate, and the network conditions.
 
-use super::Mistake;
-use super::disk::Health;
-use super::holding::Pace;
-use super::managed::{ManagedPlan, Trouble, specify};
-use super::net::Weather;
+use super::SeededBug;
+use super::disk::DiskBehaviour;
+use super::driver::KernelLatency;
+use super::managed::{ManagedPlan, ManagedRedisFault, specify};
+use super::net::NetworkConditions;
 use super::obstacles::Obstacle;
-use super::provider::Habits;
+use super::provider::ProviderBehaviour;
 use crate::clock::{TrueTime, nanos};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +14,7 @@ use std::time::Duration;
 use twinsite_model::spec::{
     AnnounceMode, Failback, HumanDuration, ProviderKind, ServerName, SessionStoreKind, from_json,
 };
-use twinsite_model::{ClusterSpec, Fault, Format, Profile};
+use twinsite_model::{ClusterSpec, DisabledRule, Format, Profile};
 
 const MS: TrueTime = 1_000_000;
 /// Maximum base delay between distant sites. Twice this, plus a healthy network's jitter, must fit into the
@@ -25,7 +25,7 @@ const WIDE_MORE_MAX: TrueTime = 60 * MS;
 
 /// A fault that can be injected into a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Misfortune {
+pub(super) enum ClusterFault {
     /// A process crashes and is restarted. Its guardian reports the crash.
     Crash,
     /// All processes crash.
@@ -89,10 +89,10 @@ pub(super) enum Misfortune {
     /// The Redis rejects writes.
     RedisRefuses,
     /// A fault of the managed Redis.
-    Managed(Trouble),
+    Managed(ManagedRedisFault),
 }
 
-impl Misfortune {
+impl ClusterFault {
     /// Whether clients must be served even if the fault is never repaired.
     const fn may_last(self) -> bool {
         !self.is_of_redis()
@@ -124,56 +124,56 @@ pub(super) struct RoomsPlan {
     pub(super) visit_every: Duration,
 }
 
-const ALL: [Misfortune; 35] = [
-    Misfortune::Crash,
-    Misfortune::CrashOfAll,
-    Misfortune::PowerLoss,
-    Misfortune::SiteLoss,
-    Misfortune::Restart,
-    Misfortune::Freeze,
-    Misfortune::Suspend,
-    Misfortune::GuestPause,
-    Misfortune::Drift,
-    Misfortune::WallClock,
-    Misfortune::OneWayCut,
-    Misfortune::Isolation,
-    Misfortune::SiteIsolation,
-    Misfortune::Split,
-    Misfortune::Bridge,
-    Misfortune::Ring,
-    Misfortune::SlowDisk,
-    Misfortune::FullDisk,
-    Misfortune::LostDisk,
-    Misfortune::Disaster,
-    Misfortune::Upstreams,
-    Misfortune::ProviderAway,
-    Misfortune::MovedByHand,
-    Misfortune::Upgrade,
-    Misfortune::FlippedBit,
-    Misfortune::TouchedFile,
-    Misfortune::Obstacle(Obstacle::Unreached),
-    Misfortune::Obstacle(Obstacle::PortDropped),
-    Misfortune::Obstacle(Obstacle::CertificateEnded),
-    Misfortune::Obstacle(Obstacle::PortInUse),
-    Misfortune::Obstacle(Obstacle::NoInterface),
-    Misfortune::RedisEmptied,
-    Misfortune::RedisPromoted,
-    Misfortune::RedisHangs,
-    Misfortune::RedisRefuses,
+const ALL: [ClusterFault; 35] = [
+    ClusterFault::Crash,
+    ClusterFault::CrashOfAll,
+    ClusterFault::PowerLoss,
+    ClusterFault::SiteLoss,
+    ClusterFault::Restart,
+    ClusterFault::Freeze,
+    ClusterFault::Suspend,
+    ClusterFault::GuestPause,
+    ClusterFault::Drift,
+    ClusterFault::WallClock,
+    ClusterFault::OneWayCut,
+    ClusterFault::Isolation,
+    ClusterFault::SiteIsolation,
+    ClusterFault::Split,
+    ClusterFault::Bridge,
+    ClusterFault::Ring,
+    ClusterFault::SlowDisk,
+    ClusterFault::FullDisk,
+    ClusterFault::LostDisk,
+    ClusterFault::Disaster,
+    ClusterFault::Upstreams,
+    ClusterFault::ProviderAway,
+    ClusterFault::MovedByHand,
+    ClusterFault::Upgrade,
+    ClusterFault::FlippedBit,
+    ClusterFault::TouchedFile,
+    ClusterFault::Obstacle(Obstacle::Unreached),
+    ClusterFault::Obstacle(Obstacle::PortDropped),
+    ClusterFault::Obstacle(Obstacle::CertificateEnded),
+    ClusterFault::Obstacle(Obstacle::PortInUse),
+    ClusterFault::Obstacle(Obstacle::NoInterface),
+    ClusterFault::RedisEmptied,
+    ClusterFault::RedisPromoted,
+    ClusterFault::RedisHangs,
+    ClusterFault::RedisRefuses,
 ];
 
 /// The parameters drawn for one seed.
 #[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) spec: Arc<ClusterSpec>,
-    pub(super) misfortunes: Vec<Misfortune>,
+    pub(super) misfortunes: Vec<ClusterFault>,
     /// The run's only fault, if it has a single unrepaired one.
-    pub(super) lasting: Option<Misfortune>,
+    pub(super) lasting: Option<ClusterFault>,
     /// Mean time between two faults.
     pub(super) every: Duration,
-    pub(super) weather: Weather,
-    pub(super) disk: Health,
-    pub(super) pace: Pace,
+    pub(super) network_conditions: NetworkConditions,
+    pub(super) disk: DiskBehaviour,
+    pub(super) pace: KernelLatency,
     /// Maximum clock drift, in parts per million.
     pub(super) drift_ppm: i32,
     /// Whether every clock has the maximum drift, fast or slow.
@@ -183,11 +183,11 @@ pub(super) struct Plan {
     /// Mean time between two requests.
     pub(super) ask_every: Duration,
     /// Percentage of requests that are operator requests.
-    pub(super) wishes: u32,
+    pub(super) operator_requests: u32,
     /// Percentage of requests that are accompanied by a drill request.
     pub(super) drills: u32,
     /// The provider's behaviour, for routed addresses.
-    pub(super) habits: Habits,
+    pub(super) behaviour: ProviderBehaviour,
     /// The newest format that the nodes read at first.
     pub(super) format: Format,
     /// Maximum time for a guardian to notice a process exit.
@@ -211,7 +211,7 @@ impl Plan {
             keep_interval: Duration::from_millis(random.u64(500..=2_000)),
             visit_every: Duration::from_millis(random.u64(50..=500)),
         };
-        misfortunes.retain(|misfortune| rooms.redis || !misfortune.is_of_redis());
+        misfortunes.retain(|injected_fault| rooms.redis || !injected_fault.is_of_redis());
         let delay_min = random.u64(20_000..=MS);
         let far = random.u32(..4) == 0;
         let drift_ppm = if random.u32(..3) == 0 { 99_000 } else { random.i32(0..=1_000) };
@@ -236,24 +236,24 @@ impl Plan {
         });
         if managed.is_some() {
             specify(&mut spec);
-            let several = Trouble::ALL.into_iter().filter(|_| trouble.bool());
-            misfortunes.extend(several.map(Misfortune::Managed));
+            let several = ManagedRedisFault::ALL.into_iter().filter(|_| trouble.bool());
+            misfortunes.extend(several.map(ClusterFault::Managed));
         }
         let drills = if apart.u32(..3) == 0 { apart.u32(1..=6) } else { 0 };
-        let lasting: Vec<_> = ALL.into_iter().filter(|misfortune| misfortune.may_last()).collect();
+        let lasting: Vec<_> = ALL.into_iter().filter(|injected_fault| injected_fault.may_last()).collect();
         let lasting = (apart.u32(..6) == 0).then(|| lasting[apart.usize(..lasting.len())]);
         let plan = Self {
             spec: Arc::new(spec),
             misfortunes,
             lasting,
             every: Duration::from_millis(random.u64(50..=1_500)),
-            weather: Weather {
+            network_conditions: NetworkConditions {
                 delay_min,
                 delay_max: delay_min + delay_more,
                 lost: if random.bool() { random.u32(..=100) } else { 0 },
                 doubled: if random.bool() { random.u32(..=200) } else { 0 },
             },
-            disk: Health {
+            disk: DiskBehaviour {
                 sync_min: Duration::from_micros(random.u64(50..=500)),
                 sync_max: Duration::from_micros(random.u64(500..=8_000)),
                 is_full: false,
@@ -261,7 +261,7 @@ impl Plan {
                 loses_votes: false,
                 guesses: false,
             },
-            pace: Pace {
+            pace: KernelLatency {
                 rule_max: Duration::from_micros(if random.bool() { 500 } else { random.u64(500..=60_000) }),
                 goodbye_max: Duration::from_millis(random.u64(1..=400)),
             },
@@ -269,10 +269,10 @@ impl Plan {
             extreme_clocks: random.bool(),
             snapshot_after: random.u64(10..=200),
             ask_every: Duration::from_millis(random.u64(2..=60)),
-            wishes: if random.bool() { random.u32(1..=10) } else { 0 },
+            operator_requests: if random.bool() { random.u32(1..=10) } else { 0 },
             drills,
             noticed_within: Duration::from_millis(if random.bool() { 20 } else { 600 }),
-            habits: habits(random),
+            behaviour: draw_provider_behaviour(random),
             // Older binaries do not know provider servers, so they cannot read a specification with a routed address.
             format: if random.u32(..3) == 0 && !routed && managed.is_none() {
                 Format::FIRST
@@ -282,30 +282,30 @@ impl Plan {
             rooms,
             managed,
         };
-        if plan.lasting.is_some() { plan.without_chance() } else { plan }
+        if plan.lasting.is_some() { plan.without_random_failures() } else { plan }
     }
 
     /// Disables all random failures, so that the effect of a single fault is visible.
-    fn without_chance(mut self) -> Self {
+    fn without_random_failures(mut self) -> Self {
         let heartbeat = nanos(self.spec.timing().heartbeat);
-        let Weather { delay_min, delay_max, .. } = self.weather;
+        let NetworkConditions { delay_min, delay_max, .. } = self.network_conditions;
         let delay_max = delay_max.min(heartbeat / 3).max(delay_min);
-        self.weather = Weather { delay_min, delay_max, lost: 0, doubled: 0 };
-        (self.habits, self.wishes, self.format) = (Habits::CALM, 0, Format::NEWEST);
+        self.network_conditions = NetworkConditions { delay_min, delay_max, lost: 0, doubled: 0 };
+        (self.behaviour, self.operator_requests, self.format) = (ProviderBehaviour::CALM, 0, Format::NEWEST);
         self
     }
 }
 
 impl Plan {
     /// Draws a plan in which a seeded bug can appear. Most bugs need no managed Redis, which makes their runs quicker.
-    pub(super) fn draw_for(mistake: Option<Mistake>, random: &mut fastrand::Rng) -> Self {
+    pub(super) fn draw_for(mistake: Option<SeededBug>, random: &mut fastrand::Rng) -> Self {
         let Some(mistake) = mistake else { return Self::draw(random, true) };
         let managed = mistake.is_about_managed_redis();
         let mut plan = loop {
             let plan = Self::draw(random, managed);
-            let is_hidden = matches!(plan.lasting, Some(Misfortune::Obstacle(_)));
+            let is_hidden = matches!(plan.lasting, Some(ClusterFault::Obstacle(_)));
             let fits = match mistake {
-                _ if mistake.is_about_errands() => plan.is_routed(),
+                _ if mistake.is_about_provider_calls() => plan.is_routed(),
                 _ if mistake.is_about_hidden_owners() => is_hidden && !plan.is_routed(),
                 _ => plan.lasting.is_none() && plan.managed.is_some() == managed,
             };
@@ -313,29 +313,31 @@ impl Plan {
                 break plan;
             }
         };
-        if mistake.is_about_errands() {
+        if mistake.is_about_provider_calls() {
             // Cause frequent provider calls by nodes that are paused or lag behind the log.
             plan.misfortunes = vec![
-                Misfortune::Freeze,
-                Misfortune::Suspend,
-                Misfortune::Isolation,
-                Misfortune::OneWayCut,
-                Misfortune::SiteIsolation,
-                Misfortune::MovedByHand,
+                ClusterFault::Freeze,
+                ClusterFault::Suspend,
+                ClusterFault::Isolation,
+                ClusterFault::OneWayCut,
+                ClusterFault::SiteIsolation,
+                ClusterFault::MovedByHand,
             ];
-            (plan.lasting, plan.every, plan.habits.restless) = (None, Duration::from_millis(400), 6);
+            (plan.lasting, plan.every, plan.behaviour.restless) = (None, Duration::from_millis(400), 6);
         }
         match mistake {
             // An answer must be in flight when its node stops, and the node must learn late of the next primary.
-            Mistake::Rule(Fault::PermitFromReceipt) => {
-                plan.misfortunes = vec![Misfortune::Freeze, Misfortune::Suspend, Misfortune::SiteIsolation];
+            SeededBug::Rule(DisabledRule::PermitFromReceipt) => {
+                plan.misfortunes =
+                    vec![ClusterFault::Freeze, ClusterFault::Suspend, ClusterFault::SiteIsolation];
                 plan.every = Duration::from_millis(700);
-                plan.weather = Weather { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
+                plan.network_conditions =
+                    NetworkConditions { delay_min: 8 * MS, delay_max: 11 * MS, lost: 0, doubled: 0 };
                 plan
             }
-            Mistake::Rule(Fault::UnhealthySiteNeverOwns) => {
-                plan.misfortunes = vec![Misfortune::Upstreams, Misfortune::SiteIsolation];
-                plan.without_chance()
+            SeededBug::Rule(DisabledRule::UnhealthySiteNeverOwns) => {
+                plan.misfortunes = vec![ClusterFault::Upstreams, ClusterFault::SiteIsolation];
+                plan.without_random_failures()
             }
             _ => plan,
         }
@@ -357,7 +359,7 @@ impl Plan {
     }
 
     /// Returns the time within which the cluster must converge after healing: a few leases, plus operator and probe delays.
-    pub(super) fn well_within(&self) -> TrueTime {
+    pub(super) fn convergence_timeout(&self) -> TrueTime {
         match self.spec.profile {
             Profile::Lan => 10_000 * MS,
             Profile::Wan => 30_000 * MS,
@@ -366,10 +368,10 @@ impl Plan {
 
     /// Describes the plan for the trace.
     pub(super) fn describe(&self) -> String {
-        let Self { spec, every, weather, disk, pace, drift_ppm, rooms, managed, .. } = self;
+        let Self { spec, every, network_conditions, disk, pace, drift_ppm, rooms, managed, .. } = self;
         let misfortunes = self.lasting.map_or_else(|| self.misfortunes.clone(), |only| vec![only]);
         format!(
-            "{} nodes, {} addresses, {}; {misfortunes:?} every {every:?}; {weather:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
+            "{} nodes, {} addresses, {}; {misfortunes:?} every {every:?}; {network_conditions:?}; {disk:?}; {pace:?}; {rooms:?}; {managed:?}; clocks within {drift_ppm} ppm",
             spec.nodes.len(),
             spec.floating_ips.len(),
             spec.profile
@@ -377,11 +379,11 @@ impl Plan {
     }
 }
 
-fn habits(random: &mut fastrand::Rng) -> Habits {
+fn draw_provider_behaviour(random: &mut fastrand::Rng) -> ProviderBehaviour {
     let mut chance = |max| if random.bool() { 0 } else { random.u32(..=max) };
     let (lost, refused, fail, hang, twice) = (chance(30), chance(20), chance(30), chance(20), chance(30));
     let restless = chance(6);
-    Habits {
+    ProviderBehaviour {
         way_max: Duration::from_millis(random.u64(1..=200)),
         connect_max: Duration::from_millis(if random.u32(..3) == 0 { 20 } else { random.u64(20..=1_500) }),
         task_max: Duration::from_millis(if random.bool() { 100 } else { random.u64(100..=1_500) }),
@@ -456,7 +458,7 @@ mod tests {
     use twinsite_model::spec::validate;
 
     #[test]
-    fn every_seed_has_a_specification_that_an_operator_could_apply() {
+    fn every_seed_draws_a_valid_specification() {
         for seed in 0..200 {
             let plan = Plan::draw(&mut fastrand::Rng::with_seed(seed), true);
             assert_eq!(validate::check(&plan.spec), []);

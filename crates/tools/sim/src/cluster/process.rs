@@ -1,16 +1,16 @@
 //! One incarnation of a node: the real consensus, controller and agents, wired as in production, on a simulated machine.
 
-use super::Mistake;
+use super::SeededBug;
+use super::driver::{KernelLatency, tools};
+use super::external_probes::{SimExternalProbes, probe};
 use super::guardian::Guardian;
-use super::holding::{Pace, tools};
 use super::instances::{Files, Writer};
 use super::kernel::Kernel;
-use super::managed_servers::{Beside, OnHost};
-use super::net::{Door, End};
-use super::outside::{Probed, probe};
+use super::managed_servers::{HostRedis, LocalRedisControl};
+use super::net::{MessageHandlers, NetHandle};
+use super::probe_model::{ProbeModel, SimProbes};
 use super::provider::SimProvider;
 use super::rooms::{Meetings, Rooms};
-use super::sight::{Eyes, Sight};
 use super::watch::Watches;
 use crate::runtime::{Executor, JoinHandle, ProcessId, Raft, SimRuntime};
 use futures_util::future::BoxFuture;
@@ -21,11 +21,12 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use twinsite_agents::{
-    AllHands, Announcing, Brain, Desk, Employer, Errands, Follower, Keeper, Luggage, Permits, QuorumWatch,
-    RecoveryNote, Reporter, Routes, Runner, ServerBeside, ServerKeeper, Supervisor, Surroundings, Tools,
-    hand_leadership_over, listen_to_peers, wait_for_redis_handover,
+    AnnouncementTask, BootstrapInput, ControllerHandle, FloatingIpDeps, FloatingIpHandles, LocalRedisStatus,
+    MembershipReconciler, NodeContext, NodeHooks, PeerRequestHandler, PermitIssuer, ProviderCallRunner,
+    ProviderStatusMap, QuorumWatch, RecoveryNote, RedisRoleReconciler, Reporter, Routes, StateReconciler,
+    Supervisor, ping_peers, transfer_leadership, wait_for_redis_handover,
 };
-use twinsite_consensus::{AsyncRuntime, Change, Disk, Options, StartError};
+use twinsite_consensus::{AsyncRuntime, Disk, RaftOptions, RaftStartError, StateChange};
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{ClusterSpec, Event, FloatingIpName, Incarnation, NodeId, NodeName, SiteName, State};
 
@@ -34,35 +35,35 @@ const DRAIN_MAX: Duration = Duration::from_millis(200);
 
 /// The inputs of a process start.
 #[derive(Clone)]
-pub(super) struct Birth {
+pub(super) struct ProcessStart {
     pub(super) process: ProcessId,
     pub(super) incarnation: Incarnation,
-    pub(super) options: Options,
+    pub(super) options: RaftOptions,
     /// The note left by a forced recovery.
     pub(super) recovery: Option<RecoveryNote>,
     /// The specification in the node's file.
     pub(super) spec: Arc<ClusterSpec>,
-    pub(super) end: End,
+    pub(super) end: NetHandle,
     pub(super) kernel: Kernel,
     pub(super) guardian: Guardian,
-    pub(super) sight: Sight,
-    pub(super) pace: Pace,
+    pub(super) sight: ProbeModel,
+    pub(super) pace: KernelLatency,
     pub(super) provider: SimProvider,
-    pub(super) mistake: Option<Mistake>,
+    pub(super) mistake: Option<SeededBug>,
     pub(super) watches: Watches,
     /// The node's site, and the announcement files.
     pub(super) site: SiteName,
     pub(super) files: Files,
     pub(super) meetings: Meetings,
     /// The managed Redis resources of the host.
-    pub(super) redis: Option<OnHost>,
+    pub(super) redis: Option<HostRedis>,
 }
 
 /// The handles of a running node.
 #[derive(Clone)]
-pub(super) struct Running {
+pub(super) struct NodeHandles {
     pub(super) raft: Raft,
-    pub(super) brain: Brain,
+    pub(super) controller_task: ControllerHandle,
     pub(super) supervisor: Supervisor,
     pub(super) rooms: Rooms,
     draining: Arc<AtomicBool>,
@@ -72,155 +73,171 @@ pub(super) struct Running {
 }
 
 /// Starts all tasks of a node.
-pub(super) async fn begin(birth: Birth, disk: Arc<dyn Disk>) -> Result<Running, StartError> {
-    let me = birth.end.node;
-    let raft = Raft::prepare(birth.options.clone(), disk, birth.end.clone()).await?;
+pub(super) async fn begin(
+    process_start: ProcessStart,
+    disk: Arc<dyn Disk>,
+) -> Result<NodeHandles, RaftStartError> {
+    let me = process_start.end.node;
+    let raft = Raft::prepare(process_start.options.clone(), disk, process_start.end.clone()).await?;
     let stop = CancellationToken::new();
     let supervisor = Supervisor::new(stop.clone());
-    let brain = Brain::start(me, raft.clone(), &supervisor, stop.clone());
+    let controller_task = ControllerHandle::start(me, raft.clone(), &supervisor, stop.clone());
     let (quorum, changed, letting_go) =
         (QuorumWatch::default(), Arc::new(Notify::new()), CancellationToken::new());
     let (draining, heard) = (Arc::new(AtomicBool::new(false)), Arc::new(Mutex::new(BTreeSet::new())));
-    let hands = AllHands::default();
-    let (errands, routes) = (Errands::default(), Routes::default());
-    let rooms = birth.meetings.open(birth.process, &birth.end, &raft, quorum.view());
-    let employer = Employer {
+    let ip_driver = FloatingIpHandles::default();
+    let (errands, routes) = (ProviderStatusMap::default(), Routes::default());
+    let rooms = process_start.meetings.open(process_start.process, &process_start.end, &raft, quorum.view());
+    let node_context = NodeContext {
         me,
-        incarnation: birth.incarnation,
+        incarnation: process_start.incarnation,
         raft: raft.clone(),
-        brain: brain.clone(),
-        peers: birth.end.clone(),
+        controller_task: controller_task.clone(),
+        peers: process_start.end.clone(),
         supervisor: supervisor.clone(),
-        hands: hands.clone(),
+        ip_driver: ip_driver.clone(),
         report_soon: Arc::clone(&changed),
     };
     let (probe_soon, read_soon, announce_again) = (Arc::default(), Arc::default(), Arc::default());
-    let here = Here {
-        birth: birth.clone(),
+    let here = SimNodeHooks {
+        process_start: process_start.clone(),
         rooms: rooms.clone(),
         probe_soon: Arc::clone(&probe_soon),
         announce_again: Arc::clone(&announce_again),
         random: Executor::random(),
     };
-    let follower = Follower::new(employer, quorum.clone(), here);
-    let follow = supervisor.passing("what follows the state", follower.run(letting_go.clone()));
+    let follower = StateReconciler::new(node_context, quorum.clone(), here);
+    let follow = supervisor.transient("what follows the state", follower.run(letting_go.clone()));
     let following = SimRuntime::spawn(follow);
-    let (sight, site) = (birth.sight.clone(), birth.site.clone());
-    let outside = probe(me, sight.clone(), birth.end.net.clone(), raft.clone(), probe_soon);
-    let announced = birth.files.read_back(site.clone(), raft.clone(), Arc::clone(&read_soon));
+    let (sight, site) = (process_start.sight.clone(), process_start.site.clone());
+    let outside = probe(me, sight.clone(), process_start.end.net.clone(), raft.clone(), probe_soon);
+    let announced = process_start.files.read_back(site.clone(), raft.clone(), Arc::clone(&read_soon));
     let under = Arc::default();
-    let redis = tend_redis(&birth, &raft, &changed, &supervisor, &stop);
-    let observations = Eyes {
-        incarnation: birth.incarnation,
-        kernel: birth.kernel.clone(),
-        opinions: sight.opinions(),
+    let redis = start_redis_tasks(&process_start, &raft, &changed, &supervisor, &stop);
+    let observations = SimProbes {
+        incarnation: process_start.incarnation,
+        kernel: process_start.kernel.clone(),
+        opinions: sight.observed_health(),
         outside: outside.clone(),
         announced,
         under: Arc::clone(&under),
-        hands: hands.clone(),
+        ip_driver: ip_driver.clone(),
         peers_heard: Arc::clone(&heard),
         draining: Arc::clone(&draining),
         changed: Arc::clone(&changed),
         errands: errands.clone(),
-        format_max: birth.options.format_max,
+        format_max: process_start.options.format_max,
         rooms: rooms.clone(),
         redis,
     };
-    go_on_errands(&birth, &raft, &errands, &changed, &supervisor, &stop);
-    let files = birth.files.clone();
-    let announcing = Announcing {
+    start_provider_call_runners(&process_start, &raft, &errands, &changed, &supervisor, &stop);
+    let files = process_start.files.clone();
+    let announcing = AnnouncementTask {
         me,
         raft: raft.clone(),
         quorum: quorum.clone(),
-        hands,
+        ip_driver,
         errands,
         routes: routes.clone(),
         instances: Writer { me, site, files, sight, soon: read_soon, random: Executor::random() },
-        outside: Probed(outside),
+        outside: SimExternalProbes(outside),
         under,
         again: announce_again,
     };
     let announcing = announcing.run(stop.clone());
-    drop(SimRuntime::spawn(supervisor.lasting("the delivery of announced addresses", announcing)));
+    drop(SimRuntime::spawn(supervisor.permanent("the delivery of announced addresses", announcing)));
     let reporter = Reporter {
         me,
         raft: raft.clone(),
-        brain: brain.clone(),
-        peers: birth.end.clone(),
+        controller_task: controller_task.clone(),
+        peers: process_start.end.clone(),
         quorum,
         routes,
         observations,
     };
-    drop(SimRuntime::spawn(supervisor.lasting("the reporter", reporter.run(stop.clone()))));
-    let listening = listen_to_peers(raft.clone(), birth.end.clone(), heard, stop.clone());
-    drop(SimRuntime::spawn(supervisor.lasting("listening to the other nodes", listening)));
-    let keeper = Keeper {
+    drop(SimRuntime::spawn(supervisor.permanent("the reporter", reporter.run(stop.clone()))));
+    let listening = ping_peers(raft.clone(), process_start.end.clone(), heard, stop.clone());
+    drop(SimRuntime::spawn(supervisor.permanent("listening to the other nodes", listening)));
+    let keeper = MembershipReconciler {
         me,
         name: name(me),
         raft: raft.clone(),
-        brain: brain.clone(),
-        luggage: Luggage { spec: ClusterSpec::clone(&birth.spec), recovery: birth.recovery.clone() },
+        controller_task: controller_task.clone(),
+        bootstrap_input: BootstrapInput {
+            spec: ClusterSpec::clone(&process_start.spec),
+            recovery: process_start.recovery.clone(),
+        },
     };
-    drop(SimRuntime::spawn(supervisor.lasting("the keeper of the membership", keeper.run(stop))));
-    let desk = Desk { me, peers: birth.end.clone(), brain: brain.clone(), raft: raft.clone() };
-    birth.end.net.attach(
+    drop(SimRuntime::spawn(supervisor.permanent("the keeper of the membership", keeper.run(stop))));
+    let request_handler = PeerRequestHandler {
         me,
-        birth.process,
-        Door { inbound: raft.inbound(), desk, sessions: rooms.sessions.clone() },
+        peers: process_start.end.clone(),
+        controller_task: controller_task.clone(),
+        raft: raft.clone(),
+    };
+    process_start.end.net.attach(
+        me,
+        process_start.process,
+        MessageHandlers { inbound: raft.inbound(), request_handler, sessions: rooms.sessions.clone() },
     );
-    drop(SimRuntime::spawn(birth.watches.clone().watch(me, raft.clone(), birth.mistake)));
-    raft.take_part();
+    drop(SimRuntime::spawn(process_start.watches.clone().watch(me, raft.clone(), process_start.mistake)));
+    raft.set_ready();
     let following = Arc::new(Mutex::new(Some(following)));
-    Ok(Running { raft, brain, supervisor, rooms, draining, changed, letting_go, following })
+    Ok(NodeHandles { raft, controller_task, supervisor, rooms, draining, changed, letting_go, following })
 }
 
 /// Starts the role reconciler for the local Redis server and the permit issuer for the local endpoint.
-fn tend_redis(
-    birth: &Birth,
+fn start_redis_tasks(
+    process_start: &ProcessStart,
     raft: &Raft,
     changed: &Arc<Notify>,
     supervisor: &Supervisor,
     stop: &CancellationToken,
-) -> (Option<Permits>, ServerBeside) {
-    let (me, beside) = (birth.end.node, ServerBeside::default());
-    let Some(OnHost { servers, line }) = birth.redis.clone() else { return (None, beside) };
-    let keeper = ServerKeeper {
+) -> (Option<PermitIssuer>, LocalRedisStatus) {
+    let (me, beside) = (process_start.end.node, LocalRedisStatus::default());
+    let Some(HostRedis { servers, line }) = process_start.redis.clone() else { return (None, beside) };
+    let keeper = RedisRoleReconciler {
         me,
         raft: raft.clone(),
-        control: Beside { servers, node: me },
+        control: LocalRedisControl { servers, node: me },
         beside: beside.clone(),
         changed: Arc::clone(changed),
     };
-    drop(SimRuntime::spawn(supervisor.lasting("the Redis beside a node", keeper.run(stop.clone()))));
-    let permits = Permits::new(Arc::clone(changed));
-    let asking = permits.clone().run((me, birth.incarnation), raft.clone(), birth.end.clone(), stop.clone());
-    drop(SimRuntime::spawn(supervisor.lasting("permits for the primary Redis", asking)));
+    drop(SimRuntime::spawn(supervisor.permanent("the Redis beside a node", keeper.run(stop.clone()))));
+    let permits = PermitIssuer::new(Arc::clone(changed));
+    let asking = permits.clone().run(
+        (me, process_start.incarnation),
+        raft.clone(),
+        process_start.end.clone(),
+        stop.clone(),
+    );
+    drop(SimRuntime::spawn(supervisor.permanent("permits for the primary Redis", asking)));
     line.send_replace(Some(permits.clone()));
     (Some(permits), beside)
 }
 
 /// Starts a provider call runner for every routed address. It polls the routing and makes the calls that the leader orders.
-fn go_on_errands(
-    birth: &Birth,
+fn start_provider_call_runners(
+    process_start: &ProcessStart,
     raft: &Raft,
-    errands: &Errands,
+    errands: &ProviderStatusMap,
     changed: &Arc<Notify>,
     supervisor: &Supervisor,
     stop: &CancellationToken,
 ) {
-    let me = birth.end.node;
-    for ip in birth.spec.floating_ips.iter().filter(|ip| birth.provider.routes(&ip.name)) {
-        let runner = Runner {
+    let me = process_start.end.node;
+    for ip in process_start.spec.floating_ips.iter().filter(|ip| process_start.provider.routes(&ip.name)) {
+        let runner = ProviderCallRunner {
             ip: ip.name.clone(),
             me,
-            incarnation: birth.incarnation,
+            incarnation: process_start.incarnation,
             raft: raft.clone(),
-            peers: birth.end.clone(),
-            api: birth.provider.api(ip.name.clone(), me, birth.kernel.clone()),
+            peers: process_start.end.clone(),
+            api: process_start.provider.api(ip.name.clone(), me, process_start.kernel.clone()),
             errands: errands.clone(),
             changed: Arc::clone(changed),
         };
-        drop(SimRuntime::spawn(supervisor.lasting("errands at a provider", runner.run(stop.clone()))));
+        drop(SimRuntime::spawn(supervisor.permanent("errands at a provider", runner.run(stop.clone()))));
     }
 }
 
@@ -228,7 +245,7 @@ fn name(node: NodeId) -> NodeName {
     NodeName::new(format!("node-{node}")).expect("it is letters and digits")
 }
 
-impl Running {
+impl NodeHandles {
     /// Whether a graceful shutdown is in progress.
     pub(super) fn is_ending(&self) -> bool {
         self.draining.load(Ordering::Relaxed)
@@ -238,7 +255,7 @@ impl Running {
     pub(super) async fn end(self, me: NodeId) {
         self.draining.store(true, Ordering::Relaxed);
         self.changed.notify_one();
-        hand_leadership_over(me, &self.raft).await;
+        transfer_leadership(me, &self.raft).await;
         self.letting_go.cancel();
         let following = self.following.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(following) = following {
@@ -250,35 +267,35 @@ impl Running {
 }
 
 /// The hooks through which a simulated machine follows the committed state.
-struct Here {
-    birth: Birth,
+struct SimNodeHooks {
+    process_start: ProcessStart,
     rooms: Rooms,
     probe_soon: Arc<Notify>,
     announce_again: Arc<Notify>,
     random: fastrand::Rng,
 }
 
-impl Surroundings for Here {
+impl NodeHooks for SimNodeHooks {
     fn begin(&mut self, state: &Arc<State>) {
-        self.rooms.hear_of_all(state);
+        self.rooms.mark_all_upstreams_lost(state);
     }
 
-    fn publish(&mut self, _: &Change) {}
+    fn publish(&mut self, _: &StateChange) {}
 
     fn configure(&mut self, spec: &ClusterSpec) {
-        self.birth.end.know(spec.nodes.iter().map(|node| node.id).collect());
+        self.process_start.end.set_nodes(spec.nodes.iter().map(|node| node.id).collect());
     }
 
     fn follow(&mut self, _: &State, events: &[Event]) {
         if events.iter().any(|event| matches!(event, Event::OwnerChanged { .. })) {
             self.probe_soon.notify_one();
         }
-        self.rooms.hear(events);
+        self.rooms.handle_events(events);
         self.announce_again.notify_one();
     }
 
-    fn tools(&mut self, ip: &FloatingIpSpec) -> Option<Tools> {
-        let Birth { kernel, guardian, incarnation, pace, mistake, .. } = &self.birth;
+    fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
+        let ProcessStart { kernel, guardian, incarnation, pace, mistake, .. } = &self.process_start;
         Some(tools(&ip.name, kernel, guardian, *incarnation, *pace, *mistake))
     }
 

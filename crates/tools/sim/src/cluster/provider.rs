@@ -11,15 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::oneshot;
-use twinsite_agents::Machine;
+use twinsite_agents::NodeRuntime;
 use twinsite_consensus::AsyncRuntime;
-use twinsite_floating_ip::Work;
+use twinsite_floating_ip::ProviderFuture;
 use twinsite_floating_ip::routed::{RoutedApi, RoutedError, Routing};
-use twinsite_model::{BootTime, Errand, ErrandId, FloatingIpName, NodeId, Token};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, ProviderCall, ProviderCallId, Token};
 
 /// A provider's behaviour. Probabilities are percentages.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Habits {
+pub(super) struct ProviderBehaviour {
     /// Maximum one-way network delay.
     pub(super) way_max: Duration,
     /// Maximum time to connect. A call that is abandoned while connecting has no effect.
@@ -40,7 +40,7 @@ pub(super) struct Habits {
     pub(super) twice: u32,
 }
 
-impl Habits {
+impl ProviderBehaviour {
     /// A provider that accepts every call and completes it quickly.
     pub(super) const CALM: Self = Self {
         way_max: Duration::from_millis(20),
@@ -74,14 +74,14 @@ struct Address {
     /// Tasks that are not finished.
     tasks: u32,
     /// Token and ID of the newest call that was sent.
-    newest: Option<(Token, ErrandId)>,
+    newest: Option<(Token, ProviderCallId)>,
     /// Calls in flight, each with the caller's kernel and its deadline on that clock.
-    under_way: BTreeMap<ErrandId, (Kernel, BootTime)>,
+    under_way: BTreeMap<ProviderCallId, (Kernel, BootTime)>,
 }
 
 /// The effect of a finished task.
 #[derive(Debug, Clone, Copy)]
-enum Done {
+enum TaskEffect {
     RoutedTo(NodeId),
     RoutedElsewhere,
     Nothing,
@@ -105,8 +105,8 @@ pub(super) struct Counts {
     pub(super) conflicts: u64,
 }
 
-struct Inside {
-    habits: Habits,
+struct SimProviderState {
+    behaviour: ProviderBehaviour,
     addresses: BTreeMap<FloatingIpName, Address>,
     /// The nodes that cannot reach the provider.
     away_from: BTreeSet<NodeId>,
@@ -119,13 +119,13 @@ struct Inside {
 
 /// The simulated provider. Clones share its state.
 #[derive(Clone)]
-pub(super) struct SimProvider(Arc<Mutex<Inside>>);
+pub(super) struct SimProvider(Arc<Mutex<SimProviderState>>);
 
 impl SimProvider {
-    pub(super) fn new(habits: Habits, ips: impl IntoIterator<Item = FloatingIpName>) -> Self {
+    pub(super) fn new(behaviour: ProviderBehaviour, ips: impl IntoIterator<Item = FloatingIpName>) -> Self {
         let addresses = ips.into_iter().map(|ip| (ip, Address::default())).collect();
-        Self(Arc::new(Mutex::new(Inside {
-            habits,
+        Self(Arc::new(Mutex::new(SimProviderState {
+            behaviour,
             addresses,
             away_from: BTreeSet::new(),
             well: false,
@@ -136,23 +136,23 @@ impl SimProvider {
         })))
     }
 
-    fn inside(&self) -> MutexGuard<'_, Inside> {
+    fn state(&self) -> MutexGuard<'_, SimProviderState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether it routes any address.
     pub(super) fn is_used(&self) -> bool {
-        !self.inside().addresses.is_empty()
+        !self.state().addresses.is_empty()
     }
 
     /// Whether it routes this address.
     pub(super) fn routes(&self, ip: &FloatingIpName) -> bool {
-        self.inside().addresses.contains_key(ip)
+        self.state().addresses.contains_key(ip)
     }
 
     /// Returns an address's destination, and whether a task is about to change it.
     pub(super) fn routing(&self, ip: &FloatingIpName) -> Option<Routing> {
-        let inside = self.inside();
+        let inside = self.state();
         let address = inside.addresses.get(ip)?;
         Some(Routing { to: address.to, busy: address.tasks > 0 })
     }
@@ -164,7 +164,7 @@ impl SimProvider {
         since: TrueTime,
         is_one: impl Fn(NodeId) -> bool,
     ) -> bool {
-        let inside = self.inside();
+        let inside = self.state();
         let Some(address) = inside.addresses.get(ip) else { return false };
         let mut before = address.before.iter().filter(|(until, _)| *until >= since);
         address.to.is_some_and(&is_one) || before.any(|(_, node)| is_one(*node))
@@ -172,12 +172,12 @@ impl SimProvider {
 
     /// Sets the nodes that cannot reach the provider.
     pub(super) fn set_away_from(&self, nodes: BTreeSet<NodeId>) {
-        self.inside().away_from = nodes;
+        self.state().away_from = nodes;
     }
 
     /// Moves the addresses in the console, as an operator would.
     pub(super) fn moved_by_hand(&self, to: Option<NodeId>) {
-        let mut inside = self.inside();
+        let mut inside = self.state();
         let ips: Vec<_> = inside.addresses.keys().cloned().collect();
         for ip in ips {
             let works = inside.random.u64(..=nanos(BY_HAND_MAX));
@@ -187,26 +187,26 @@ impl SimProvider {
             let provider = self.clone();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(Duration::from_nanos(works)).await;
-                provider.task_ends(&ip, to.map_or(Done::RoutedElsewhere, Done::RoutedTo));
+                provider.task_ends(&ip, to.map_or(TaskEffect::RoutedElsewhere, TaskEffect::RoutedTo));
             }));
         }
     }
 
     /// Whether every node can reach the provider.
     pub(super) fn is_reached(&self) -> bool {
-        self.inside().away_from.is_empty()
+        self.state().away_from.is_empty()
     }
 
     /// Stops all faults. Running tasks still finish.
     pub(super) fn heal(&self) {
-        let mut inside = self.inside();
+        let mut inside = self.state();
         inside.well = true;
         inside.away_from.clear();
     }
 
     /// Writes the pending lines to the trace, and returns the first rule violation, if any.
-    pub(super) fn look(&self, now: TrueTime, trace: &mut Trace) -> Option<Violation> {
-        let mut inside = self.inside();
+    pub(super) fn check(&self, now: TrueTime, trace: &mut Trace) -> Option<Violation> {
+        let mut inside = self.state();
         for line in std::mem::take(&mut inside.told) {
             trace.note(now, || line);
         }
@@ -214,7 +214,7 @@ impl SimProvider {
     }
 
     pub(super) fn counts(&self) -> Counts {
-        self.inside().counts
+        self.state().counts
     }
 
     /// Returns a node's API client for an address.
@@ -223,36 +223,38 @@ impl SimProvider {
     }
 
     /// Handles an arriving call. Its task runs outside all node processes.
-    fn arrives(&self, ip: &FloatingIpName, errand: &Errand) -> Result<(), RoutedError> {
-        let mut inside = self.inside();
+    fn arrives(&self, ip: &FloatingIpName, errand: &ProviderCall) -> Result<(), RoutedError> {
+        let mut inside = self.state();
         let well = inside.well;
-        let Inside { habits, addresses, random, counts, .. } = &mut *inside;
+        let SimProviderState { behaviour, addresses, random, counts, .. } = &mut *inside;
         let Some(address) = addresses.get_mut(ip) else {
             return Err(RoutedError::Refused("no such address".to_owned()));
         };
         let mut happens = |chance| !well && random.u32(..100) < chance;
-        if happens(habits.refused) {
+        if happens(behaviour.refused) {
             return Err(RoutedError::Refused("not now".to_owned()));
         }
         if address.tasks > 0 {
             counts.conflicts += 1;
             return Err(RoutedError::Refused("another task works on this address".to_owned()));
         }
-        let (fails, hangs, twice) = (happens(habits.fail), happens(habits.hang), happens(habits.twice));
+        let (fails, hangs, twice) =
+            (happens(behaviour.fail), happens(behaviour.hang), happens(behaviour.twice));
         counts.tasks_failed += u64::from(fails);
         counts.tasks_hung += u64::from(hangs);
         counts.tasks_twice += u64::from(twice && !fails && !hangs);
         address.tasks += 1;
-        let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { habits.task_max }));
-        let again = random.u64(..=nanos(2 * habits.task_max));
+        let works = random.u64(..=nanos(if hangs { ENDED_BY_PEOPLE } else { behaviour.task_max }));
+        let again = random.u64(..=nanos(2 * behaviour.task_max));
         let (provider, ip, to) = (self.clone(), ip.clone(), errand.to);
         drop(inside);
         drop(spawn(ProcessId::WORLD, async move {
             SimRuntime::sleep(Duration::from_nanos(works)).await;
-            provider.task_ends(&ip, if fails || hangs { Done::Nothing } else { Done::RoutedTo(to) });
+            provider
+                .task_ends(&ip, if fails || hangs { TaskEffect::Nothing } else { TaskEffect::RoutedTo(to) });
             if twice && !fails && !hangs {
                 SimRuntime::sleep(Duration::from_nanos(again)).await;
-                let mut inside = provider.inside();
+                let mut inside = provider.state();
                 let well = inside.well;
                 if let Some(address) = inside.addresses.get_mut(&ip).filter(|_| !well) {
                     address.route(Some(to));
@@ -262,28 +264,28 @@ impl SimProvider {
         Ok(())
     }
 
-    fn task_ends(&self, ip: &FloatingIpName, done: Done) {
-        let mut inside = self.inside();
+    fn task_ends(&self, ip: &FloatingIpName, done: TaskEffect) {
+        let mut inside = self.state();
         let Some(address) = inside.addresses.get_mut(ip) else { return };
         address.tasks -= 1;
         match done {
-            Done::Nothing => {}
-            Done::RoutedTo(node) => address.route(Some(node)),
-            Done::RoutedElsewhere => address.route(None),
+            TaskEffect::Nothing => {}
+            TaskEffect::RoutedTo(node) => address.route(Some(node)),
+            TaskEffect::RoutedElsewhere => address.route(None),
         }
         let told = match done {
-            Done::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
-            Done::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
-            Done::Nothing => format!("a task of the provider for {ip} has done nothing"),
+            TaskEffect::RoutedTo(node) => format!("the provider routes {ip} to {node}"),
+            TaskEffect::RoutedElsewhere => format!("the provider routes {ip} to none of the nodes"),
+            TaskEffect::Nothing => format!("a task of the provider for {ip} has done nothing"),
         };
         inside.told.push(told);
     }
 
     /// Records a sent call. Checks that no newer call preceded it and that no other call is in flight.
-    fn is_sent(&self, ip: &FloatingIpName, errand: &Errand, kernel: &Kernel, until: BootTime) {
-        let mut inside = self.inside();
+    fn record_sent(&self, ip: &FloatingIpName, errand: &ProviderCall, kernel: &Kernel, until: BootTime) {
+        let mut inside = self.state();
         inside.counts.calls += 1;
-        let Errand { id, by, to, token, .. } = errand;
+        let ProviderCall { id, by, to, token, .. } = errand;
         inside.told.push(format!("{by} calls the provider: {ip} to {to} (errand {id})"));
         let Some(address) = inside.addresses.get_mut(ip) else { return };
         let other = address.under_way.iter().find(|(_, (kernel, until))| {
@@ -304,21 +306,21 @@ impl SimProvider {
         }
     }
 
-    fn is_over(&self, ip: &FloatingIpName, id: ErrandId) {
-        if let Some(address) = self.inside().addresses.get_mut(ip) {
+    fn record_finished(&self, ip: &FloatingIpName, id: ProviderCallId) {
+        if let Some(address) = self.state().addresses.get_mut(ip) {
             address.under_way.remove(&id);
         }
     }
 
-    fn time(&self, max: impl FnOnce(&Habits) -> Duration) -> Duration {
-        let mut inside = self.inside();
-        let max = if inside.well { Duration::from_millis(5) } else { max(&inside.habits) };
+    fn time(&self, max: impl FnOnce(&ProviderBehaviour) -> Duration) -> Duration {
+        let mut inside = self.state();
+        let max = if inside.well { Duration::from_millis(5) } else { max(&inside.behaviour) };
         Duration::from_nanos(inside.random.u64(..=nanos(max)))
     }
 
     fn loses_an_answer(&self) -> bool {
-        let mut inside = self.inside();
-        let lost = inside.habits.lost;
+        let mut inside = self.state();
+        let lost = inside.behaviour.lost;
         let lost = !inside.well && inside.random.u32(..100) < lost;
         inside.counts.answers_lost += u64::from(lost);
         lost
@@ -336,45 +338,49 @@ struct Api {
 impl Api {
     /// Waits until the connection is established. A caller that gives up before then has made no call.
     async fn connect(&self) {
-        SimRuntime::sleep(self.provider.time(|habits| habits.connect_max)).await;
-        if self.provider.inside().away_from.contains(&self.from) {
+        SimRuntime::sleep(self.provider.time(|behaviour| behaviour.connect_max)).await;
+        if self.provider.state().away_from.contains(&self.from) {
             std::future::pending::<()>().await;
         }
     }
 }
 
 /// Marks a call as in flight while its node waits for the response.
-struct UnderWay<'a>(&'a Api, ErrandId);
+struct InFlightCall<'a>(&'a Api, ProviderCallId);
 
-impl Drop for UnderWay<'_> {
+impl Drop for InFlightCall<'_> {
     fn drop(&mut self) {
-        self.0.provider.is_over(&self.0.ip, self.1);
+        self.0.provider.record_finished(&self.0.ip, self.1);
     }
 }
 
 impl RoutedApi for Api {
-    fn routing(&self) -> Work<'_, Result<Routing, RoutedError>> {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
         Box::pin(async move {
             self.connect().await;
-            SimRuntime::sleep(self.provider.time(|habits| habits.way_max)).await;
+            SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
             let seen = self.provider.routing(&self.ip);
-            SimRuntime::sleep(self.provider.time(|habits| habits.way_max)).await;
+            SimRuntime::sleep(self.provider.time(|behaviour| behaviour.way_max)).await;
             seen.ok_or_else(|| RoutedError::Refused("no such address".to_owned()))
         })
     }
 
-    fn route<'a>(&'a self, errand: &'a Errand, until: BootTime) -> Work<'a, Result<(), RoutedError>> {
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
         Box::pin(async move {
             self.connect().await;
             if SimRuntime::boot_now() >= until {
                 return Err(RoutedError::Refused("too late to be sent".to_owned()));
             }
-            self.provider.is_sent(&self.ip, errand, &self.kernel, until);
-            let _under_way = UnderWay(self, errand.id);
+            self.provider.record_sent(&self.ip, errand, &self.kernel, until);
+            let _under_way = InFlightCall(self, errand.id);
             // From here on the call proceeds even if the node crashes.
             let (provider, ip, errand) = (self.provider.clone(), self.ip.clone(), errand.clone());
             let (way, back) =
-                (provider.time(|habits| habits.way_max), provider.time(|habits| habits.way_max));
+                (provider.time(|behaviour| behaviour.way_max), provider.time(|behaviour| behaviour.way_max));
             let (tell, told) = oneshot::channel();
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;

@@ -1,8 +1,8 @@
 //! A simulated Redis with an asynchronous replica: its faults, and the delivery of commands.
 
-use super::Mistake;
+use super::SeededBug;
 use super::net::Net;
-use super::redis_data::{Answer, Call, Data, Omitted, What};
+use super::redis_data::{Answer, Call, Data, DisabledScriptRules, ScriptCommand};
 use crate::clock::{TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, SimRuntime, spawn};
 use std::collections::VecDeque;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName};
-use twinsite_sessions::{Pin, PinUpdate, Why};
+use twinsite_sessions::{PinUpdate, RoomPin, StoreDownReason};
 
 const MS: TrueTime = 1_000_000;
 /// Initial value of a server's clock, in milliseconds.
@@ -25,7 +25,7 @@ const SENT_AGAIN_MAX: u32 = 5;
 
 /// An event at the server, for a checker that is independent of the store's own rules.
 #[derive(Debug, Clone)]
-pub(super) enum Noted {
+pub(super) enum StoreEvent {
     /// A new data set begins, which has seen this token.
     Began { newest: Option<Token> },
     /// A stale writer was rejected.
@@ -38,13 +38,13 @@ pub(super) enum Noted {
         token: Token,
         /// The token stored after the write.
         kept: Option<Token>,
-        created: Option<Created>,
+        created: Option<RoomCreation>,
     },
 }
 
 /// The placement of a room that the store did not know.
 #[derive(Debug, Clone)]
-pub(super) struct Created {
+pub(super) struct RoomCreation {
     pub(super) room: RoomKey,
     pub(super) upstream: UpstreamName,
     /// Age of the data set in milliseconds; `None` if it was empty.
@@ -69,8 +69,8 @@ struct Server {
     lag_max: TrueTime,
     down_until: TrueTime,
     hangs_until: TrueTime,
-    refuses: Option<(TrueTime, Why)>,
-    noted: Vec<(TrueTime, Noted)>,
+    refuses: Option<(TrueTime, StoreDownReason)>,
+    noted: Vec<(TrueTime, StoreEvent)>,
     random: fastrand::Rng,
 }
 
@@ -79,7 +79,7 @@ impl Server {
         CLOCK_START + Executor::now() / MS + self.clock_errors[0]
     }
 
-    fn note(&mut self, what: Noted) {
+    fn note(&mut self, what: StoreEvent) {
         self.noted.push((Executor::now(), what));
     }
 
@@ -87,9 +87,9 @@ impl Server {
         let now = self.clock();
         let before = self.data.token;
         let created = match &call.what {
-            What::Place { room, proposal, replace, peers_asked, .. } => {
+            ScriptCommand::Place { room, proposal, replace, peers_asked, .. } => {
                 self.data.forget(now);
-                let created = Created {
+                let created = RoomCreation {
                     room: *room,
                     upstream: proposal.clone(),
                     age: before.map(|(_, born)| now.saturating_sub(born)),
@@ -102,8 +102,8 @@ impl Server {
         };
         let answer = self.data.apply(call, now);
         match answer {
-            Answer::Late => self.note(Noted::Late),
-            Answer::Stale { .. } | Answer::StaleBeat { .. } => self.note(Noted::Stale),
+            Answer::Late => self.note(StoreEvent::Late),
+            Answer::Stale { .. } | Answer::StaleBeat { .. } => self.note(StoreEvent::Stale),
             _ => {}
         }
         if matches!(answer, Answer::Late | Answer::Stale { .. } | Answer::StaleBeat { .. } | Answer::Ask) {
@@ -111,15 +111,15 @@ impl Server {
         }
         let kept = self.data.token.map(|(token, _)| token);
         let created = created.filter(|_| matches!(answer, Answer::New(_)));
-        self.note(Noted::Accepted { by, token: call.token, kept, created });
+        self.note(StoreEvent::Accepted { by, token: call.token, kept, created });
         let last = self.on_its_way.back().map_or(0, |(at, ..)| *at);
         let heard = last.max(Executor::now() + self.random.u64(..=self.lag_max));
         self.on_its_way.push_back((heard, call.clone(), now));
-        self.tell_replica();
+        self.replicate();
         answer
     }
 
-    fn tell_replica(&mut self) {
+    fn replicate(&mut self) {
         while let Some((_, call, at)) = self.on_its_way.pop_front_if(|(heard, ..)| *heard <= Executor::now())
         {
             self.replica.apply(&Call { not_after: 0, ..call }, at);
@@ -146,15 +146,15 @@ pub(super) enum Request {
 #[derive(Debug, Clone)]
 pub(super) enum Reply {
     Wrote(Answer),
-    Found(Option<Pin>),
+    Found(Option<RoomPin>),
     All(Vec<PinUpdate>),
 }
 
 /// A request in transit, with its response channel.
-pub(super) struct Sent {
+pub(super) struct PendingRequest {
     at: TrueTime,
     request: Request,
-    tell: oneshot::Sender<Result<Reply, Why>>,
+    tell: oneshot::Sender<Result<Reply, StoreDownReason>>,
 }
 
 /// The Redis. Clones share it.
@@ -166,7 +166,7 @@ pub(super) struct Redis {
 
 impl Redis {
     /// Creates an empty primary and replica. The primary runs on the first node's host.
-    pub(super) fn new(net: Net, beside: [NodeId; 2], omitted: Omitted) -> Self {
+    pub(super) fn new(net: Net, beside: [NodeId; 2], omitted: DisabledScriptRules) -> Self {
         let mut random = Executor::random();
         let data = Data { omitted, ..Data::default() };
         let server = Server {
@@ -191,12 +191,12 @@ impl Redis {
     }
 
     /// Takes the events since the last call.
-    pub(super) fn take_noted(&self) -> Vec<(TrueTime, Noted)> {
+    pub(super) fn take_events(&self) -> Vec<(TrueTime, StoreEvent)> {
         std::mem::take(&mut self.server().noted)
     }
 
     /// Returns the room's pin on the primary.
-    pub(super) fn place_of(&self, room: RoomKey) -> Option<Pin> {
+    pub(super) fn place_of(&self, room: RoomKey) -> Option<RoomPin> {
         self.server().data.pins.get(&room).map(|kept| kept.value.clone())
     }
 
@@ -213,13 +213,13 @@ impl Redis {
         server.data = Data { omitted, ..Data::default() };
         server.replica = server.data.clone();
         server.on_its_way.clear();
-        server.note(Noted::Began { newest: None });
+        server.note(StoreEvent::Began { newest: None });
     }
 
     /// Kills the primary and promotes the replica with the writes that it has received. Returns the number of writes lost.
     pub(super) fn promote_replica(&self, down_for: TrueTime) -> usize {
         let mut server = self.server();
-        server.tell_replica();
+        server.replicate();
         server.end(down_for);
         let lost = server.on_its_way.len();
         server.on_its_way.clear();
@@ -227,7 +227,7 @@ impl Redis {
         server.beside.swap(0, 1);
         server.clock_errors.swap(0, 1);
         let newest = server.data.token.map(|(token, _)| token);
-        server.note(Noted::Began { newest });
+        server.note(StoreEvent::Began { newest });
         lost
     }
 
@@ -237,7 +237,7 @@ impl Redis {
     }
 
     /// Makes the server reject writes for a while.
-    pub(super) fn refuse_writes(&self, long: TrueTime, why: Why) {
+    pub(super) fn refuse_writes(&self, long: TrueTime, why: StoreDownReason) {
         self.server().refuses = Some((Executor::now() + long, why));
     }
 
@@ -248,15 +248,18 @@ impl Redis {
     }
 
     /// Draws the delay of a message to or from the server; `None` if it is lost.
-    fn way(&self, node: NodeId, there: bool) -> Option<Duration> {
+    fn draw_delay(&self, node: NodeId, there: bool) -> Option<Duration> {
         let redis = self.server().beside[0];
-        if there { self.net.way(node, redis) } else { self.net.way(redis, node) }
+        if there { self.net.draw_delay(node, redis) } else { self.net.draw_delay(redis, node) }
     }
 
     /// Opens a connection. It lasts until the server's incarnation ends or the client drops it.
-    pub(super) async fn connect(&self, node: NodeId) -> Result<mpsc::UnboundedSender<Sent>, Why> {
+    pub(super) async fn connect(
+        &self,
+        node: NodeId,
+    ) -> Result<mpsc::UnboundedSender<PendingRequest>, StoreDownReason> {
         for there in [true, false] {
-            match self.way(node, there) {
+            match self.draw_delay(node, there) {
                 Some(way) => SimRuntime::sleep(way).await,
                 // The caller times out.
                 None => std::future::pending().await,
@@ -265,7 +268,7 @@ impl Redis {
         let life = {
             let server = self.server();
             if Executor::now() < server.down_until {
-                return Err(Why::Refused);
+                return Err(StoreDownReason::Refused);
             }
             server.life
         };
@@ -275,11 +278,11 @@ impl Redis {
     }
 
     /// Delivers requests in order, as TCP does. Lost ones are retransmitted even if the client timed out long ago.
-    async fn carry(self, life: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<Sent>) {
-        while let Some(Sent { at, request, tell }) = queue.recv().await {
+    async fn carry(self, life: u64, node: NodeId, mut queue: mpsc::UnboundedReceiver<PendingRequest>) {
+        while let Some(PendingRequest { at, request, tell }) = queue.recv().await {
             let (mut begun, mut again, mut times) = (at, SENT_AGAIN_AFTER, 0);
             let way = loop {
-                if let Some(way) = self.way(node, true) {
+                if let Some(way) = self.draw_delay(node, true) {
                     break way;
                 }
                 times += 1;
@@ -292,7 +295,7 @@ impl Redis {
             let arrives = begun + nanos(way);
             SimRuntime::sleep(Duration::from_nanos(arrives.saturating_sub(Executor::now()))).await;
             let reply = self.serve(life, node, &request).await;
-            let Some(way) = self.way(node, false) else { continue };
+            let Some(way) = self.draw_delay(node, false) else { continue };
             drop(spawn(ProcessId::WORLD, async move {
                 SimRuntime::sleep(way).await;
                 let _gave_up = tell.send(reply);
@@ -300,7 +303,7 @@ impl Redis {
         }
     }
 
-    async fn serve(&self, life: u64, node: NodeId, request: &Request) -> Result<Reply, Why> {
+    async fn serve(&self, life: u64, node: NodeId, request: &Request) -> Result<Reply, StoreDownReason> {
         loop {
             let hangs_until = self.server().hangs_until;
             let now = Executor::now();
@@ -312,7 +315,7 @@ impl Redis {
         }
         let mut server = self.server();
         if server.life != life || Executor::now() < server.down_until {
-            return Err(Why::Closed);
+            return Err(StoreDownReason::Closed);
         }
         match request {
             Request::Write(call) => {
@@ -338,10 +341,13 @@ impl Redis {
 }
 
 /// Sends a request. A lost request never completes.
-pub(super) async fn ask(line: &mpsc::UnboundedSender<Sent>, request: Request) -> Result<Reply, Why> {
+pub(super) async fn ask(
+    line: &mpsc::UnboundedSender<PendingRequest>,
+    request: Request,
+) -> Result<Reply, StoreDownReason> {
     let (tell, told) = oneshot::channel();
-    if line.send(Sent { at: Executor::now(), request, tell }).is_err() {
-        return Err(Why::Closed);
+    if line.send(PendingRequest { at: Executor::now(), request, tell }).is_err() {
+        return Err(StoreDownReason::Closed);
     }
     match told.await {
         Ok(reply) => reply,
@@ -349,13 +355,13 @@ pub(super) async fn ask(line: &mpsc::UnboundedSender<Sent>, request: Request) ->
     }
 }
 
-impl Omitted {
+impl DisabledScriptRules {
     /// Returns the script rules that a seeded bug disables.
-    pub(super) fn of(mistake: Option<Mistake>) -> Self {
+    pub(super) fn of(mistake: Option<SeededBug>) -> Self {
         Self {
-            token_check: mistake == Some(Mistake::ScriptForgetsTokenCheck),
-            maximum: mistake == Some(Mistake::ScriptForgetsMaximum),
-            peers_first: mistake == Some(Mistake::YoungStoreAsksNobody),
+            token_check: mistake == Some(SeededBug::ScriptForgetsTokenCheck),
+            maximum: mistake == Some(SeededBug::ScriptForgetsMaximum),
+            peers_first: mistake == Some(SeededBug::YoungStoreAsksNobody),
         }
     }
 }

@@ -1,9 +1,9 @@
 //! A model of the session data in Redis and of the scripts in `sessions/src/redis/scripts.rs`.
-//! `sessions/tests/stores/retold.rs` checks it against a real server.
+//! `sessions/tests/stores/script_model.rs` checks it against a real server.
 
 use std::collections::BTreeMap;
 use twinsite_model::{RoomKey, Token, UpstreamName};
-use twinsite_sessions::{Pin, PinUpdate};
+use twinsite_sessions::{PinUpdate, RoomPin};
 
 /// A script call. Times are in milliseconds.
 #[derive(Debug, Clone)]
@@ -12,12 +12,12 @@ pub(super) struct Call {
     pub(super) token: Token,
     /// The deadline on the server's clock; 0 means none.
     pub(super) not_after: u64,
-    pub(super) what: What,
+    pub(super) what: ScriptCommand,
 }
 
 /// The four scripts, with their arguments.
 #[derive(Debug, Clone)]
-pub(super) enum What {
+pub(super) enum ScriptCommand {
     Place {
         room: RoomKey,
         proposal: UpstreamName,
@@ -46,19 +46,19 @@ pub(super) enum What {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Answer {
     Late,
-    Stale { seen: Token, known: Option<Pin> },
+    Stale { seen: Token, known: Option<RoomPin> },
     StaleBeat { seen: Token, now: u64 },
-    New(Pin),
-    Kept(Pin),
+    New(RoomPin),
+    Kept(RoomPin),
     Ask,
-    Confirmed { blank: bool, pins: Vec<Pin> },
+    Confirmed { blank: bool, pins: Vec<RoomPin> },
     Beaten { blank: bool, now: u64 },
     Replaced,
 }
 
 /// The script rules that seeded bugs disable.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Omitted {
+pub(super) struct DisabledScriptRules {
     /// A writer's token is not compared with the newest.
     pub(super) token_check: bool,
     /// The first token stays, however much newer the later ones are.
@@ -69,7 +69,7 @@ pub(super) struct Omitted {
 
 /// A value with an expiry time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Kept<T> {
+pub(super) struct ExpiringValue<T> {
     pub(super) value: T,
     /// The last millisecond in which the value exists.
     pub(super) until: u64,
@@ -80,11 +80,11 @@ pub(super) struct Kept<T> {
 pub(super) struct Data {
     /// The newest token, and when the first one was written.
     pub(super) token: Option<(Token, u64)>,
-    pub(super) pins: BTreeMap<RoomKey, Kept<Pin>>,
+    pub(super) pins: BTreeMap<RoomKey, ExpiringValue<RoomPin>>,
     /// The presence keys of the nodes, with their tokens.
-    pub(super) presence: BTreeMap<String, Kept<Token>>,
-    pub(super) hashes: BTreeMap<String, Kept<BTreeMap<String, String>>>,
-    pub(super) omitted: Omitted,
+    pub(super) presence: BTreeMap<String, ExpiringValue<Token>>,
+    pub(super) hashes: BTreeMap<String, ExpiringValue<BTreeMap<String, String>>>,
+    pub(super) omitted: DisabledScriptRules,
 }
 
 impl Data {
@@ -97,13 +97,13 @@ impl Data {
         let seen = self.token.map(|(token, _)| token);
         let stale = seen.filter(|seen| call.token < *seen && !self.omitted.token_check);
         match &call.what {
-            What::Place { room, .. } => {
+            ScriptCommand::Place { room, .. } => {
                 if let Some(seen) = stale {
                     return Answer::Stale { seen, known: self.pins.get(room).map(|kept| kept.value.clone()) };
                 }
                 self.place(call, now)
             }
-            What::Keep { pins, ttl } => {
+            ScriptCommand::Keep { pins, ttl } => {
                 if let Some(seen) = stale {
                     return Answer::Stale { seen, known: None };
                 }
@@ -111,22 +111,22 @@ impl Data {
                 let pins = pins.iter().map(|update| self.keep(update, *ttl, now)).collect();
                 Answer::Confirmed { blank: seen.is_none(), pins }
             }
-            What::Beat { key, ttl } => {
+            ScriptCommand::Beat { key, ttl } => {
                 if let Some(seen) = stale {
                     return Answer::StaleBeat { seen, now };
                 }
                 self.accept(call.token, now);
-                self.presence.insert(key.clone(), Kept { value: call.token, until: now + ttl });
+                self.presence.insert(key.clone(), ExpiringValue { value: call.token, until: now + ttl });
                 Answer::Beaten { blank: seen.is_none(), now }
             }
-            What::Replace { key, entries, ttl } => {
+            ScriptCommand::Replace { key, entries, ttl } => {
                 if let Some(seen) = stale {
                     return Answer::Stale { seen, known: None };
                 }
                 self.accept(call.token, now);
                 let mut value: BTreeMap<_, _> = [("token".to_owned(), sortable(call.token))].into();
                 value.extend(entries.iter().cloned());
-                self.hashes.insert(key.clone(), Kept { value, until: now + ttl });
+                self.hashes.insert(key.clone(), ExpiringValue { value, until: now + ttl });
                 Answer::Replaced
             }
         }
@@ -148,7 +148,7 @@ impl Data {
     }
 
     fn place(&mut self, call: &Call, now: u64) -> Answer {
-        let What::Place { room, proposal, replace, ttl, peers_asked, settle } = &call.what else {
+        let ScriptCommand::Place { room, proposal, replace, ttl, peers_asked, settle } = &call.what else {
             return Answer::Ask;
         };
         let known = self.pins.get_mut(room);
@@ -166,12 +166,12 @@ impl Data {
             return Answer::Ask;
         }
         self.accept(call.token, now);
-        let pin = Pin { upstream: proposal.clone(), version: now.max(version + 1), token: call.token };
+        let pin = RoomPin { upstream: proposal.clone(), version: now.max(version + 1), token: call.token };
         self.write(*room, pin.clone(), *ttl, now);
         Answer::New(pin)
     }
 
-    fn keep(&mut self, PinUpdate { room, pin }: &PinUpdate, ttl: u64, now: u64) -> Pin {
+    fn keep(&mut self, PinUpdate { room, pin }: &PinUpdate, ttl: u64, now: u64) -> RoomPin {
         match self.pins.get_mut(room) {
             Some(known) if pin.version <= known.value.version => {
                 if known.value.upstream == pin.upstream {
@@ -190,9 +190,9 @@ impl Data {
         }
     }
 
-    fn write(&mut self, room: RoomKey, pin: Pin, ttl: u64, now: u64) {
+    fn write(&mut self, room: RoomKey, pin: RoomPin, ttl: u64, now: u64) {
         let left = self.pins.get(&room).map_or(0, |known| known.until);
-        self.pins.insert(room, Kept { value: pin, until: left.max(now + ttl) });
+        self.pins.insert(room, ExpiringValue { value: pin, until: left.max(now + ttl) });
     }
 }
 

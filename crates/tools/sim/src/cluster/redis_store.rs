@@ -1,8 +1,8 @@
 //! A node's session store on the simulated Redis. It connects, checks health and reconnects as `sessions/src/redis/` does.
 
-use super::redis::{Redis, Reply, Request, Sent, ask};
-use super::redis_data::{Answer, Call, What};
-use super::room_log::{QuorumGone, Told};
+use super::redis::{PendingRequest, Redis, Reply, Request, ask};
+use super::redis_data::{Answer, Call, ScriptCommand};
+use super::room_log::{QuorumLossTracker, RoomLog};
 use crate::runtime::{Executor, SimInstant, SimRuntime};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,8 +11,8 @@ use tokio::sync::{Notify, mpsc, watch};
 use twinsite_consensus::AsyncRuntime;
 use twinsite_model::{NodeId, RoomKey, Token, UpstreamName, WallTime};
 use twinsite_sessions::{
-    BoxFuture, LoadCursor, Loaded, NodeConnections, Pin, PinUpdate, PlaceRequest, Placement, Role, Store,
-    StoreError, StoreStatus, Why,
+    BoxFuture, LoadCursor, NodeConnections, PinPage, PinStore, PinUpdate, PlaceRequest, Placement, RoomPin,
+    StoreDownReason, StoreError, StoreRole, StoreStatus,
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -22,24 +22,24 @@ const BACKOFF_MIN: Duration = Duration::from_millis(20);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const STEADY: Duration = Duration::from_secs(2);
 
-type Line = mpsc::UnboundedSender<Sent>;
+type RequestSender = mpsc::UnboundedSender<PendingRequest>;
 
 struct Link {
     node: NodeId,
     redis: Redis,
     settle: Duration,
-    quorum: QuorumGone,
-    told: Told,
+    quorum: QuorumLossTracker,
+    told: RoomLog,
     status: watch::Sender<StoreStatus>,
     lives: watch::Sender<u64>,
     examine: Notify,
-    kept: Mutex<Kept>,
+    kept: Mutex<LinkState>,
 }
 
 #[derive(Default)]
-struct Kept {
-    line: Option<Line>,
-    verdict: Option<Why>,
+struct LinkState {
+    line: Option<RequestSender>,
+    verdict: Option<StoreDownReason>,
     asserted: Token,
     /// The server's clock minus ours, in ms, as of the last beat.
     clock_offset: Option<i64>,
@@ -54,8 +54,8 @@ impl SimStore {
         node: NodeId,
         redis: Redis,
         settle: Duration,
-        quorum: QuorumGone,
-        told: Told,
+        quorum: QuorumLossTracker,
+        told: RoomLog,
     ) -> Self {
         let link = Arc::new(Link {
             node,
@@ -63,7 +63,7 @@ impl SimStore {
             settle,
             quorum,
             told,
-            status: watch::Sender::new(StoreStatus::Down { why: Why::Starting }),
+            status: watch::Sender::new(StoreStatus::Down { why: StoreDownReason::Starting }),
             lives: watch::Sender::new(0),
             examine: Notify::new(),
             kept: Mutex::default(),
@@ -84,7 +84,7 @@ fn uptime() -> i64 {
 }
 
 impl Link {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+    fn state(&self) -> MutexGuard<'_, LinkState> {
         self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -96,7 +96,7 @@ impl Link {
             let why = match connecting {
                 Ok(Ok(line)) => self.hold(line).await,
                 Ok(Err(why)) => why,
-                Err(_) => Why::ConnectTimeout,
+                Err(_) => StoreDownReason::ConnectTimeout,
             };
             self.status.send_replace(StoreStatus::Down { why });
             if uptime() - begun > i64::try_from(STEADY.as_millis()).unwrap_or(i64::MAX) {
@@ -108,97 +108,99 @@ impl Link {
     }
 
     /// Uses a connection until it fails. Asserts the token before making the connection available for other writes.
-    async fn hold(&self, line: Line) -> Why {
-        self.kept().verdict = None;
-        if let Err(why) = self.beat(&line).await {
+    async fn hold(&self, line: RequestSender) -> StoreDownReason {
+        self.state().verdict = None;
+        if let Err(why) = self.heartbeat(&line).await {
             return why;
         }
-        self.kept().line = Some(line.clone());
+        self.state().line = Some(line.clone());
         self.lives.send_modify(|life| *life += 1);
-        self.status.send_replace(StoreStatus::Up { role: Role::Primary });
+        self.status.send_replace(StoreStatus::Up { role: StoreRole::Primary });
         let why = loop {
             let _ = SimRuntime::timeout(BEAT_INTERVAL, self.examine.notified()).await;
-            if let Some(why) = self.kept().verdict {
+            if let Some(why) = self.state().verdict {
                 break why;
             }
-            match self.beat(&line).await {
+            match self.heartbeat(&line).await {
                 Ok(false) => {}
                 Ok(true) => self.lives.send_modify(|life| *life += 1),
                 Err(why) => break why,
             }
         };
-        self.kept().line = None;
+        self.state().line = None;
         why
     }
 
     /// Sends a heartbeat and returns whether the server was empty.
-    async fn beat(&self, line: &Line) -> Result<bool, Why> {
+    async fn heartbeat(&self, line: &RequestSender) -> Result<bool, StoreDownReason> {
         let key = format!("node:{}", self.node);
-        let what = What::Beat { key, ttl: millis(BEAT_INTERVAL * 10) };
+        let what = ScriptCommand::Beat { key, ttl: millis(BEAT_INTERVAL * 10) };
         let before = uptime();
-        let token = self.kept().asserted;
+        let token = self.state().asserted;
         match answer(line, Request::Write(Call { token, not_after: 0, what })).await? {
             Reply::Wrote(Answer::Beaten { blank, now }) => {
-                self.kept().clock_offset = Some(now.cast_signed() - before);
+                self.state().clock_offset = Some(now.cast_signed() - before);
                 Ok(blank)
             }
             Reply::Wrote(Answer::StaleBeat { now, .. }) => {
-                self.kept().clock_offset = Some(now.cast_signed() - before);
+                self.state().clock_offset = Some(now.cast_signed() - before);
                 Ok(false)
             }
-            _ => Err(Why::Protocol),
+            _ => Err(StoreDownReason::Protocol),
         }
     }
 
     fn not_after(&self) -> u64 {
-        let offset = self.kept().clock_offset;
+        let offset = self.state().clock_offset;
         offset.map_or(0, |offset| {
             uptime().saturating_add_unsigned(millis(RESPONSE_TIMEOUT)).saturating_add(offset).unsigned_abs()
         })
     }
 
     async fn ask(&self, request: Request) -> Result<Reply, StoreError> {
-        let line = self.kept().line.clone();
+        let line = self.state().line.clone();
         let Some(line) = line else {
             return Err(StoreError::Away(match *self.status.borrow() {
                 StoreStatus::Down { why } => why,
-                StoreStatus::Up { .. } => Why::Closed,
+                StoreStatus::Up { .. } => StoreDownReason::Closed,
             }));
         };
         answer(&line, request).await.map_err(|why| {
-            if why != Why::ResponseTimeout {
-                self.kept().verdict = Some(why);
+            if why != StoreDownReason::ResponseTimeout {
+                self.state().verdict = Some(why);
             }
             self.examine.notify_one();
             StoreError::Away(why)
         })
     }
 
-    async fn write(&self, token: Token, what: What) -> Result<Answer, StoreError> {
+    async fn write(&self, token: Token, what: ScriptCommand) -> Result<Answer, StoreError> {
         let call = Call { token, not_after: self.not_after(), what };
         match self.ask(Request::Write(call)).await? {
             Reply::Wrote(Answer::Late) => Err(StoreError::Late),
             Reply::Wrote(answer) => Ok(answer),
-            _ => Err(StoreError::Away(Why::Protocol)),
+            _ => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
     }
 
     async fn replace(&self, key: &str, token: Token, ttl: Duration) -> Result<(), StoreError> {
         // The simulation never reads the entries.
-        let what = What::Replace { key: key.to_owned(), entries: Vec::new(), ttl: millis(ttl) };
+        let what = ScriptCommand::Replace { key: key.to_owned(), entries: Vec::new(), ttl: millis(ttl) };
         match self.write(token, what).await? {
             Answer::Replaced => Ok(()),
             Answer::Stale { seen, .. } => Err(StoreError::Stale { seen }),
-            _ => Err(StoreError::Away(Why::Protocol)),
+            _ => Err(StoreError::Away(StoreDownReason::Protocol)),
         }
     }
 }
 
-async fn answer(line: &Line, request: Request) -> Result<Reply, Why> {
-    SimRuntime::timeout(RESPONSE_TIMEOUT, ask(line, request)).await.unwrap_or(Err(Why::ResponseTimeout))
+async fn answer(line: &RequestSender, request: Request) -> Result<Reply, StoreDownReason> {
+    SimRuntime::timeout(RESPONSE_TIMEOUT, ask(line, request))
+        .await
+        .unwrap_or(Err(StoreDownReason::ResponseTimeout))
 }
 
-impl Store for SimStore {
+impl PinStore for SimStore {
     fn place(&self, request: PlaceRequest) -> BoxFuture<'_, Result<Placement, StoreError>> {
         Box::pin(async move {
             if self.0.quorum.since().is_some() {
@@ -206,22 +208,22 @@ impl Store for SimStore {
             }
             let PlaceRequest { room, proposal, replace, token, ttl, peers_asked } = request;
             let (ttl, settle) = (millis(ttl), millis(self.0.settle));
-            let what = What::Place { room, proposal, replace, ttl, peers_asked, settle };
+            let what = ScriptCommand::Place { room, proposal, replace, ttl, peers_asked, settle };
             match self.0.write(token, what).await? {
                 Answer::New(pin) => Ok(Placement::At { pin, new: true }),
                 Answer::Kept(pin) => Ok(Placement::At { pin, new: false }),
                 Answer::Ask => Ok(Placement::AskPeersFirst),
                 Answer::Stale { seen, known } => Ok(Placement::Stale { seen, known }),
-                _ => Err(StoreError::Away(Why::Protocol)),
+                _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
     }
 
-    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<Pin>, StoreError>> {
+    fn get(&self, room: RoomKey) -> BoxFuture<'_, Result<Option<RoomPin>, StoreError>> {
         Box::pin(async move {
             match self.0.ask(Request::Get(room)).await? {
                 Reply::Found(pin) => Ok(pin),
-                _ => Err(StoreError::Away(Why::Protocol)),
+                _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
     }
@@ -231,9 +233,9 @@ impl Store for SimStore {
         pins: Vec<PinUpdate>,
         token: Token,
         ttl: Duration,
-    ) -> BoxFuture<'_, Result<Vec<Pin>, StoreError>> {
+    ) -> BoxFuture<'_, Result<Vec<RoomPin>, StoreError>> {
         Box::pin(async move {
-            match self.0.write(token, What::Keep { pins, ttl: millis(ttl) }).await? {
+            match self.0.write(token, ScriptCommand::Keep { pins, ttl: millis(ttl) }).await? {
                 Answer::Confirmed { blank, pins } => {
                     if blank {
                         self.0.lives.send_modify(|life| *life += 1);
@@ -241,22 +243,22 @@ impl Store for SimStore {
                     Ok(pins)
                 }
                 Answer::Stale { seen, .. } => Err(StoreError::Stale { seen }),
-                _ => Err(StoreError::Away(Why::Protocol)),
+                _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
     }
 
-    fn load(&self, _from: LoadCursor) -> BoxFuture<'_, Result<Loaded, StoreError>> {
+    fn load(&self, _from: LoadCursor) -> BoxFuture<'_, Result<PinPage, StoreError>> {
         Box::pin(async move {
             match self.0.ask(Request::Load).await? {
-                Reply::All(pins) => Ok(Loaded { pins, next: None }),
-                _ => Err(StoreError::Away(Why::Protocol)),
+                Reply::All(pins) => Ok(PinPage { pins, next: None }),
+                _ => Err(StoreError::Away(StoreDownReason::Protocol)),
             }
         })
     }
 
     fn assert_token(&self, token: Token) {
-        let mut kept = self.0.kept();
+        let mut kept = self.0.state();
         if token > kept.asserted {
             kept.asserted = token;
             self.0.examine.notify_one();
@@ -288,7 +290,7 @@ impl Store for SimStore {
         self.0.status.subscribe()
     }
 
-    fn lives(&self) -> Option<watch::Receiver<u64>> {
+    fn incarnations(&self) -> Option<watch::Receiver<u64>> {
         Some(self.0.lives.subscribe())
     }
 }

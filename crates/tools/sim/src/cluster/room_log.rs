@@ -13,9 +13,9 @@ type Counts = BTreeMap<&'static str, u64>;
 
 /// Rule violations and event counters that the nodes report.
 #[derive(Clone, Default)]
-pub(super) struct Told(Arc<Mutex<(Vec<String>, Counts)>>);
+pub(super) struct RoomLog(Arc<Mutex<(Vec<String>, Counts)>>);
 
-impl Told {
+impl RoomLog {
     pub(super) fn lock(&self) -> MutexGuard<'_, (Vec<String>, Counts)> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -36,12 +36,12 @@ impl Told {
 
 /// Tracks since when a node has known no quorum.
 #[derive(Clone)]
-pub(super) struct QuorumGone {
+pub(super) struct QuorumLossTracker {
     pub(super) since: Arc<Mutex<Option<SimInstant>>>,
     pub(super) view: watch::Receiver<ClusterView>,
 }
 
-impl QuorumGone {
+impl QuorumLossTracker {
     pub(super) fn watch(view: watch::Receiver<ClusterView>) -> Self {
         let gone = Self { since: Arc::default(), view };
         gone.see();

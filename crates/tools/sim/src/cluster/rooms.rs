@@ -1,11 +1,11 @@
 //! Clients that join rooms through the nodes. Uses the real session service and a model of the proxy.
 
-use super::net::End;
+use super::gossip::{LogProposer, ProcessRuntime, SimGossip};
+use super::net::NetHandle;
+use super::probe_model::ProbeModel;
 use super::redis::Redis;
 use super::redis_store::SimStore;
-use super::room_log::{QuorumGone, Told};
-use super::sight::Sight;
-use super::spread::{LogProposer, OnProcess, PeerSpread};
+use super::room_log::{QuorumLossTracker, RoomLog};
 use crate::clock::{MS, TrueTime, nanos};
 use crate::runtime::{Executor, ProcessId, Raft, SimInstant, SimRuntime};
 use std::collections::BTreeMap;
@@ -17,7 +17,8 @@ use twinsite_consensus::runtime::traits::Instant;
 use twinsite_model::spec::FloatingIpSpec;
 use twinsite_model::{Event, NodeId, RoomKey, SiteName, State, UpstreamName, Verdict, rendezvous};
 use twinsite_sessions::{
-    ClusterView, EmbeddedStore, NodeConnections, PinEvent, PlacedBy, Sessions, SessionsOptions, Store,
+    ClusterView, EmbeddedStore, NodeConnections, PinEvent, PinStore, PlacementSource, Sessions,
+    SessionsOptions,
 };
 
 /// Number of concurrently active rooms.
@@ -37,8 +38,8 @@ pub(super) struct Meetings {
     pub(super) settle: Duration,
     pub(super) keep_interval: Duration,
     pub(super) visit_every: Duration,
-    pub(super) sight: Sight,
-    pub(super) told: Told,
+    pub(super) sight: ProbeModel,
+    pub(super) told: RoomLog,
 }
 
 /// The occupied rooms.
@@ -74,12 +75,12 @@ impl Meetings {
     pub(super) fn open(
         &self,
         process: ProcessId,
-        end: &End,
+        end: &NetHandle,
         raft: &Raft,
         view: watch::Receiver<ClusterView>,
     ) -> Rooms {
-        let quorum = QuorumGone::watch(view.clone());
-        let store: Arc<dyn Store> = match &self.redis {
+        let quorum = QuorumLossTracker::watch(view.clone());
+        let store: Arc<dyn PinStore> = match &self.redis {
             Some(redis) => {
                 let (quorum, told) = (quorum.clone(), self.told.clone());
                 Arc::new(SimStore::start(end.node, redis.clone(), self.settle, quorum, told))
@@ -88,8 +89,9 @@ impl Meetings {
         };
         let mut options = SessionsOptions::new(end.node);
         (options.settle, options.keep_interval) = (self.settle, self.keep_interval);
-        let spread = Arc::new(PeerSpread(end.clone()));
-        let sessions = Sessions::start_on(Arc::new(OnProcess(process)), options, store, spread, view.clone());
+        let spread = Arc::new(SimGossip(end.clone()));
+        let sessions =
+            Sessions::start_on(Arc::new(ProcessRuntime(process)), options, store, spread, view.clone());
         let rooms = Rooms {
             me: end.node,
             sessions,
@@ -97,7 +99,7 @@ impl Meetings {
             known_everywhere_after: known_everywhere_after(self.keep_interval),
             known: Arc::default(),
         };
-        let visitors = Visitors {
+        let sim_clients = SimClients {
             me: end.node,
             meetings: self.clone(),
             raft: raft.clone(),
@@ -105,7 +107,7 @@ impl Meetings {
             quorum,
             random: Executor::random(),
         };
-        drop(SimRuntime::spawn(visitors.come_and_go(view)));
+        drop(SimRuntime::spawn(sim_clients.run(view)));
         rooms
     }
 }
@@ -142,14 +144,14 @@ impl Rooms {
     }
 
     /// Marks all upstreams as lost, because the node cannot know which ones failed meanwhile.
-    pub(super) fn hear_of_all(&self, state: &State) {
+    pub(super) fn mark_all_upstreams_lost(&self, state: &State) {
         for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
             self.sessions.upstream_lost(&upstream.name);
         }
     }
 
     /// Marks upstreams with an unhealthy verdict as lost, so that their rooms are looked up again, as in production.
-    pub(super) fn hear(&self, events: &[Event]) {
+    pub(super) fn handle_events(&self, events: &[Event]) {
         for event in events {
             if let Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } = event {
                 self.sessions.upstream_lost(upstream);
@@ -159,17 +161,17 @@ impl Rooms {
 }
 
 /// The clients of one node, and a model of its proxy.
-struct Visitors {
+struct SimClients {
     me: NodeId,
     meetings: Meetings,
     raft: Raft,
     rooms: Rooms,
-    quorum: QuorumGone,
+    quorum: QuorumLossTracker,
     random: fastrand::Rng,
 }
 
-impl Visitors {
-    async fn come_and_go(mut self, mut view: watch::Receiver<ClusterView>) {
+impl SimClients {
+    async fn run(mut self, mut view: watch::Receiver<ClusterView>) {
         let mut events = self.rooms.sessions.subscribe();
         let mut next_visit = SimInstant::now();
         let mut next_told = SimInstant::now() + LIVE_EVERY;
@@ -177,13 +179,13 @@ impl Visitors {
             tokio::select! {
                 biased;
                 event = events.next() => match event {
-                    Some(event) => self.gather(event),
+                    Some(event) => self.close_misplaced_tunnels(event),
                     None => return,
                 },
                 Ok(()) = view.changed() => self.quorum.see(),
                 () = SimRuntime::sleep_until(next_told) => {
                     next_told = SimInstant::now() + LIVE_EVERY;
-                    self.tell();
+                    self.report_tunnels();
                 }
                 () = SimRuntime::sleep_until(next_visit) => {
                     let most = 2 * self.meetings.visit_every.as_nanos() as u64;
@@ -195,7 +197,7 @@ impl Visitors {
     }
 
     /// Closes a room's tunnels to other upstreams. Their clients reconnect later.
-    fn gather(&self, event: PinEvent) {
+    fn close_misplaced_tunnels(&self, event: PinEvent) {
         match event {
             PinEvent::Changed { room, upstream } => {
                 self.rooms.tunnels().retain(|live, tunnel| *live != room || tunnel.at == upstream);
@@ -211,7 +213,7 @@ impl Visitors {
         }
     }
 
-    fn tell(&self) {
+    fn report_tunnels(&self) {
         self.rooms.note_known();
         let live = self.rooms.live();
         let counts = live.keys().map(|room| (*room, 1)).collect();
@@ -241,7 +243,7 @@ impl Visitors {
             rooms: self.rooms.clone(),
             quorum: self.quorum.clone(),
         };
-        drop(SimRuntime::spawn(async move { visit.come_to(room, &state, &spec.floating_ips[ip]).await }));
+        drop(SimRuntime::spawn(async move { visit.join_room(room, &state, &spec.floating_ips[ip]).await }));
     }
 
     fn some_room(&mut self) -> RoomKey {
@@ -257,12 +259,12 @@ struct Visit {
     me: NodeId,
     meetings: Meetings,
     rooms: Rooms,
-    quorum: QuorumGone,
+    quorum: QuorumLossTracker,
 }
 
 impl Visit {
     /// Routes a request for a room as the proxy does.
-    async fn come_to(self, room: RoomKey, state: &State, ip: &FloatingIpSpec) {
+    async fn join_room(self, room: RoomKey, state: &State, ip: &FloatingIpSpec) {
         let remembered = self.rooms.sessions.remembered(room);
         let stays = remembered.clone().filter(|upstream| keeps_rooms(state, upstream));
         let upstream = match stays {
@@ -277,12 +279,12 @@ impl Visit {
                     return;
                 };
                 told.count(match placed.by {
-                    PlacedBy::Memory => "rooms found in memory",
-                    PlacedBy::Store => "rooms placed by the store",
-                    PlacedBy::Peer => "rooms found at peers",
-                    PlacedBy::Proposal => "rooms placed without the store",
+                    PlacementSource::Memory => "rooms found in memory",
+                    PlacementSource::Store => "rooms placed by the store",
+                    PlacementSource::Peer => "rooms found at peers",
+                    PlacementSource::Proposal => "rooms placed without the store",
                 });
-                if placed.by == PlacedBy::Proposal && gone.is_some() && self.quorum.since() == gone {
+                if placed.by == PlacementSource::Proposal && gone.is_some() && self.quorum.since() == gone {
                     let (me, upstream) = (self.me, &placed.upstream);
                     told.broken(format!("{me} places {room} at {upstream}, and knows of no quorum"));
                 }

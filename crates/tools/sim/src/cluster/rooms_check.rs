@@ -1,15 +1,15 @@
 //! Checks of session placement: writes are fenced, a store that lost data splits no room, and every room
 //! converges to one upstream.
 
-use super::life::Life;
 use super::node::Node;
 use super::oracle::Fence;
-use super::redis::{Created, Noted, Redis};
+use super::redis::{Redis, RoomCreation, StoreEvent};
 use super::rooms::Rooms;
+use super::run_seed::SimulationRun;
 use crate::clock::{MS, TrueTime};
 use crate::violation::Rule;
 use std::collections::BTreeSet;
-use twinsite_agents::Peers;
+use twinsite_agents::PeerRpc;
 use twinsite_model::{NodeId, RoomKey, UpstreamName};
 
 /// Versions from this value on were assigned by a Redis.
@@ -18,9 +18,9 @@ const FIRST_STORE_VERSION: u64 = 1_000_000_000_000;
 /// Upper bound for a decision plus the delivery of its command to the store.
 const KNOWN_FOR: TrueTime = 1_500 * MS;
 
-impl Life {
+impl SimulationRun {
     /// Checks the events of the Redis and the nodes since the last call.
-    pub(super) fn look_at_rooms(&mut self, now: TrueTime) {
+    pub(super) fn check_rooms(&mut self, now: TrueTime) {
         let (broken, counts) = self.meetings.told.take();
         for (what, times) in counts {
             self.count(what, times);
@@ -28,13 +28,13 @@ impl Life {
         for detail in broken {
             self.oracle.report(Rule::QuorumFirst, now, detail);
         }
-        let noted = self.meetings.redis.as_ref().map(Redis::take_noted);
+        let noted = self.meetings.redis.as_ref().map(Redis::take_events);
         for (at, noted) in noted.into_iter().flatten() {
             match noted {
-                Noted::Began { newest } => self.fence = Fence { newest, kept: newest },
-                Noted::Stale => self.count("stale writers that the Redis refused", 1),
-                Noted::Late => self.count("commands that came too late to the Redis", 1),
-                Noted::Accepted { by, token, kept, created } => {
+                StoreEvent::Began { newest } => self.fence = Fence { newest, kept: newest },
+                StoreEvent::Stale => self.count("stale writers that the Redis refused", 1),
+                StoreEvent::Late => self.count("commands that came too late to the Redis", 1),
+                StoreEvent::Accepted { by, token, kept, created } => {
                     self.trace.mix(&[at, by.0, token.epoch.0]);
                     if self.fence.newest.is_some_and(|newest| token < newest) {
                         let newest = self.fence.newest;
@@ -58,8 +58,8 @@ impl Life {
     }
 
     /// Describes the violation, if any, in a placement by a recently emptied store.
-    fn created_too_soon(&self, by: NodeId, created: &Created, at: TrueTime) -> Option<String> {
-        let Created { room, upstream, age, asked, replaces } = created;
+    fn created_too_soon(&self, by: NodeId, created: &RoomCreation, at: TrueTime) -> Option<String> {
+        let RoomCreation { room, upstream, age, asked, replaces } = created;
         if age.is_some_and(|age| u128::from(age) >= self.meetings.settle.as_millis()) {
             return None;
         }
@@ -87,7 +87,7 @@ impl Life {
 
     /// Describes the first unmet expectation at the end. All clients of a room share one upstream, every node
     /// agrees once gossip could reach it, and the store has the nodes' pins.
-    pub(super) fn what_is_wrong_with_rooms(&self) -> Option<String> {
+    pub(super) fn room_convergence_problem(&self) -> Option<String> {
         let nodes = self.rooms_of_kept();
         let live = || nodes.iter().flat_map(Rooms::live);
         let in_use: BTreeSet<RoomKey> = live().map(|(room, _)| room).collect();

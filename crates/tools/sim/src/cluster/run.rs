@@ -1,13 +1,13 @@
 //! The parameters of one run, and its report.
 
-use super::Mistake;
-use super::life::Life;
+use super::SeededBug;
+use super::run_seed::SimulationRun;
 use crate::violation::{Rule, Violation};
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use tokio::runtime::RngSeed;
 use tokio::task::unconstrained;
-use twinsite_model::Faults;
+use twinsite_model::DisabledRules;
 
 /// All event counters. Each must be non-zero over two hundred seeds.
 pub(super) const COUNTED: [&str; 95] = [
@@ -114,7 +114,7 @@ pub struct Run {
     /// The seed of all random draws.
     pub seed: u64,
     /// A seeded bug to enable, to check that it is detected.
-    pub mistake: Option<Mistake>,
+    pub mistake: Option<SeededBug>,
     /// Whether to record a timeline. Recording costs more than the run itself.
     pub timeline: bool,
     /// Numbers of the faults and operator requests to enable; `None` enables all.
@@ -123,7 +123,7 @@ pub struct Run {
 
 /// The result of a run.
 #[derive(Debug)]
-pub struct Report {
+pub struct SeedReport {
     /// The first rule violation, if any.
     pub violation: Option<Violation>,
     /// Hash of the trace. The same seed always gives the same hash.
@@ -144,7 +144,7 @@ impl Run {
 
     /// Enables a seeded bug.
     #[must_use]
-    pub fn with(self, mistake: Mistake) -> Self {
+    pub fn with(self, mistake: SeededBug) -> Self {
         Self { mistake: Some(mistake), ..self }
     }
 
@@ -159,15 +159,19 @@ impl Run {
     }
 
     /// Executes the run.
-    pub fn live(&self) -> Report {
-        Faults::set_here(if let Some(Mistake::Rule(fault)) = self.mistake { Some(fault) } else { None });
-        let life = || self.inside(|| Life::begin(self).run());
+    pub fn execute(&self) -> SeedReport {
+        DisabledRules::set_for_thread(if let Some(SeededBug::Rule(fault)) = self.mistake {
+            Some(fault)
+        } else {
+            None
+        });
+        let life = || self.inside(|| SimulationRun::begin(self).run());
         catch_unwind(AssertUnwindSafe(life)).unwrap_or_else(|panic| {
             let said = panic.downcast_ref::<&str>().map(ToString::to_string);
             let said = said.or_else(|| panic.downcast_ref::<String>().cloned());
             let detail = said.unwrap_or_else(|| "without a message".to_owned());
             let violation = Some(Violation { rule: Rule::NoPanic, at_seconds: 0.0, detail });
-            Report { violation, hash: 0, timeline: Vec::new(), events: 0, counts: BTreeMap::new() }
+            SeedReport { violation, hash: 0, timeline: Vec::new(), events: 0, counts: BTreeMap::new() }
         })
     }
 }
@@ -178,10 +182,10 @@ mod tests {
 
     /// One process executes thousands of runs, so a run must not leak.
     #[test]
-    fn a_life_leaves_nothing_behind_in_memory() {
+    fn a_run_leaks_no_memory() {
         let run = Run::of(1);
         let left = run.inside(|| {
-            let life = Life::begin(&run);
+            let life = SimulationRun::begin(&run);
             let left = life.net.watch_memory();
             assert!(life.run().violation.is_none());
             left

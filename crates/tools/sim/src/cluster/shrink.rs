@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 /// violated. See Zeller and Hildebrandt, "Simplifying and Isolating Failure-Inducing Input", 2002. Returns
 /// `None` if the run violates no rule. The callback gets the number of remaining events after each attempt.
 pub fn shrink(run: &Run, mut tell: impl FnMut(usize)) -> Option<Run> {
-    let whole = Run { timeline: false, ..run.clone() }.live();
+    let whole = Run { timeline: false, ..run.clone() }.execute();
     let rule = whole.violation?.rule;
     let mut left: Vec<u64> =
         run.only.clone().map_or_else(|| (1..=whole.events).collect(), |only| only.into_iter().collect());
@@ -36,6 +36,6 @@ pub fn shrink(run: &Run, mut tell: impl FnMut(usize)) -> Option<Run> {
 
 fn breaks(run: &Run, only: &[u64], rule: Rule) -> bool {
     let only = Some(only.iter().copied().collect::<BTreeSet<_>>());
-    let report = Run { timeline: false, only, ..run.clone() }.live();
+    let report = Run { timeline: false, only, ..run.clone() }.execute();
     report.violation.is_some_and(|violation| violation.rule == rule)
 }

@@ -12,7 +12,7 @@ const SEEDS_FOR_EVERYTHING: u64 = 200;
 
 /// The combined result of many seeds.
 #[derive(Debug, Default)]
-pub struct Found {
+pub struct SweepReport {
     /// Number of seeds run.
     pub seeds: u64,
     /// Combined hash of all traces. It depends on the seeds, but not on thread scheduling.
@@ -23,7 +23,7 @@ pub struct Found {
     pub violations: Vec<(u64, Violation)>,
 }
 
-impl Found {
+impl SweepReport {
     /// Returns the events that should have occurred in this many seeds but did not.
     pub fn missing(&self) -> Vec<&'static str> {
         let never =
@@ -33,16 +33,16 @@ impl Found {
 }
 
 /// Runs these seeds. The callback gets the number of finished seeds.
-pub fn sweep(seeds: Range<u64>, threads: usize, tell: &(dyn Fn(u64) + Sync)) -> Found {
+pub fn sweep(seeds: Range<u64>, threads: usize, tell: &(dyn Fn(u64) + Sync)) -> SweepReport {
     let (next, last) = (AtomicU64::new(seeds.start), seeds.end);
-    let found = Mutex::new(Found::default());
+    let found = Mutex::new(SweepReport::default());
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= last {
                 return;
             }
-            let report = Run::of(seed).live();
+            let report = Run::of(seed).execute();
             let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
             found.seeds += 1;
             found.hash = found.hash.wrapping_add((report.hash ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15));

@@ -1,13 +1,13 @@
 //! Checks the watch API: each watcher sees every change of its node once, in order, with the same events as all others.
 
-use super::Mistake;
+use super::SeededBug;
 use crate::runtime::Raft;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use twinsite_model::{ErrandEnd, Event, Generation, NodeId, Revision};
+use twinsite_model::{Event, Generation, NodeId, ProviderCallOutcome, Revision};
 
 /// One uninterrupted watch: its start, and the revisions that it received.
-struct Stretch {
+struct WatchSession {
     node: NodeId,
     generation: Generation,
     from: Revision,
@@ -17,35 +17,35 @@ struct Stretch {
 
 /// The records of all watchers. Clones share them.
 #[derive(Clone, Default)]
-pub(super) struct Watches(Arc<Mutex<Seen>>);
+pub(super) struct Watches(Arc<Mutex<WatchRecords>>);
 
 #[derive(Default)]
-struct Seen {
+struct WatchRecords {
     events: BTreeMap<(Generation, Revision), Vec<Event>>,
-    stretches: Vec<Stretch>,
+    stretches: Vec<WatchSession>,
     wrong: Option<String>,
     snapshots: u64,
     snapshots_in_a_move: u64,
 }
 
 impl Watches {
-    fn seen(&self) -> MutexGuard<'_, Seen> {
+    fn records(&self) -> MutexGuard<'_, WatchRecords> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Watches a node until its process ends.
-    pub(super) async fn watch(self, node: NodeId, raft: Raft, mistake: Option<Mistake>) {
-        let misses = mistake == Some(Mistake::WatchMisses);
+    pub(super) async fn watch(self, node: NodeId, raft: Raft, mistake: Option<SeededBug>) {
+        let misses = mistake == Some(SeededBug::WatchMisses);
         let mut passed = 0_u64;
         loop {
             let (state, mut changes) = raft.subscribe();
-            let mut stretch = self.seen().begin(node, raft.generation(), state.revision);
+            let mut stretch = self.records().begin(node, raft.generation(), state.revision);
             while let Ok(change) = changes.next().await {
                 passed += 1;
                 if misses && passed.is_multiple_of(100) {
                     continue;
                 }
-                let mut seen = self.seen();
+                let mut seen = self.records();
                 if change.skipped {
                     let moves = change.state.floating_ips.values().any(|ip| ip.operation.is_some());
                     seen.snapshots += 1;
@@ -63,13 +63,13 @@ impl Watches {
 
     /// Returns the number of snapshots that watched nodes installed, and how many of them arrived during a move.
     pub(super) fn snapshots(&self) -> (u64, u64) {
-        let seen = self.seen();
+        let seen = self.records();
         (seen.snapshots, seen.snapshots_in_a_move)
     }
 
     /// Returns the number of provider calls with this outcome.
-    pub(super) fn errands(&self, end: ErrandEnd) -> u64 {
-        let seen = self.seen();
+    pub(super) fn provider_calls(&self, end: ProviderCallOutcome) -> u64 {
+        let seen = self.records();
         let events = seen.events.values().flatten();
         events.filter(|event| matches!(event, Event::ErrandEnded { end: known, .. } if *known == end)).count()
             as u64
@@ -77,10 +77,10 @@ impl Watches {
 
     /// Describes the first inconsistency in the watchers' records, at the end of a run.
     pub(super) fn verdict(&self) -> Option<String> {
-        let seen = self.seen();
-        let missed = |stretch: &Stretch| {
-            let era = (stretch.generation, stretch.from)..=(stretch.generation, stretch.last);
-            let all = seen.events.range(era).map(|((_, revision), _)| *revision);
+        let seen = self.records();
+        let missed = |stretch: &WatchSession| {
+            let generation_history = (stretch.generation, stretch.from)..=(stretch.generation, stretch.last);
+            let all = seen.events.range(generation_history).map(|((_, revision), _)| *revision);
             let missed =
                 all.filter(|revision| *revision > stretch.from).find(|all| !stretch.seen.contains(all))?;
             Some(format!(
@@ -92,9 +92,9 @@ impl Watches {
     }
 }
 
-impl Seen {
+impl WatchRecords {
     fn begin(&mut self, node: NodeId, generation: Generation, from: Revision) -> usize {
-        self.stretches.push(Stretch { node, generation, from, seen: BTreeSet::new(), last: from });
+        self.stretches.push(WatchSession { node, generation, from, seen: BTreeSet::new(), last: from });
         self.stretches.len() - 1
     }
 

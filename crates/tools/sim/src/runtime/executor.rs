@@ -303,24 +303,24 @@ impl Executor {
 
     /// Stops a whole machine. It is suspended (the boot clock keeps counting) or, with `with_clock`, paused
     /// like a guest in live migration.
-    pub(crate) fn hold_still(machine: MachineId, with_clock: bool) {
+    pub(crate) fn pause_machine(machine: MachineId, with_clock: bool) {
         with(|state| {
             let now = state.now;
             let Some(held) = state.machines.get_mut(&machine) else { return };
             held.still = true;
-            if with_clock && !held.clock.is_still() {
-                held.clock.stand_still(now);
+            if with_clock && !held.clock.is_paused() {
+                held.clock.pause(now);
             }
         });
     }
 
     /// Resumes a machine. Returns the time for which its clock was stopped.
-    pub(crate) fn go_on(machine: MachineId) -> Duration {
+    pub(crate) fn resume_machine(machine: MachineId) -> Duration {
         with(|state| {
             let now = state.now;
             let Some(held) = state.machines.get_mut(&machine) else { return Duration::ZERO };
             held.still = false;
-            let missed = held.clock.go_on(now);
+            let missed = held.clock.resume(now);
             state.wake_all_of(machine);
             missed
         })

@@ -5,7 +5,7 @@ const MS: u64 = 1_000_000;
 
 /// openraft's own tests of a runtime.
 #[test]
-fn openraft_finds_nothing_wrong_with_it() {
+fn passes_the_runtime_suite_of_openraft() {
     twinsite_consensus::runtime::traits::testing::Suite::<SimRuntime>::test_all();
 }
 
@@ -42,15 +42,15 @@ fn a_frozen_process_catches_up_and_its_clock_has_run() {
 }
 
 #[test]
-fn a_machine_that_stands_still_misses_the_time() {
+fn a_paused_machine_misses_the_time() {
     let mut executor = Executor::new(1);
     let machine = Executor::add_machine(0);
     let notes = Notes::default();
     ticks(Executor::add_process(machine), 10, "tick", &notes);
     executor.run_until(15 * MS, |_| ());
-    Executor::hold_still(machine, true);
+    Executor::pause_machine(machine, true);
     executor.run_until(100 * MS, |_| ());
-    Executor::go_on(machine);
+    Executor::resume_machine(machine);
     executor.run_until(110 * MS, |_| ());
     assert_eq!(noted(&notes), [(10, "tick"), (105, "tick")]);
 }
@@ -70,7 +70,7 @@ fn a_fast_clock_ticks_sooner() {
 }
 
 #[test]
-fn a_killed_process_is_gone_and_whoever_waits_for_it_hears_so() {
+fn joining_a_task_of_a_killed_process_fails() {
     let mut executor = Executor::new(1);
     let process = Executor::add_process(Executor::add_machine(0));
     let notes = Notes::default();
@@ -85,7 +85,7 @@ fn a_killed_process_is_gone_and_whoever_waits_for_it_hears_so() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_order_and_another_one_another() {
+fn the_seed_determines_the_task_order() {
     let order = |seed| {
         let mut executor = Executor::new(seed);
         let notes = Notes::default();

@@ -13,7 +13,7 @@ fn sentinel() -> RedisSentinelSpec {
 }
 
 #[test]
-fn there_is_one_way_to_it() {
+fn only_one_redis_source_is_allowed() {
     let url = || Some("redis://10.3.0.9:6379".to_owned());
     found("redis.url", "servers of this cluster, too", |s| {
         (s.redis.url, s.redis.servers) = (url(), vec![server(s, 0)]);
@@ -40,7 +40,7 @@ fn sentinels_have_a_name_and_addresses() {
 }
 
 #[test]
-fn servers_are_beside_nodes_that_serve_and_reached_by_the_others() {
+fn servers_need_a_serving_node_and_a_reachable_address() {
     found("redis.server[1] (gone).node", "no node `gone` that serves", |s| {
         let name = "gone".parse().unwrap();
         s.redis.servers = vec![RedisServerSpec { node: name, ..server(s, 0) }];

@@ -51,7 +51,7 @@ fn routes() {
 }
 
 #[test]
-fn routes_that_answer_by_themselves_or_look_closer() {
+fn direct_responses_and_match_conditions() {
     use crate::spec::{RedirectSpec, RespondSpec};
     let first = "route[1] (signalling)";
     let key = |field: &str| format!("{first}.{field}");
@@ -113,7 +113,7 @@ fn routes_that_answer_by_themselves_or_look_closer() {
 }
 
 #[test]
-fn a_route_that_looks_closer_hides_no_other() {
+fn a_route_with_conditions_shadows_no_other() {
     let hidden = |closer: bool| {
         let mut spec = spec();
         spec.routes[0].path = "/*".to_owned();

@@ -1,0 +1,250 @@
+//! Tests of provider calls, with a real log and a scripted provider.
+
+use super::*;
+use crate::single_node::{NoPeers, SingleNode, wait_until};
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use tokio::sync::watch;
+use twinsite_consensus::TokioRuntime;
+use twinsite_floating_ip::ProviderFuture;
+use twinsite_floating_ip::routed::Routing;
+use twinsite_model::spec::{HumanDuration, ProviderKind};
+use twinsite_model::{Command, Fence, Format, OperationKind, Reason, Token};
+
+const INCARNATION: Incarnation = Incarnation(7);
+/// Call timeout that never expires during a test.
+const LONG: Duration = Duration::from_mins(1);
+
+#[derive(Default)]
+struct FakeProvider {
+    to: Mutex<Option<NodeId>>,
+    /// Number of routing queries.
+    looks: AtomicU32,
+    calls: Mutex<Vec<ProviderCallId>>,
+    /// Calls are rejected while this is set.
+    refuses: AtomicBool,
+    /// Calls hang while this is set.
+    hangs: watch::Sender<bool>,
+}
+
+impl FakeProvider {
+    fn calls(&self) -> Vec<ProviderCallId> {
+        self.calls.lock().unwrap().clone()
+    }
+}
+
+impl RoutedApi for FakeProvider {
+    fn routing(&self) -> ProviderFuture<'_, Result<Routing, RoutedError>> {
+        self.looks.fetch_add(1, Ordering::Relaxed);
+        let to = *self.to.lock().unwrap();
+        Box::pin(std::future::ready(Ok(Routing { to, busy: false })))
+    }
+
+    fn route<'a>(
+        &'a self,
+        errand: &'a ProviderCall,
+        until: BootTime,
+    ) -> ProviderFuture<'a, Result<(), RoutedError>> {
+        Box::pin(async move {
+            assert!(twinsite_floating_ip::boot_now() < until, "its time is over");
+            self.calls.lock().unwrap().push(errand.id);
+            let mut hangs = self.hangs.subscribe();
+            drop(hangs.wait_for(|hangs| !hangs).await);
+            if self.refuses.load(Ordering::Relaxed) {
+                return Err(RoutedError::Refused("no".to_owned()));
+            }
+            *self.to.lock().unwrap() = Some(errand.to);
+            Ok(())
+        })
+    }
+}
+
+/// A single node that owns a routed address and polls its provider.
+struct RunnerFixture {
+    lead: SingleNode,
+    told: Arc<FakeProvider>,
+    errands: ProviderStatusMap,
+    stop: CancellationToken,
+}
+
+impl RunnerFixture {
+    async fn start() -> Self {
+        let lead = lead().await;
+        lead.commit_spec().await;
+        lead.commit(Command::RaiseFormat { format: Format::NEWEST }).await;
+        let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
+        let begun = lead
+            .commit(Command::BeginOperation {
+                ip: ip.clone(),
+                kind: OperationKind::Placement,
+                reason: Reason::NoOwner,
+                evidence: Vec::new(),
+                from: None,
+                target: me,
+                target_incarnation: INCARNATION,
+                overrides: Vec::new(),
+            })
+            .await;
+        let twinsite_model::Effect::Began(operation) = begun else { panic!("{begun:?}") };
+        let (fence, detail) = (Fence::NoOwner, String::new());
+        lead.commit(Command::CompleteFence { ip: ip.clone(), operation, fence, detail }).await;
+        lead.commit(Command::Assign { ip: ip.clone(), operation }).await;
+        Self::run(lead)
+    }
+
+    fn run(lead: SingleNode) -> Self {
+        let (ip, me) = (lead.ip(), lead.spec.nodes[0].id);
+        let (told, errands, stop) =
+            (Arc::<FakeProvider>::default(), ProviderStatusMap::default(), CancellationToken::new());
+        let runner = ProviderCallRunner {
+            ip,
+            me,
+            incarnation: INCARNATION,
+            raft: lead.raft.clone(),
+            peers: NoPeers,
+            api: Arc::clone(&told) as Arc<dyn RoutedApi>,
+            errands: errands.clone(),
+            changed: Arc::default(),
+        };
+        tokio::spawn(runner.run(stop.clone()));
+        Self { lead, told, errands, stop }
+    }
+
+    fn token(&self) -> Token {
+        self.lead.raft.state().owner(&self.lead.ip()).unwrap().token
+    }
+
+    /// Assigns a provider call with the given timeout to the node.
+    async fn send(&self, within: Duration) -> ProviderCallId {
+        let (ip, me) = (self.lead.ip(), self.lead.spec.nodes[0].id);
+        let token = self.token();
+        let command = Command::SendErrand { ip, by: me, incarnation: INCARNATION, token, to: me, within };
+        self.lead.commit(command).await;
+        self.lead.raft.state().floating_ips[&self.lead.ip()].errands
+    }
+
+    fn status(&self) -> ProviderCallStatus {
+        self.errands.of::<TokioRuntime>(&self.lead.ip())
+    }
+
+    async fn ends(&self, errand: ProviderCallId, end: ProviderCallOutcome) {
+        wait_until("its end", || self.status().errand == Some((errand, end))).await;
+    }
+
+    async fn end(&self, errand: ProviderCallId, end: ProviderCallOutcome) {
+        self.lead.commit(Command::EndErrand { ip: self.lead.ip(), errand, end }).await;
+    }
+}
+
+impl Drop for RunnerFixture {
+    fn drop(&mut self) {
+        self.stop.cancel();
+    }
+}
+
+async fn lead() -> SingleNode {
+    SingleNode::start(INCARNATION, |spec| {
+        spec.nodes.truncate(1);
+        spec.floating_ips[0].provider = ProviderKind::Ovh;
+        spec.floating_ips[0].interface = None;
+        spec.timing.provider_call = Some(HumanDuration(Duration::from_millis(400)));
+    })
+    .await
+}
+
+/// An earlier query would use the default timeout and could block further polls for ten seconds.
+#[tokio::test]
+async fn provider_is_not_polled_without_a_specification() {
+    let away = RunnerFixture::run(lead().await);
+    // On a single thread, every task that was ready has run after the yield.
+    tokio::task::yield_now().await;
+    assert_eq!(away.told.looks.load(Ordering::Relaxed), 0);
+    away.lead.commit_spec().await;
+    wait_until("a look", || away.status().routing.is_some()).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_is_made_once_and_later_polls_show_it() {
+    let away = RunnerFixture::start().await;
+    wait_until("a look", || away.status().routing.is_some_and(|seen| seen.to.is_none())).await;
+    let errand = away.send(LONG).await;
+    away.ends(errand, ProviderCallOutcome::Accepted).await;
+    assert_eq!(away.told.calls(), [errand]);
+    // Queries made before the outcome is committed do not count as later than the call.
+    assert!(away.status().routing.is_none_or(|seen| seen.after < errand));
+    away.end(errand, ProviderCallOutcome::Accepted).await;
+    let me = away.lead.spec.nodes[0].id;
+    let seen = || away.status().routing.is_some_and(|seen| seen.after == errand && seen.to == Some(me));
+    wait_until("a look after it", seen).await;
+    assert_eq!(away.told.calls(), [errand], "once");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn timeouts_and_rejections_are_reported() {
+    let away = RunnerFixture::start().await;
+    away.told.hangs.send_replace(true);
+    let first = away.send(Duration::from_millis(300)).await;
+    away.ends(first, ProviderCallOutcome::Unanswered).await;
+    away.end(first, ProviderCallOutcome::Unanswered).await;
+    away.told.hangs.send_replace(false);
+    away.told.refuses.store(true, Ordering::Relaxed);
+    let second = away.send(LONG).await;
+    away.ends(second, ProviderCallOutcome::Refused).await;
+    assert_eq!(away.told.calls(), [first, second]);
+}
+
+/// The node learns of a call only after it was cancelled, and must not make it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cancelled_or_revoked_calls_are_not_made() {
+    let away = RunnerFixture::start().await;
+    away.told.hangs.send_replace(true);
+    let first = away.send(LONG).await;
+    wait_until("the call", || away.told.calls() == [first]).await;
+    // While the first call hangs, a second one is assigned and cancelled. The log allows that once the first
+    // has an outcome.
+    away.end(first, ProviderCallOutcome::Unanswered).await;
+    let second = away.send(LONG).await;
+    away.lead.commit(Command::RecallErrand { ip: away.lead.ip(), errand: second }).await;
+    away.told.hangs.send_replace(false);
+    away.ends(second, ProviderCallOutcome::NotMade).await;
+    away.end(second, ProviderCallOutcome::NotMade).await;
+
+    away.told.hangs.send_replace(true);
+    let third = away.send(LONG).await;
+    wait_until("the call", || away.told.calls().contains(&third)).await;
+    away.end(third, ProviderCallOutcome::Unanswered).await;
+    let fourth = away.send(LONG).await;
+    // The owner loses its right to the address.
+    let ip = away.lead.ip();
+    let operation = away.lead.raft.state().floating_ips[&ip].operation.as_ref().map(|running| running.id);
+    away.lead.finish(operation.unwrap()).await;
+    away.lead
+        .commit(Command::BeginOperation {
+            ip,
+            kind: OperationKind::Failover,
+            reason: Reason::Operator,
+            evidence: Vec::new(),
+            from: Some(away.token()),
+            target: away.lead.spec.nodes[0].id,
+            target_incarnation: INCARNATION,
+            overrides: Vec::new(),
+        })
+        .await;
+    away.told.hangs.send_replace(false);
+    away.ends(fourth, ProviderCallOutcome::NotMade).await;
+    let called: BTreeSet<_> = away.told.calls().into_iter().collect();
+    assert_eq!(called, BTreeSet::from([first, third]));
+    assert_eq!(away.told.calls().len(), 2);
+}
+
+/// A host that resumes from a suspend must not announce an address based on stale routing.
+#[test]
+fn routing_expires_and_the_result_of_a_call_does_not() {
+    let at = |seconds| BootTime(Duration::from_secs(seconds));
+    let routing = Some(RoutingView { to: Some(NodeId(1)), busy: false, after: ProviderCallId(1) });
+    let errand = Some((ProviderCallId(1), ProviderCallOutcome::Accepted));
+    let said =
+        ProviderCallStatus { routing, routing_expires: at(35), errand, ..ProviderCallStatus::default() };
+    assert_eq!(said.at(at(34)), said);
+    assert_eq!(said.at(at(35)), ProviderCallStatus { routing: None, ..said });
+}

@@ -1,0 +1,23 @@
+//! Bootstraps a cluster: its certificate authority, its specification, and the files of each host.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `comments` | updates a `cluster.toml` and keeps its comments |
+//! | `draft` | generates the initial `cluster.toml` from a few options |
+//! | `folder` | the cluster folder on the operator's machine |
+//! | `renewal` | renews certificates before they expire |
+//! | `invitation` | sends a host its files, once, in exchange for a token; the private key never leaves the host |
+
+mod comments;
+mod draft;
+mod folder;
+mod invitation;
+mod renewal;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use comments::update_text;
+pub(crate) use draft::{FloatingIpDraft, SiteValues, SpecDraft};
+pub(crate) use folder::{ClusterFolder, ClusterFolderError, GeneratedFiles, HOST_FILES, write_atomically};
+pub(crate) use invitation::{Invitation, InvitationError, InvitationToken, accept};
+pub(crate) use renewal::RenewedCertificate;

@@ -1,0 +1,220 @@
+//! Election schedule: nodes stand for election in a fixed order.
+//!
+//! openraft waits a random time between the end of the voters' lease and an election, and all nodes share the
+//! upper bound. Split votes and the speed of an election then depend on chance, and any delay uses up a
+//! healthy owner's lease. Here every node knows its position in one agreed order instead. It stands as soon
+//! as the lease has expired and the nodes before it have had their chance.
+//!
+//! A leader may fail gradually, with a full disk or links that fail one by one. Some voters then receive
+//! heartbeats for longer than others, and their lease rejects the first candidate. A node therefore retries
+//! at growing intervals while there is no leader.
+//!
+//! Safety does not depend on the schedule. Each election starts with a pre-vote, which voters with a live
+//! leader reject. openraft's own timer remains as a fallback.
+
+use crate::consensus::Consensus;
+use openraft::AsyncRuntime;
+use openraft::async_runtime::Select2;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::{Instant as _, ServerState};
+use std::sync::Arc;
+use tokio::sync::watch;
+use twinsite_model::{NodeId, Timing};
+
+/// Position of a node that is not in the order: last in a cluster of the usual size. openraft's own timer may fire first.
+const UNKNOWN: u32 = 4;
+
+/// Inputs that determine when this node stands for election.
+#[derive(Clone)]
+struct ElectionTimer<Instant> {
+    me: NodeId,
+    /// The order in which nodes stand.
+    order: Arc<[NodeId]>,
+    /// The leader that last contacted this node, and when. `None` if no leader has contacted this incarnation.
+    heard: Option<(NodeId, Instant)>,
+    /// Time at which this node last supported another node's election.
+    helped: Option<Instant>,
+    /// Time of the first pre-vote request from another node since the last leader contact.
+    asked: Option<Instant>,
+}
+
+impl<Instant: openraft::Instant> ElectionTimer<Instant> {
+    /// Returns the number of nodes before this one, not counting the silent leader.
+    fn position(&self) -> u32 {
+        let silent = self.heard.map(|(leader, _)| leader);
+        let mut standing = self.order.iter().filter(|node| Some(**node) != silent);
+        let place = standing.position(|node| *node == self.me);
+        place.and_then(|place| u32::try_from(place).ok()).unwrap_or(UNKNOWN)
+    }
+
+    /// Returns the earliest time to stand: `last_heartbeat + election_max + heartbeat × (1 + position)`.
+    ///
+    /// * `election_max` is the voters' lease.
+    /// * One heartbeat covers a message still in flight when the leader fails, which starts another voter's lease later.
+    /// * Each earlier node gets a full heartbeat. Half of one passed before a request reached the other site
+    ///   (15 ms on busy machines with `lan`).
+    ///
+    /// The time is later in three cases:
+    ///
+    /// * This node supported a candidate. It waits for the winner's first heartbeat, because on a busy
+    ///   machine it would otherwise depose the new leader.
+    /// * Another node requested a pre-vote. It gets the same time even if this node still trusts the old
+    ///   leader, because others may not, and two candidates would split the vote. Only the first request
+    ///   since the last leader contact counts, because a partitioned node keeps asking.
+    /// * This node already `stood` since the last leader contact. It retries after a round trip, because the
+    ///   rejecting voters may have received a later heartbeat. The interval then grows, because a partitioned
+    ///   node would retry indefinitely.
+    fn next_election_at(&self, timing: &Timing, stood: Option<Instant>) -> Option<Instant> {
+        let (_, heard) = self.heard?;
+        let behind = timing.heartbeat * self.position();
+        let first = heard + timing.election_max + timing.heartbeat + behind;
+        let another = self.helped.max(self.asked.filter(|asked| *asked > heard));
+        let after_help = another.map(|another| another + 2 * timing.heartbeat + behind);
+        let again = stood.filter(|stood| *stood > heard);
+        let again = again.map(|stood| stood + timing.heartbeat.max((stood - heard) / 8));
+        Some(first.max(after_help.unwrap_or(first)).max(again.unwrap_or(first)))
+    }
+}
+
+/// Tracks the last leader contact and the election order.
+pub(crate) struct ElectionSchedule<RT: AsyncRuntime>(watch::Sender<ElectionTimer<RT::Instant>>);
+
+impl<RT: AsyncRuntime> ElectionSchedule<RT> {
+    pub(crate) fn new(me: NodeId) -> Self {
+        Self(watch::Sender::new(ElectionTimer {
+            me,
+            order: Arc::default(),
+            heard: None,
+            helped: None,
+            asked: None,
+        }))
+    }
+
+    /// Records that a leader's message was just accepted.
+    pub(crate) fn record_leader_contact(&self, leader: NodeId) {
+        self.0.send_modify(|turn| turn.heard = Some((leader, openraft::Instant::now())));
+    }
+
+    /// Records a pre-vote request from another node.
+    pub(crate) fn record_pre_vote_request(&self) {
+        self.0.send_if_modified(|turn| {
+            let is_first = turn.asked.is_none_or(|asked| turn.heard.is_some_and(|(_, heard)| asked <= heard));
+            if is_first {
+                tracing::debug!("another node requested a pre-vote");
+                turn.asked = Some(openraft::Instant::now());
+            }
+            is_first
+        });
+    }
+
+    /// Records that this node supports another node's election.
+    pub(crate) fn record_vote(&self) {
+        self.0.send_modify(|turn| turn.helped = Some(openraft::Instant::now()));
+    }
+}
+
+impl<RT: AsyncRuntime> Consensus<RT> {
+    /// Sets the order in which nodes stand for election. It is only a preference; any node may still become leader.
+    pub fn set_election_order(&self, order: &[NodeId]) {
+        self.shared.turns.0.send_if_modified(|turn| {
+            let is_other = *turn.order != *order;
+            if is_other {
+                turn.order = order.into();
+            }
+            is_other
+        });
+    }
+
+    /// Starts an election at the scheduled time, and retries while there is no leader.
+    pub(crate) async fn run_election_timer(self) {
+        let timing = &self.shared.options.timing;
+        let mut changes = self.shared.turns.0.subscribe();
+        let mut stood = None;
+        while self.shared.published.stopped().is_none() {
+            let turn = changes.borrow_and_update().clone();
+            let silence = async {
+                match turn.next_election_at(timing, stood) {
+                    Some(at) => RT::sleep_until(at).await,
+                    None => std::future::pending().await,
+                }
+            };
+            match RT::select2(changes.changed(), silence).await {
+                Select2::First(Ok(())) => {}
+                Select2::First(Err(_)) => return,
+                Select2::Second(()) => {
+                    if self.may_stand() {
+                        tracing::debug!(place = turn.position(), "starting a scheduled election");
+                        if self.raft.trigger().elect(true).await.is_err() {
+                            return;
+                        }
+                    }
+                    stood = Some(RT::Instant::now());
+                }
+            }
+        }
+    }
+
+    /// Whether this node may start an election. A leader needs none. A candidate has won its pre-vote and its
+    /// votes are being written to disk, so another round would discard that progress.
+    fn may_stand(&self) -> bool {
+        let state = self.raft.server_metrics().borrow_watched().state;
+        !matches!(state, ServerState::Leader | ServerState::Candidate)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TokioRuntime;
+    use std::time::Duration;
+    use twinsite_model::Profile;
+
+    type Instant = <TokioRuntime as AsyncRuntime>::Instant;
+
+    #[tokio::test]
+    async fn only_the_first_pre_vote_after_leader_contact_counts() {
+        let turns = ElectionSchedule::<TokioRuntime>::new(NodeId(1));
+        let asked = || {
+            turns.record_pre_vote_request();
+            turns.0.borrow().asked.unwrap()
+        };
+        let first = asked();
+        assert_eq!(asked(), first, "who is cut off asks again and again");
+        turns.record_leader_contact(NodeId(2));
+        let second = asked();
+        assert!(second > first, "another silence");
+        assert_eq!(asked(), second);
+    }
+
+    #[test]
+    fn elections_back_off_until_a_leader_makes_contact() {
+        let timing = Timing::of(Profile::Lan);
+        let heard = Instant::now();
+        let ms = Duration::from_millis;
+        let (leader, order) = (NodeId(3), [3, 2, 1].map(NodeId).into());
+        let turn =
+            ElectionTimer { me: NodeId(1), order, heard: Some((leader, heard)), helped: None, asked: None };
+        let comes = |turn: &ElectionTimer<Instant>, stood: Option<Duration>| {
+            turn.next_election_at(&timing, stood.map(|stood| heard + stood)).unwrap() - heard
+        };
+        // This node is second of the two remaining nodes.
+        let first = timing.election_max + timing.heartbeat * 2;
+        assert_eq!(turn.position(), 1);
+        assert_eq!(ElectionTimer { order: Arc::default(), ..turn.clone() }.position(), UNKNOWN);
+        assert_eq!(comes(&turn, None), first);
+        assert_eq!(comes(&turn, Some(first)), first + timing.heartbeat);
+        assert_eq!(comes(&turn, Some(ms(400))), ms(450));
+        assert_eq!(comes(&turn, Some(ms(40_000))), ms(45_000));
+
+        let helps = ElectionTimer { helped: Some(heard + ms(390)), ..turn.clone() };
+        assert_eq!(comes(&helps, Some(ms(340))), ms(390) + timing.heartbeat * 3);
+        let asked = ElectionTimer { asked: Some(heard + ms(160)), ..turn.clone() };
+        assert_eq!(comes(&asked, None), ms(160) + timing.heartbeat * 3);
+        let before = ElectionTimer { heard: Some((leader, heard + ms(200))), ..asked };
+        assert_eq!(comes(&before, None), ms(200) + first, "asked in an earlier silence");
+        // A candidacy from before the last leader contact has no effect.
+        let later = ElectionTimer { heard: Some((leader, heard + ms(1_000))), ..turn.clone() };
+        assert_eq!(comes(&later, Some(ms(990))), ms(1_000) + first);
+        assert_eq!(ElectionTimer { heard: None, ..turn }.next_election_at(&timing, None), None);
+    }
+}

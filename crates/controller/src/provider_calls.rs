@@ -1,0 +1,223 @@
+//! Reconciles the provider's routing of an address with its committed owner, through provider calls (see
+//! `twinsite_model::errand`). The logic is level-triggered: it compares the observed routing with the owner,
+//! regardless of the cause of a difference. A new leader resumes from the journal.
+//!
+//! At most one call is in flight. The next call is assigned once the last one has ended and a node has
+//! queried the provider since. The provider may still be busy with that call, or with one made from its
+//! console.
+
+use crate::next::NextAction;
+use crate::report::{ProviderView, RoutingView};
+use crate::view::View;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_model::spec::FloatingIpSpec;
+use twinsite_model::{
+    BootTime, Command, DisabledRule, DisabledRules, FloatingIpName, Format, NodeId, Owner, ProviderCall,
+    ProviderCallId, ProviderCallOutcome,
+};
+
+/// Pause between provider calls, so that a rejecting provider is not flooded.
+fn pause(view: &View<'_>) -> Duration {
+    view.timing.provider_call / 4
+}
+
+/// Returns the next action for the routing of an address.
+pub(crate) fn next(view: &View<'_>, ip: &FloatingIpSpec, faults: &DisabledRules) -> NextAction {
+    if view.state.format < Format::ERRANDS || view.spec.policy.observe_only {
+        return NextAction::default();
+    }
+    let Some(entry) = view.state.floating_ips.get(&ip.name) else { return NextAction::default() };
+    match &entry.errand {
+        Some(errand) => track_call(view, &ip.name, errand, faults),
+        None => match &entry.owner {
+            // The survivor of a forced recovery does not know which calls were made under newer tokens of the
+            // previous generation. An owner of that generation is replaced soon.
+            Some(owner) if !owner.revoked && owner.token.generation == view.state.generation => {
+                compare(view, &ip.name, owner, entry.errands)
+            }
+            Some(_) | None => NextAction::default(),
+        },
+    }
+}
+
+fn track_call(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    errand: &ProviderCall,
+    faults: &DisabledRules,
+) -> NextAction {
+    let end = |end| NextAction::propose([Command::EndErrand { ip: ip.clone(), errand: errand.id, end }]);
+    if let Some(said) = reported_outcome(view, ip, errand) {
+        return end(said);
+    }
+    let since = view.leader_term.provider_call_since(ip).unwrap_or(view.now);
+    let over = since + view.timing.outlast(errand.within);
+    if errand.recalled {
+        // No call starts after the cancellation, and any earlier call has timed out on every clock.
+        if view.now >= over || faults.has(DisabledRule::ErrandNotWaitedFor) {
+            return end(ProviderCallOutcome::WaitedOut);
+        }
+        return NextAction::wait(
+            Some(over),
+            format!("every call of errand {} to have had its time", errand.id),
+        );
+    }
+    let owned = view.owner(ip).is_some_and(|owner| owner.token == errand.token && !owner.revoked);
+    let lives = view.state.nodes.get(&errand.by).is_some_and(|life| life.incarnation == errand.incarnation);
+    let silent = view.settled() && view.fresh_report(errand.by).is_none();
+    if !owned || !lives || silent || view.now >= over {
+        return NextAction::propose([Command::RecallErrand { ip: ip.clone(), errand: errand.id }]);
+    }
+    NextAction::wait(Some(over), format!("{} to call the provider", view.name(errand.by)))
+}
+
+/// Returns the outcome reported by the assigned node. It stays valid regardless of the report's age.
+fn reported_outcome(
+    view: &View<'_>,
+    ip: &FloatingIpName,
+    errand: &ProviderCall,
+) -> Option<ProviderCallOutcome> {
+    let (_, report) = view.leader_term.report(errand.by)?;
+    let (id, end) = report.floating_ips.get(ip)?.errand?;
+    (report.incarnation == errand.incarnation && id == errand.id).then_some(end)
+}
+
+/// Returns each node with a fresh report that has queried the provider, and the routing that it observed.
+fn routing_reports<'a>(
+    view: &'a View<'a>,
+    ip: &'a FloatingIpName,
+) -> impl Iterator<Item = (NodeId, &'a RoutingView)> + use<'a> {
+    let nodes = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    nodes.filter_map(move |report| Some((report.node, report.floating_ips.get(ip)?.routing.as_ref()?)))
+}
+
+/// Returns the nodes that have credentials but could not move the address, each with the reason.
+pub(crate) fn unable<'a>(
+    view: &'a View<'a>,
+    ip: &'a FloatingIpName,
+) -> impl Iterator<Item = (NodeId, &'a str)> + use<'a> {
+    let nodes = view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id));
+    nodes.filter_map(move |report| match report.floating_ips.get(ip)?.provider.as_ref()? {
+        ProviderView::Able => None,
+        ProviderView::Unable { why } => Some((report.node, why.as_str())),
+    })
+}
+
+/// Returns the reason why no node can reach the provider of an address. Returns `None` if one can, or if the
+/// address is not routed.
+pub(crate) fn no_caller_reason(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    if !ip.provider.is_routed() || routing_reports(view, &ip.name).next().is_some() {
+        return None;
+    }
+    let why: Vec<_> =
+        unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node))).collect();
+    let provider = ip.provider.as_str();
+    Some(if why.is_empty() {
+        format!("no node that is heard has credentials: write [provider.{provider}] in the node.toml of some")
+    } else {
+        format!("no node gets an answer of the provider: {}", why.join("; "))
+    })
+}
+
+/// Returns the reason why a move requested now would fail at the provider, or `None` if some node's credentials work.
+pub(crate) fn unmovable(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    if !ip.provider.is_routed() {
+        return None;
+    }
+    let mut able =
+        view.spec.nodes.iter().filter_map(|node| view.fresh_report(node.id)?.floating_ips.get(&ip.name));
+    if able.any(|known| known.routing.is_some() && known.provider == Some(ProviderView::Able)) {
+        return None;
+    }
+    no_caller_reason(view, ip).or_else(|| {
+        let why = unable(view, &ip.name).map(|(node, why)| format!("{}: {why}", view.name(node)));
+        Some(format!("no node's credentials move it: {}", why.collect::<Vec<_>>().join("; ")))
+    })
+}
+
+/// Returns the reason why an address is not yet routed to its committed owner, if that is the case.
+pub(crate) fn pending(view: &View<'_>, ip: &FloatingIpSpec) -> Option<String> {
+    let owner = view.owner(&ip.name).filter(|_| ip.provider.is_routed())?;
+    let routed = match route(view, &ip.name) {
+        Route::To(node) if node == owner.node => return None,
+        Route::To(node) => format!("the provider routes it to {}", view.name(node)),
+        Route::Elsewhere => "the provider routes it to no node".to_owned(),
+        Route::Unsettled => match no_caller_reason(view, ip) {
+            Some(why) => return Some(why),
+            None => "the provider works on it, or was not looked at since it was called".to_owned(),
+        },
+    };
+    let unable = unable(view, &ip.name).map(|(node, why)| format!("; {}: {why}", view.name(node)));
+    Some(routed + &unable.collect::<String>())
+}
+
+/// The provider's routing of an address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// Routed to a node.
+    To(NodeId),
+    /// Routed to a target outside the cluster.
+    Elsewhere,
+    /// Unknown: no node has queried the provider since the last call, the provider is busy, or the reports disagree.
+    Unsettled,
+}
+
+/// Returns the routing of an address according to all queries since the last provider call.
+pub(crate) fn route(view: &View<'_>, ip: &FloatingIpName) -> Route {
+    let last = view.state.floating_ips.get(ip).map_or(ProviderCallId(0), |entry| entry.errands);
+    let mut current = routing_reports(view, ip).map(|(_, seen)| seen).filter(|seen| seen.after >= last);
+    let Some(first) = current.next() else { return Route::Unsettled };
+    if first.busy || current.any(|other| other.busy || other.to != first.to) {
+        return Route::Unsettled;
+    }
+    first.to.map_or(Route::Elsewhere, Route::To)
+}
+
+/// Returns the node to which each routed address points. Addresses with unknown routing are omitted.
+pub(crate) fn routes(view: &View<'_>) -> BTreeMap<FloatingIpName, NodeId> {
+    let routed = view.spec.floating_ips.iter().filter(|ip| ip.provider.is_routed());
+    let to = routed.filter_map(|ip| match route(view, &ip.name) {
+        Route::To(node) => Some((ip.name.clone(), node)),
+        Route::Elsewhere | Route::Unsettled => None,
+    });
+    to.collect()
+}
+
+fn compare(view: &View<'_>, ip: &FloatingIpName, owner: &Owner, last: ProviderCallId) -> NextAction {
+    match route(view, ip) {
+        Route::To(node) if node == owner.node => return NextAction::default(),
+        Route::To(_) | Route::Elsewhere => {}
+        Route::Unsettled => {
+            return NextAction::wait(
+                None,
+                "the provider to be seen, and to have done what it was told before",
+            );
+        }
+    }
+    let may_ask =
+        view.leader_term.provider_call_since(ip).map_or(BootTime::default(), |since| since + pause(view));
+    if last > ProviderCallId(0) && view.now < may_ask {
+        return NextAction::wait(Some(may_ask), "a moment to pass since the last errand");
+    }
+    // Rotate through the nodes, starting with the owner, so that a failing node is not chosen every time. A
+    // node that reports a problem is chosen only if there is no other.
+    let mut able: Vec<_> = routing_reports(view, ip).map(|(node, _)| node).collect();
+    let says_no = |node: &NodeId| unable(view, ip).any(|(unable, _)| unable == *node);
+    if !able.iter().all(says_no) {
+        able.retain(|node| !says_no(node));
+    }
+    able.sort_by_key(|node| (*node != owner.node, *node));
+    let Some(by) = able.get(last.0 as usize % able.len().max(1)).copied() else {
+        return NextAction::default();
+    };
+    let Some(life) = view.state.nodes.get(&by) else { return NextAction::default() };
+    NextAction::propose([Command::SendErrand {
+        ip: ip.clone(),
+        by,
+        incarnation: life.incarnation,
+        token: owner.token,
+        to: owner.node,
+        within: view.timing.provider_call,
+    }])
+}

@@ -1,0 +1,439 @@
+//! The thread that keeps an address unblocked, one short window at a time, while its lease is valid.
+//!
+//! The windows are short, so this is a dedicated thread that other work cannot delay. The address is blocked
+//! as soon as the thread stops running. Calls that may wait long in the kernel run on two other threads, for
+//! the address's lifetime and for announcements. They wait for the lock over all interfaces, or for a grace
+//! period when a raw socket closes. That took seconds on a busy machine.
+
+use super::address::AddressHandle;
+use super::announce::AddressAnnouncer;
+use super::firewall::{Firewall, UnblockError};
+use super::interface_address::InterfaceAddress;
+use super::layers::Layers;
+use super::stale_sockets;
+use crate::clock::Lease;
+use crate::connection::ConnectionTuple;
+use std::io;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+use tokio::sync::oneshot;
+use twinsite_machine::raise_thread_priority;
+use twinsite_model::{HardwareAddress, Token};
+
+/// Longest window for which an address is unblocked. A frozen holder's kernel keeps answering for this long.
+pub const LIT_AT_MOST: Duration = Duration::from_millis(160);
+/// Interval between refreshes of the window. Several may be late before the window expires.
+const LIT_EVERY: Duration = Duration::from_millis(40);
+/// Interval between refreshes of the address's lifetime.
+const ADDRESS_EVERY: Duration = Duration::from_millis(500);
+
+/// The name, address and interface of a floating IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct InterfaceBinding {
+    pub(super) name: String,
+    pub(super) address: IpAddr,
+    pub(super) interface: String,
+}
+
+/// Returns the connections that were open under tokens older than the given one.
+pub(super) type EarlierConnections = Arc<dyn Fn(Token) -> Vec<ConnectionTuple> + Send + Sync>;
+
+type ResultSender = oneshot::Sender<io::Result<()>>;
+
+enum WorkerCommand {
+    /// Installs the rules in the blocked state, then adds the address for the duration of this lease.
+    Prepare(Lease, ResultSender),
+    /// Unblocks the address for the duration of this lease.
+    Light(Lease, ResultSender),
+    /// Blocks the address.
+    Darken(ResultSender),
+    /// Blocks and removes the address.
+    Remove(ResultSender),
+}
+
+/// Handle of the thread. Dropping it releases the address; the rules remain in the blocked state.
+pub(super) struct FirewallRefresher {
+    orders: Sender<WorkerCommand>,
+    shared: Arc<RefresherState>,
+}
+
+/// State shared between the handle and the threads.
+#[derive(Default)]
+struct RefresherState {
+    lit: AtomicBool,
+    /// Whether the rules are in place.
+    guarded: Arc<AtomicBool>,
+    /// Whether the thread has exited, for any reason.
+    ended: AtomicBool,
+    /// The current firewall error and the current address error. Each is cleared on recovery.
+    errors: Mutex<[Option<String>; 2]>,
+    /// Conflict state of the current holding period.
+    strangers: Mutex<AddressConflict>,
+}
+
+/// Another host that answers for the address, as detected during one holding period.
+#[derive(Default)]
+struct AddressConflict {
+    /// Number of the holding period. Reports from an earlier one are ignored: its thread may still be in the
+    /// kernel, closing a socket.
+    holding: u64,
+    known: Option<HardwareAddress>,
+}
+
+/// The source of an error.
+#[derive(Clone, Copy)]
+enum ErrorSource {
+    Light,
+    Address,
+}
+
+/// Installs the blocking rules and removes the address, replacing any state of an earlier incarnation.
+pub(super) fn take_over(place: &InterfaceBinding) -> io::Result<(AddressHandle, Firewall)> {
+    let mut address = AddressHandle::open(place.address, &place.interface)?;
+    address.interface()?;
+    let firewall = Firewall::establish(&place.name, place.address, &place.interface)?;
+    address.clear()?;
+    Ok((address, firewall))
+}
+
+/// Cleans up after an exited process: blocks the address, removes it, and verifies the removal.
+pub(super) fn clear(place: &InterfaceBinding) -> io::Result<()> {
+    let darkened = Firewall::open(&place.name, place.address, &place.interface)
+        .and_then(|mut firewall| firewall.block());
+    // Remove the address even if blocking failed.
+    AddressHandle::open(place.address, &place.interface)?.clear()?;
+    darkened
+}
+
+impl FirewallRefresher {
+    /// Takes over the address and starts the thread.
+    pub(super) fn start(
+        place: InterfaceBinding,
+        layers: Layers,
+        earlier: EarlierConnections,
+    ) -> io::Result<Self> {
+        let (address, firewall) = take_over(&place)?;
+        let (orders, given) = channel();
+        let shared = Arc::new(RefresherState::default());
+        let presence = InterfaceAddress::new(address, layers, Arc::clone(&shared.guarded))?;
+        let presence = Arc::new(Mutex::new(presence));
+        let (holding, announcing) = (None, None);
+        let of_worker = Arc::clone(&shared);
+        let worker =
+            Worker { place, layers, earlier, presence, firewall, shared: of_worker, holding, announcing };
+        thread::Builder::new().name("floating-ip".to_owned()).spawn(move || worker.run(&given))?;
+        Ok(Self { orders, shared })
+    }
+
+    pub(super) async fn prepare(&self, lease: Lease) -> io::Result<()> {
+        self.order(|done| WorkerCommand::Prepare(lease, done)).await
+    }
+
+    pub(super) async fn unblock(&self, lease: Lease) -> io::Result<()> {
+        self.order(|done| WorkerCommand::Light(lease, done)).await
+    }
+
+    pub(super) async fn block(&self) -> io::Result<()> {
+        self.order(WorkerCommand::Darken).await
+    }
+
+    /// Blocks the address without waiting for the result.
+    pub(super) fn block_in_background(&self) {
+        let (done, _) = oneshot::channel();
+        drop(self.orders.send(WorkerCommand::Darken(done)));
+    }
+
+    pub(super) async fn remove(&self) -> io::Result<()> {
+        self.order(WorkerCommand::Remove).await
+    }
+
+    /// Whether the last attempt to unblock succeeded.
+    pub(super) fn is_unblocked(&self) -> bool {
+        self.shared.lit.load(Ordering::Acquire)
+    }
+
+    /// Whether the thread has exited because of a bug, leaving the address unmanaged.
+    pub(super) fn has_ended(&self) -> bool {
+        self.shared.ended.load(Ordering::Acquire)
+    }
+
+    /// Another host that answers for the address too.
+    pub(super) fn conflicting_host(&self) -> Option<HardwareAddress> {
+        self.shared.conflict().known
+    }
+
+    /// The current error, if any.
+    pub(super) fn error(&self) -> Option<String> {
+        self.shared.errors().iter().flatten().next().cloned()
+    }
+
+    async fn order(&self, order: impl FnOnce(ResultSender) -> WorkerCommand) -> io::Result<()> {
+        let (done, answered) = oneshot::channel();
+        let gone = || io::Error::other("the thread that keeps the address has ended");
+        self.orders.send(order(done)).map_err(|_| gone())?;
+        answered.await.map_err(|_| gone())?
+    }
+}
+
+struct Worker {
+    place: InterfaceBinding,
+    layers: Layers,
+    earlier: EarlierConnections,
+    presence: Arc<Mutex<InterfaceAddress>>,
+    firewall: Firewall,
+    shared: Arc<RefresherState>,
+    holding: Option<ActiveLease>,
+    announcing: Option<JoinHandle<()>>,
+}
+
+/// The current lease, and the time of the last refresh.
+struct ActiveLease {
+    lease: Lease,
+    lit_at: Instant,
+}
+
+/// Marks the thread as exited on drop, including after a panic.
+struct ExitGuard(Arc<RefresherState>);
+
+impl Drop for ExitGuard {
+    fn drop(&mut self) {
+        self.0.lit.store(false, Ordering::Release);
+        self.0.ended.store(true, Ordering::Release);
+    }
+}
+
+impl Worker {
+    fn run(mut self, orders: &Receiver<WorkerCommand>) {
+        let _ended = ExitGuard(Arc::clone(&self.shared));
+        raise_thread_priority();
+        loop {
+            let due = self.holding.as_ref().map(|holding| holding.lit_at + LIT_EVERY);
+            let order = match due {
+                Some(due) => orders.recv_timeout(due.saturating_duration_since(Instant::now())),
+                None => orders.recv().map_err(|_| RecvTimeoutError::Disconnected),
+            };
+            match order {
+                Ok(order) => self.execute(order),
+                Err(RecvTimeoutError::Timeout) => self.refresh(),
+                Err(RecvTimeoutError::Disconnected) => break,
+            }
+        }
+        if let Err(error) = self.remove() {
+            tracing::error!(ip = %self.place.address, %error, "removing a floating IP failed");
+        }
+    }
+
+    fn execute(&mut self, order: WorkerCommand) {
+        let (done, result) = match order {
+            WorkerCommand::Prepare(lease, done) => (done, self.prepare(lease)),
+            WorkerCommand::Light(lease, done) => (done, self.unblock(lease)),
+            WorkerCommand::Darken(done) => (done, self.block()),
+            WorkerCommand::Remove(done) => (done, self.remove()),
+        };
+        if let Err(error) = &result {
+            self.set_error(ErrorSource::Light, Some(error.to_string()));
+        }
+        let _gone = done.send(result);
+    }
+
+    /// Installs the rules before it adds the address.
+    fn prepare(&mut self, lease: Lease) -> io::Result<()> {
+        if !self.firewall.is_complete()? {
+            locked(&self.presence).unguard()?;
+            self.firewall.rebuild()?;
+        }
+        let mut presence = locked(&self.presence);
+        presence.guard()?;
+        match stale_sockets::destroy_connections(self.place.address) {
+            Ok(0) => {}
+            Ok(count) => {
+                tracing::info!(ip = %self.place.address, count, "stale connections of an earlier incarnation destroyed");
+            }
+            // An outage would be worse than a late response.
+            Err(error) => tracing::warn!(
+                ip = %self.place.address, %error,
+                "kernel cannot destroy stale connections; they may still send data"
+            ),
+        }
+        presence.begin(lease)?;
+        presence.wait_delivered()
+    }
+
+    fn unblock(&mut self, lease: Lease) -> io::Result<()> {
+        if !self.unblock_once(&lease)? {
+            return Err(io::Error::new(io::ErrorKind::TimedOut, "its lease was over before it could be lit"));
+        }
+        let interface = locked(&self.presence).guard()?;
+        self.holding = Some(ActiveLease { lease: lease.clone(), lit_at: Instant::now() });
+        let (presence, shared) = (Arc::clone(&self.presence), Arc::clone(&self.shared));
+        let lifetime = lease.clone();
+        thread::Builder::new()
+            .name("address".to_owned())
+            .spawn(move || refresh_lifetime(&presence, &lifetime, &shared))?;
+        let announcing = AddressAnnouncer::new(self.place.address, &self.place.interface, &interface);
+        let (earlier, token) = (Arc::clone(&self.earlier), lease.token());
+        let orphans = Arc::new(move || earlier(token));
+        let (shared, noted, ip) = (Arc::clone(&self.shared), Arc::clone(&self.shared), self.place.address);
+        let holding = self.shared.reset_conflict();
+        let is_lit = move || lease.holds().then(|| shared.lit.load(Ordering::Acquire));
+        let announcing = thread::Builder::new().name("announcements".to_owned()).spawn(move || {
+            announcing.run(is_lit, orphans, |stranger| noted.record_conflict(holding, stranger, ip));
+        })?;
+        self.announcing = Some(announcing);
+        Ok(())
+    }
+
+    /// Unblocks the address for another window if the lease is valid. Returns whether it did.
+    fn unblock_once(&mut self, lease: &Lease) -> io::Result<bool> {
+        if !self.shared.guarded.load(Ordering::Acquire) {
+            self.restore_rules()?;
+        }
+        let layers = self.layers;
+        let lit = match self.firewall.unblock(|| layers.window(lease)) {
+            Err(UnblockError::Unprotected) => {
+                self.shared.lit.store(false, Ordering::Release);
+                self.restore_rules()?;
+                self.firewall.unblock(|| layers.window(lease))
+            }
+            lit => lit,
+        };
+        self.shared.lit.store(matches!(lit, Ok(true)), Ordering::Release);
+        let lit = lit.map_err(io::Error::other)?;
+        self.set_error(ErrorSource::Light, None);
+        Ok(lit)
+    }
+
+    /// Restores the rules. Removes the address first, because without rules a freeze would leave it unblocked.
+    fn restore_rules(&mut self) -> io::Result<()> {
+        let mut presence = locked(&self.presence);
+        presence.unguard()?;
+        tracing::error!(
+            ip = %self.place.address, interface = %self.place.interface,
+            "{}: the address was removed until they were restored; do not flush them (`nft flush ruleset`, a firewall restart)",
+            UnblockError::Unprotected
+        );
+        self.firewall.rebuild()?;
+        presence.guard()?;
+        presence.refresh().map(drop)
+    }
+
+    /// Refreshes the window, or blocks the address permanently once the lease has expired.
+    fn refresh(&mut self) {
+        let Some(holding) = &mut self.holding else { return };
+        holding.lit_at = Instant::now();
+        let lease = holding.lease.clone();
+        let kept = if lease.holds() { self.unblock_once(&lease).map(drop) } else { self.block() };
+        if let Err(error) = kept {
+            self.set_error(ErrorSource::Light, Some(error.to_string()));
+        }
+    }
+
+    /// Blocks the address with the rules. Removes the address instead if that fails or the rules are incomplete.
+    fn block(&mut self) -> io::Result<()> {
+        if let Some(holding) = self.holding.take() {
+            holding.lease.end();
+            self.shared.reset_conflict();
+        }
+        self.shared.lit.store(false, Ordering::Release);
+        let darkened = self.firewall.block().and_then(|()| self.firewall.is_complete());
+        match darkened {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                locked(&self.presence).unguard()?;
+                // Otherwise sockets closed now would send packets: an IPv6 socket does so even without its address.
+                self.firewall.rebuild()
+            }
+            Err(error) => {
+                locked(&self.presence).unguard()?;
+                tracing::warn!(ip = %self.place.address, %error, "blocking failed; the address was removed instead");
+                Ok(())
+            }
+        }
+    }
+
+    /// Blocks the address, removes it even if blocking failed, and verifies the removal.
+    fn remove(&mut self) -> io::Result<()> {
+        let darkened = self.block();
+        locked(&self.presence).clear()?;
+        darkened?;
+        if let Some(announcing) = self.announcing.take().filter(|_| !self.firewall.blocks_raw_frames()) {
+            // Without the egress rule, only the announcer's own lease check stops its next frame.
+            drop(announcing.join());
+        }
+        self.set_error(ErrorSource::Light, None);
+        self.set_error(ErrorSource::Address, None);
+        Ok(())
+    }
+
+    fn set_error(&self, about: ErrorSource, error: Option<String>) {
+        self.shared.set_error(about, error, self.place.address);
+    }
+}
+
+impl RefresherState {
+    fn errors(&self) -> MutexGuard<'_, [Option<String>; 2]> {
+        self.errors.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn conflict(&self) -> MutexGuard<'_, AddressConflict> {
+        self.strangers.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Clears the conflict state when a holding period starts or ends. Returns the new period's number.
+    fn reset_conflict(&self) -> u64 {
+        let mut strangers = self.conflict();
+        *strangers = AddressConflict { holding: strangers.holding + 1, known: None };
+        strangers.holding
+    }
+
+    /// Records the conflicting host, and logs changes.
+    fn record_conflict(&self, holding: u64, stranger: Option<HardwareAddress>, ip: IpAddr) {
+        let mut strangers = self.conflict();
+        if strangers.holding != holding || strangers.known == stranger {
+            return;
+        }
+        strangers.known = stranger;
+        drop(strangers);
+        match stranger {
+            Some(hardware) => tracing::error!(
+                %ip, %hardware,
+                "another host answers for a floating IP, so clients may reach either; find it by this hardware address (the switch knows its port) and remove the address from it"
+            ),
+            None => tracing::info!(%ip, "address conflict resolved"),
+        }
+    }
+
+    /// Records an error, and logs it if it is new.
+    fn set_error(&self, about: ErrorSource, error: Option<String>, ip: IpAddr) {
+        let mut errors = self.errors();
+        let known = &mut errors[about as usize];
+        if *known != error {
+            if let Some(error) = &error {
+                tracing::error!(%ip, %error, "maintaining a floating IP failed");
+            }
+            *known = error;
+        }
+    }
+}
+
+/// Refreshes the address's lifetime while the lease is valid.
+fn refresh_lifetime(presence: &Mutex<InterfaceAddress>, lease: &Lease, shared: &RefresherState) {
+    while lease.holds() {
+        thread::sleep(ADDRESS_EVERY);
+        let mut presence = locked(presence);
+        // A later lease has its own thread.
+        if !lease.holds() {
+            return;
+        }
+        let error = presence.refresh().err().map(|error| error.to_string());
+        shared.set_error(ErrorSource::Address, error, presence.ip());
+    }
+}
+
+fn locked(presence: &Mutex<InterfaceAddress>) -> MutexGuard<'_, InterfaceAddress> {
+    presence.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,117 @@
+//! Keeps the address on its interface only while the rules that can block it are in place.
+
+use super::address::{AddressHandle, Interface};
+use super::layers::Layers;
+use crate::clock::{Lease, boot_now};
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// Timeout for the kernel to add the local route of a new address.
+const DELIVERED_WITHIN: Duration = Duration::from_millis(500);
+/// Interval between checks for that route.
+const LOOK_EVERY: Duration = Duration::from_millis(1);
+
+/// The address on its interface. Only the holder of the surrounding mutex may add or remove it.
+pub(super) struct InterfaceAddress {
+    address: AddressHandle,
+    layers: Layers,
+    /// Index of the interface that the rules protect. `None`: the address must be absent.
+    guarded: Option<u32>,
+    /// Mirrors `guarded` for readers that must not wait for the lock.
+    is_guarded: Arc<AtomicBool>,
+    /// The lease under which the address is assigned.
+    lease: Option<Lease>,
+}
+
+impl InterfaceAddress {
+    /// Starts with the address absent and the rules in place.
+    pub(super) fn new(
+        mut address: AddressHandle,
+        layers: Layers,
+        is_guarded: Arc<AtomicBool>,
+    ) -> io::Result<Self> {
+        let index = address.interface()?.index;
+        is_guarded.store(true, Ordering::Release);
+        Ok(Self { address, layers, guarded: Some(index), is_guarded, lease: None })
+    }
+
+    /// Notes that the rules are in place.
+    pub(super) fn guard(&mut self) -> io::Result<Interface> {
+        let interface = self.address.interface()?;
+        if !interface.is_up {
+            return Err(io::Error::new(io::ErrorKind::NetworkDown, "the interface is down"));
+        }
+        self.guarded = Some(interface.index);
+        self.is_guarded.store(true, Ordering::Release);
+        Ok(interface)
+    }
+
+    /// Notes that the rules are missing or unverified, and removes the address.
+    pub(super) fn unguard(&mut self) -> io::Result<()> {
+        self.guarded = None;
+        self.is_guarded.store(false, Ordering::Release);
+        self.address.remove()
+    }
+
+    /// Adds the address under this lease.
+    pub(super) fn begin(&mut self, lease: Lease) -> io::Result<()> {
+        self.lease = Some(lease);
+        self.refresh().map(drop)
+    }
+
+    /// Refreshes the address's lifetime. Returns false if the lease has expired; the kernel then removes the address.
+    pub(super) fn refresh(&mut self) -> io::Result<bool> {
+        let Some(lease) = self.lease.clone() else { return Ok(false) };
+        let Some(guarded) = self.guarded else { return Ok(lease.holds()) };
+        let interface = self.address.interface()?;
+        if interface.index != guarded || !interface.is_up {
+            // The interface is down or was recreated, and its egress rules vanished with the old one.
+            self.unguard()?;
+            return Ok(lease.holds());
+        }
+        let rest = remaining(&lease);
+        if rest.is_zero() {
+            return Ok(false);
+        }
+        self.address.put(self.layers.lifetime(rest))?;
+        if !lease.holds() {
+            // The process stalled meanwhile, so the lifetime would exceed the lease.
+            self.address.remove()?;
+        }
+        Ok(true)
+    }
+
+    /// Waits until packets to the address are delivered locally, so that it is not announced before it can
+    /// answer. Custom routing rules may hide the route, so a timeout only warns. The external probe then
+    /// shows whether the address works.
+    pub(super) fn wait_delivered(&mut self) -> io::Result<()> {
+        let until = Instant::now() + DELIVERED_WITHIN;
+        while !self.address.is_delivered_here()? {
+            if Instant::now() >= until {
+                tracing::warn!(ip = %self.address.ip(), "the kernel does not route the address to this host");
+                break;
+            }
+            thread::sleep(LOOK_EVERY);
+        }
+        Ok(())
+    }
+
+    /// Removes the address permanently, and verifies the removal.
+    pub(super) fn clear(&mut self) -> io::Result<()> {
+        self.lease = None;
+        self.address.clear()
+    }
+
+    pub(super) fn ip(&self) -> IpAddr {
+        self.address.ip()
+    }
+}
+
+/// Returns the remaining time of a lease.
+pub(super) fn remaining(lease: &Lease) -> Duration {
+    if lease.holds() { lease.until().since(boot_now()) } else { Duration::ZERO }
+}

@@ -1,0 +1,286 @@
+//! The host's side of an address that a provider may route to it.
+//!
+//! Every possible owner always has the address, and serves all traffic that arrives. No second host can
+//! answer, because the provider sends packets to one server only. A move thus takes only as long as the
+//! provider's change, and a restart interrupts service only while it lasts. An owner without lease or quorum
+//! keeps serving the clients that still reach it. Only the claim to hold the address follows the lease.
+//!
+//! The host's network configuration assigns the address, or this program adds it to an interface and leaves it there.
+
+use crate::clock::Lease;
+use crate::netlink;
+use crate::ports::{self, PortListeners};
+use crate::provider::{
+    AddressProvider, AddressProviderError, ConnectionAcceptor, Fencing, Observation, ProviderFuture,
+};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_model::{BootTime, FloatingIpName, InterfaceName, Token};
+
+/// Interval between admission checks.
+const LOOK_EVERY: Duration = Duration::from_millis(200);
+/// Number of admission checks between checks that the address is assigned.
+const SEEK_EVERY: u32 = 10;
+
+/// The clients that a host serves at a routed address.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Admission {
+    /// All clients.
+    Open = 0,
+    /// Existing connections only.
+    NothingNew = 1,
+    /// No clients.
+    Closed = 2,
+}
+
+/// Permission to answer at a routed address, valid while this host serves there.
+#[derive(Clone)]
+pub struct ServePermit(Arc<State>);
+
+impl ServePermit {
+    /// The newest token under which this host has held the address; generation and epoch zero if it never did.
+    pub fn token(&self) -> Token {
+        self.0.lease().as_ref().map_or(Token::new(0, 0), Lease::token)
+    }
+
+    /// Whether data may be sent.
+    pub fn holds(&self) -> bool {
+        self.0.admission.load(Ordering::Acquire) != Admission::Closed as u8
+    }
+}
+
+struct State {
+    ip: FloatingIpName,
+    address: IpAddr,
+    interface: Option<InterfaceName>,
+    /// Socket addresses to serve.
+    addresses: Mutex<Vec<SocketAddr>>,
+    /// Notified when `addresses` changes.
+    ports_changed: Notify,
+    admission: AtomicU8,
+    /// The lease that allows this node to claim the address.
+    lease: Mutex<Option<Lease>>,
+    /// Why the address cannot be served. Holds a placeholder until the first check.
+    trouble: Mutex<Option<String>>,
+    /// Why one of its ports is not open while others are.
+    closed_port: Mutex<Option<String>>,
+}
+
+impl State {
+    fn lease(&self) -> MutexGuard<'_, Option<Lease>> {
+        self.lease.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn error(&self) -> MutexGuard<'_, Option<String>> {
+        self.trouble.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn addresses(&self) -> MutexGuard<'_, Vec<SocketAddr>> {
+        self.addresses.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn closed_port(&self) -> MutexGuard<'_, Option<String>> {
+        self.closed_port.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records the error, and logs failures and recoveries.
+    fn set_error(&self, trouble: Option<String>) {
+        let before = std::mem::replace(&mut *self.error(), trouble.clone());
+        match trouble {
+            Some(why) if before.as_ref() != Some(&why) => {
+                tracing::error!(ip = %self.ip, %why, "routed floating IP cannot be served");
+            }
+            None if before.is_some() => tracing::info!(ip = %self.ip, "routed floating IP is served"),
+            Some(_) | None => {}
+        }
+    }
+
+    /// Ensures that this host has the address.
+    fn ensure_assigned(&self) -> Result<(), AddressProviderError> {
+        match &self.interface {
+            Some(interface) => netlink::ensure_assigned(self.address, interface),
+            None => netlink::check_assigned(self.address),
+        }
+    }
+}
+
+/// Checks that this host has a routed address, or could add it to the interface. Read-only.
+///
+/// # Errors
+///
+/// The missing address or interface, with the remedy.
+pub fn preflight_check_routed(
+    address: IpAddr,
+    interface: Option<&InterfaceName>,
+) -> Result<(), AddressProviderError> {
+    interface.map_or_else(|| netlink::check_assigned(address), |on| netlink::check_assignable(address, on))
+}
+
+/// One routed address on this host, with its ports.
+pub struct RoutedAddress {
+    state: Arc<State>,
+    _stop: DropGuard,
+}
+
+impl RoutedAddress {
+    /// Starts to serve as far as `admission` allows; it is polled several times a second. `interface`
+    /// receives the address if the host lacks it (needs `CAP_NET_ADMIN`). `accepted` creates the connection
+    /// handler.
+    pub fn start(
+        ip: &FloatingIpName,
+        address: IpAddr,
+        ports: &[u16],
+        interface: Option<InterfaceName>,
+        accepted: impl FnOnce(ServePermit) -> Arc<dyn ConnectionAcceptor>,
+        admission: impl Fn() -> Admission + Send + 'static,
+    ) -> Self {
+        let state = Arc::new(State {
+            ip: ip.clone(),
+            address,
+            interface,
+            addresses: Mutex::new(ports::at(address, ports)),
+            ports_changed: Notify::new(),
+            admission: AtomicU8::new(Admission::Closed as u8),
+            lease: Mutex::default(),
+            trouble: Mutex::new(Some("it is only being looked for".to_owned())),
+            closed_port: Mutex::default(),
+        });
+        let acceptor = accepted(ServePermit(Arc::clone(&state)));
+        let stop = CancellationToken::new();
+        let address_listeners =
+            AddressListeners { state: Arc::clone(&state), acceptor, listening: PortListeners::default() };
+        tokio::spawn(address_listeners.run(admission, stop.clone()));
+        Self { state, _stop: stop.drop_guard() }
+    }
+}
+
+/// The listeners.
+struct AddressListeners {
+    state: Arc<State>,
+    acceptor: Arc<dyn ConnectionAcceptor>,
+    listening: PortListeners,
+}
+
+impl AddressListeners {
+    async fn run(mut self, admission: impl Fn() -> Admission + Send, stop: CancellationToken) {
+        let mut looks = 0_u32;
+        loop {
+            let wanted = admission();
+            self.state.admission.store(wanted as u8, Ordering::Release);
+            if wanted != Admission::Open {
+                self.close().await;
+                // Closed on purpose, so this is not logged.
+                *self.state.error() = Some("no quorum is known, or this node ends".to_owned());
+                looks = 0;
+            } else if looks.is_multiple_of(SEEK_EVERY) || !self.are_open() {
+                let served = self.open().await;
+                self.state.set_error(served.err().map(|error| error.to_string()));
+            }
+            looks = looks.wrapping_add(1);
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => break,
+                () = self.state.ports_changed.notified() => {}
+                () = sleep(LOOK_EVERY) => {}
+            }
+        }
+        self.close().await;
+        self.state.admission.store(Admission::Closed as u8, Ordering::Release);
+    }
+
+    fn are_open(&self) -> bool {
+        self.listening.are_at(&self.state.addresses())
+    }
+
+    /// Opens missing ports and closes unwanted ones, while the others keep serving.
+    async fn open(&mut self) -> Result<(), AddressProviderError> {
+        let state = Arc::clone(&self.state);
+        // The netlink request may block briefly.
+        let there = tokio::task::spawn_blocking(move || state.ensure_assigned()).await;
+        there.unwrap_or(Ok(()))?; // the process is shutting down
+        let addresses = self.state.addresses().clone();
+        let opened = self.listening.open(&addresses, &self.acceptor, &Handle::current());
+        *self.state.closed_port() = self.listening.error();
+        opened?;
+        for unwanted in self.listening.take_others(&addresses) {
+            unwanted.stop().await;
+        }
+        Ok(())
+    }
+
+    async fn close(&mut self) {
+        for listening in self.listening.take_all() {
+            listening.stop().await;
+        }
+    }
+}
+
+impl AddressProvider for RoutedAddress {
+    fn fencing(&self) -> Fencing {
+        Fencing::RoutedToOne
+    }
+
+    fn hold(&self, token: Token, until: BootTime) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        let trouble = self.state.error().clone();
+        if trouble.is_none() {
+            let mut lease = self.state.lease();
+            match lease.as_ref().filter(|lease| lease.token() == token && lease.until() > BootTime::default())
+            {
+                Some(lease) => lease.extend(until),
+                None => *lease = Some(Lease::new(token, until)),
+            }
+        }
+        let first = self.state.addresses().first().copied();
+        let address = first.unwrap_or_else(|| SocketAddr::new(self.state.address, 0));
+        let held = trouble.map_or(Ok(()), |why| Err(AddressProviderError::Refused { address, why }));
+        Box::pin(std::future::ready(held))
+    }
+
+    fn set_ports(&self, ports: &[u16]) {
+        let addresses = ports::at(self.state.address, ports);
+        if std::mem::replace(&mut *self.state.addresses(), addresses.clone()) != addresses {
+            self.state.ports_changed.notify_one();
+        }
+    }
+
+    fn end(&self, token: Token) {
+        if let Some(lease) = self.state.lease().as_ref().filter(|lease| lease.token() == token) {
+            lease.end();
+        }
+    }
+
+    fn until(&self, token: Token) -> Option<BootTime> {
+        let lease = self.state.lease();
+        lease.as_ref().filter(|lease| lease.token() == token && lease.holds()).map(Lease::until)
+    }
+
+    /// Keeps serving, because traffic arrives only while the provider routes it here.
+    fn close(&self) -> ProviderFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+
+    /// Releases only the claim to hold the address.
+    fn release(&self) -> ProviderFuture<'_, Result<(), AddressProviderError>> {
+        if let Some(lease) = self.state.lease().as_ref() {
+            lease.end();
+        }
+        Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn observe(&self) -> Observation {
+        let error = self.state.error().clone();
+        let held = self.state.lease().as_ref().filter(|lease| lease.holds()).map(Lease::token);
+        let attached = held.filter(|_| error.is_none());
+        Observation { attached, error: error.or_else(|| self.state.closed_port().clone()), stranger: None }
+    }
+}
+
+#[cfg(test)]
+mod tests;

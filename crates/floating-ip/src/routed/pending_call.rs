@@ -1,0 +1,61 @@
+//! Tracks this node's last call while the provider does not show its effect yet.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+use tokio::time::Instant;
+use twinsite_model::NodeId;
+
+/// This node's last call that may still take effect. Some providers list a task late or never, so calling
+/// again would only start a second task.
+#[derive(Debug, Default)]
+pub(super) struct PendingCall<T>(Mutex<Option<Call<T>>>);
+
+/// One call.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Call<T> {
+    /// The target node of the call.
+    pub(super) to: NodeId,
+    /// Data from the provider's response.
+    pub(super) told: T,
+    until: Instant,
+}
+
+impl<T: Copy> PendingCall<T> {
+    /// Records a call that is being sent or was answered. It may take effect during `timeout`.
+    pub(super) fn begin(&self, to: NodeId, told: T, timeout: Duration) {
+        self.put(Some(Call { to, told, until: Instant::now() + timeout }));
+    }
+
+    /// Clears the call, because it has failed or completed.
+    pub(super) fn clear(&self) {
+        self.put(None);
+    }
+
+    /// Returns the call that may still take effect.
+    pub(super) fn call(&self) -> Option<Call<T>> {
+        let call = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        call.filter(|call| Instant::now() < call.until)
+    }
+
+    fn put(&self, call: Option<Call<T>>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = call;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_is_pending_until_cleared_or_timed_out() {
+        let settling = PendingCall::default();
+        assert!(settling.call().is_none());
+        settling.begin(NodeId(2), 7, Duration::from_secs(10));
+        assert_eq!(settling.call().map(|call| (call.to, call.told)), Some((NodeId(2), 7)));
+        settling.begin(NodeId(2), 7, Duration::ZERO);
+        assert!(settling.call().is_none());
+        settling.begin(NodeId(2), 7, Duration::from_secs(10));
+        settling.clear();
+        assert!(settling.call().is_none());
+    }
+}

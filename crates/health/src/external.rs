@@ -1,0 +1,275 @@
+//! External probes of floating IPs. Their result is authoritative, because they take the same path as clients.
+
+use crate::exchange::get;
+use http::HeaderValue;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use twinsite_connector::{ConnectTarget, Connector, Purpose};
+use twinsite_model::dial::DialMap;
+use twinsite_model::{ClusterName, FloatingIpName, Incarnation, NodeId, Token};
+
+/// While an address is silent, probes run this many times faster.
+const SILENCE_FACTOR: u32 = 4;
+/// The shortest pause between probes.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// The shortest pause between checks of the other ports.
+const OTHER_PORTS_PAUSE: Duration = Duration::from_secs(1);
+/// The page at which every node identifies itself.
+const WHO_PATH: &str = "/.well-known/twinsite";
+
+/// The result of probing a floating IP.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ExternalProbeResult {
+    /// A node of a cluster answered.
+    Answered {
+        /// The cluster.
+        cluster: String,
+        /// The node.
+        node: NodeId,
+        /// The token under which it answers.
+        token: Token,
+        /// The node's incarnation.
+        incarnation: Incarnation,
+    },
+    /// No response arrived, or the response was not from twinsite.
+    Silent {
+        /// The silent port. `None`: the whole address.
+        port: Option<u16>,
+        /// Human-readable cause. Equal causes have equal text.
+        detail: String,
+    },
+}
+
+impl ExternalProbeResult {
+    /// Returns the result from the viewpoint of this cluster. A node of another cluster counts as silence,
+    /// because its ID and token have no meaning here.
+    #[must_use]
+    pub fn for_cluster(&self, ours: &ClusterName) -> Self {
+        match self {
+            Self::Answered { cluster, .. } if cluster != ours.as_str() => {
+                Self::Silent { port: None, detail: format!("a node of another cluster, {cluster}, answers") }
+            }
+            other => other.clone(),
+        }
+    }
+}
+
+/// All probe results, by floating IP.
+pub type ExternalProbeResults = Arc<BTreeMap<FloatingIpName, ExternalProbeResult>>;
+
+/// Probes floating IPs until dropped.
+pub struct ExternalProber {
+    connector: Arc<Connector>,
+    answers: watch::Sender<ExternalProbeResults>,
+    running: Mutex<BTreeMap<FloatingIpName, ProbeHandle>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct ProbeConfig {
+    address: SocketAddr,
+    /// The other ports, which only have to accept a connection.
+    others: Vec<u16>,
+    interval: Duration,
+    timeout: Duration,
+}
+
+struct ProbeHandle {
+    pace: ProbeConfig,
+    soon: Arc<Notify>,
+    _stop: DropGuard,
+}
+
+impl ExternalProber {
+    /// Creates the prober, with no targets yet.
+    pub fn start(dial: DialMap) -> Self {
+        Self {
+            connector: Arc::new(Connector::new(dial)),
+            answers: watch::Sender::default(),
+            running: Mutex::default(),
+        }
+    }
+
+    /// Replaces the targets and the timing.
+    pub fn configure(
+        &self,
+        interval: Duration,
+        timeout: Duration,
+        targets: Vec<(FloatingIpName, SocketAddr, Vec<u16>)>,
+    ) {
+        let mut running = self.running();
+        let pace = |(ip, address, others)| (ip, ProbeConfig { address, others, interval, timeout });
+        let wanted: BTreeMap<_, _> = targets.into_iter().map(pace).collect();
+        running.retain(|ip, probe| wanted.get(ip) == Some(&probe.pace));
+        self.answers.send_if_modified(|answers| {
+            let outdated = answers.keys().any(|ip| !running.contains_key(ip));
+            if outdated {
+                Arc::make_mut(answers).retain(|ip, _| running.contains_key(ip));
+            }
+            outdated
+        });
+        for (ip, pace) in wanted {
+            if running.contains_key(&ip) {
+                continue;
+            }
+            let (stop, soon) = (CancellationToken::new(), Arc::new(Notify::new()));
+            let work = probe(
+                ip.clone(),
+                pace.clone(),
+                Arc::clone(&self.connector),
+                self.answers.clone(),
+                Arc::clone(&soon),
+            );
+            let stopped = stop.clone();
+            tokio::spawn(async move { stopped.run_until_cancelled(work).await });
+            running.insert(ip, ProbeHandle { pace, soon, _stop: stop.drop_guard() });
+        }
+    }
+
+    /// Subscribes to the latest result for each address.
+    pub fn answers(&self) -> watch::Receiver<ExternalProbeResults> {
+        self.answers.subscribe()
+    }
+
+    /// Probes this address immediately, because its state has changed.
+    pub fn probe_soon(&self, ip: &FloatingIpName) {
+        if let Some(probe) = self.running().get(ip) {
+            probe.soon.notify_one();
+        }
+    }
+
+    fn running(&self) -> MutexGuard<'_, BTreeMap<FloatingIpName, ProbeHandle>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+async fn probe(
+    ip: FloatingIpName,
+    pace: ProbeConfig,
+    connector: Arc<Connector>,
+    answers: watch::Sender<ExternalProbeResults>,
+    soon: Arc<Notify>,
+) {
+    let (mut others_due, mut closed) = (Instant::now(), None);
+    loop {
+        let began = Instant::now();
+        let mut answer = ask(&connector, &pace).await;
+        if matches!(answer, ExternalProbeResult::Answered { .. }) {
+            if began >= others_due {
+                closed = closed_port(&connector, &pace).await;
+                others_due = began + OTHER_PORTS_PAUSE;
+            }
+            answer = closed.clone().unwrap_or(answer);
+        }
+        let silent = matches!(answer, ExternalProbeResult::Silent { .. });
+        answers.send_if_modified(|answers| {
+            let changed = answers.get(&ip) != Some(&answer);
+            if changed {
+                Arc::make_mut(answers).insert(ip.clone(), answer);
+            }
+            changed
+        });
+        let every = if silent { pace.interval / SILENCE_FACTOR } else { pace.interval };
+        let pause = every.max(PAUSE_MIN).saturating_sub(began.elapsed()).max(PAUSE_MIN);
+        tokio::select! {
+            () = sleep(pause) => {}
+            () = soon.notified() => {}
+        }
+    }
+}
+
+/// Returns a silent result for the first other port that rejects a connection.
+async fn closed_port(connector: &Connector, pace: &ProbeConfig) -> Option<ExternalProbeResult> {
+    for port in &pace.others {
+        let target = ConnectTarget::cleartext(SocketAddr::new(pace.address.ip(), *port).to_string());
+        if let Err(error) = connector.connect(&target, Purpose::Requests, pace.timeout).await {
+            return Some(ExternalProbeResult::Silent {
+                port: Some(*port),
+                detail: format!("port {port}: {error}"),
+            });
+        }
+    }
+    None
+}
+
+async fn ask(connector: &Connector, pace: &ProbeConfig) -> ExternalProbeResult {
+    let port = Some(pace.address.port());
+    let trace = (http::HeaderName::from_static("x-twinsite-trace"), HeaderValue::from_static("1"));
+    match get(
+        connector,
+        &ConnectTarget::cleartext(pace.address.to_string()),
+        WHO_PATH,
+        &[trace],
+        pace.timeout,
+    )
+    .await
+    {
+        Err(error) => ExternalProbeResult::Silent { port, detail: error.to_string() },
+        Ok(answer) if !answer.status.is_success() => {
+            ExternalProbeResult::Silent { port, detail: format!("answers {}", answer.status) }
+        }
+        Ok(answer) => parse_identity(&answer.body).unwrap_or_else(|| ExternalProbeResult::Silent {
+            port,
+            detail: "something that is no twinsite answers".to_owned(),
+        }),
+    }
+}
+
+fn parse_identity(body: &[u8]) -> Option<ExternalProbeResult> {
+    let json: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let incarnation = u64::from_str_radix(json.get("incarnation")?.as_str()?, 16).ok()?;
+    Some(ExternalProbeResult::Answered {
+        cluster: json.get("cluster")?.as_str()?.to_owned(),
+        node: NodeId(json.get("node_id")?.as_u64()?),
+        token: json.get("token")?.as_str()?.parse().ok()?,
+        incarnation: Incarnation(incarnation),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_only_a_complete_node_identity() {
+        let body = br#"{"cluster":"demo","node":"gra-1","node_id":1,"token":"1.7","incarnation":"00000000000000ff"}"#;
+        let answered = ExternalProbeResult::Answered {
+            cluster: "demo".to_owned(),
+            node: NodeId(1),
+            token: Token::new(1, 7),
+            incarnation: Incarnation(255),
+        };
+        assert_eq!(parse_identity(body), Some(answered.clone()));
+        let cluster = |name: &str| ClusterName::new(name).unwrap();
+        assert_eq!(answered.for_cluster(&cluster("demo")), answered);
+        let ExternalProbeResult::Silent { detail, .. } = answered.for_cluster(&cluster("other")) else {
+            panic!("another cluster's answer counted");
+        };
+        assert!(detail.contains("demo"), "{detail}");
+        for other in [&b"<html>"[..], b"{}", br#"{"cluster":"demo","node_id":1,"incarnation":"ff"}"#] {
+            assert_eq!(parse_identity(other), None);
+        }
+    }
+
+    proptest::proptest! {
+        #![proptest_config(twinsite_fuzz::config())]
+
+        /// Any response body parses to a node identity that round-trips, or to `None`.
+        #[test]
+        fn fuzz_answer_from_outside(bytes in twinsite_fuzz::mutated(vec![
+            br#"{"cluster":"demo","node":"gra-1","node_id":1,"token":"1.7","incarnation":"00000000000000ff"}"#.to_vec(),
+        ])) {
+            if let Some(ExternalProbeResult::Answered { cluster, node, token, incarnation }) = parse_identity(&bytes) {
+                let cluster = serde_json::Value::from(cluster);
+                let said = format!(
+                    r#"{{"cluster":{cluster},"node_id":{node},"token":"{token}","incarnation":"{:x}"}}"#, incarnation.0
+                );
+                proptest::prop_assert_eq!(parse_identity(said.as_bytes()), parse_identity(&bytes));
+            }
+        }
+    }
+}

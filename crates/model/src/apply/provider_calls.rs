@@ -1,0 +1,186 @@
+//! The journal of provider calls. Each address has at most one call in progress, and no call starts under a
+//! token older than the owner's.
+
+use super::refusal::Refusal;
+use super::{Effect, HandlerResult};
+use crate::command::Command;
+use crate::event::Event;
+use crate::ids::{FloatingIpName, ProviderCallId};
+use crate::provider_call::{ProviderCall, ProviderCallOutcome};
+use crate::state::{FloatingIpState, State};
+
+impl State {
+    /// Applies a command about a provider call.
+    pub(super) fn drive_provider_call(&mut self, command: &Command) -> HandlerResult {
+        match command {
+            Command::SendErrand { ip, .. } => self.order_provider_call(ip, command),
+            Command::RecallErrand { ip, errand } => {
+                let under_way = call_in_progress(self.provider_call_entry(ip)?, *errand)?;
+                if under_way.recalled {
+                    return Ok((Effect::Unchanged, Vec::new()));
+                }
+                under_way.recalled = true;
+                Ok((Effect::Done, vec![Event::ErrandRecalled { ip: ip.clone(), errand: *errand }]))
+            }
+            Command::EndErrand { ip, errand, end } => {
+                let entry = self.provider_call_entry(ip)?;
+                let known = call_in_progress(entry, *errand)?;
+                if *end == ProviderCallOutcome::WaitedOut && !known.recalled {
+                    return Err(Refusal::ErrandStands(*errand));
+                }
+                entry.errand = None;
+                Ok((Effect::Done, vec![Event::ErrandEnded { ip: ip.clone(), errand: *errand, end: *end }]))
+            }
+            _ => unreachable!("carry_out sends only the commands listed above"),
+        }
+    }
+
+    fn provider_call_entry(&mut self, ip: &FloatingIpName) -> Result<&mut FloatingIpState, Refusal> {
+        self.floating_ips.get_mut(ip).ok_or_else(|| Refusal::UnknownFloatingIp(ip.clone()))
+    }
+
+    fn order_provider_call(&mut self, ip: &FloatingIpName, command: &Command) -> HandlerResult {
+        let Command::SendErrand { by, incarnation, token, to, within, .. } = command else {
+            unreachable!("called for SendErrand only");
+        };
+        let now = self.wall;
+        let named = self.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        if !named.is_some_and(|ip| ip.provider.is_routed()) {
+            return Err(Refusal::UnknownFloatingIp(ip.clone()));
+        }
+        if self.nodes.get(by).map(|life| life.incarnation) != Some(*incarnation) {
+            return Err(Refusal::UnknownNode(*by));
+        }
+        let entry = self.provider_call_entry(ip)?;
+        if let Some(errand) = &entry.errand {
+            return Err(Refusal::ErrandUnderWay(errand.id));
+        }
+        let owner = entry.owner.as_ref().map(|owner| (owner.token, owner.node));
+        if owner != Some((*token, *to)) {
+            let current = owner.map(|(token, _)| token);
+            return Err(Refusal::OwnerChanged { given: Some(*token), current });
+        }
+        entry.errands = ProviderCallId(entry.errands.0 + 1);
+        let errand = ProviderCall {
+            id: entry.errands,
+            by: *by,
+            incarnation: *incarnation,
+            token: *token,
+            to: *to,
+            within: *within,
+            since: now,
+            recalled: false,
+        };
+        entry.errand = Some(errand.clone());
+        Ok((Effect::Done, vec![Event::ErrandSent { ip: ip.clone(), errand }]))
+    }
+}
+
+fn call_in_progress(entry: &mut FloatingIpState, id: ProviderCallId) -> Result<&mut ProviderCall, Refusal> {
+    entry.errand.as_mut().filter(|errand| errand.id == id).ok_or(Refusal::NoSuchErrand(id))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Proposal;
+    use crate::format::Format;
+    use crate::ids::{NodeId, Token};
+    use crate::samples;
+    use crate::spec::ProviderKind;
+    use crate::time::WallTime;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    struct Cluster {
+        state: State,
+        ip: FloatingIpName,
+    }
+
+    impl Cluster {
+        /// Node 1 owns an address that a provider routes.
+        fn new() -> Self {
+            let mut state = samples::rich_state();
+            state.format = Format::NEWEST;
+            let ip: FloatingIpName = "public".parse().unwrap();
+            let mut spec = samples::spec();
+            let named = spec.floating_ips.iter_mut().find(|named| named.name == ip).unwrap();
+            named.provider = ProviderKind::Ovh;
+            state.spec = Some(Arc::new(spec));
+            Self { state, ip }
+        }
+
+        fn apply(&mut self, command: Command) -> Result<Effect, Refusal> {
+            let at = self.state.revision.0 + 1;
+            self.state.apply(at, &Proposal::by_controller(WallTime(0), command)).result
+        }
+
+        fn send(&mut self, token: Token, to: NodeId) -> Result<Effect, Refusal> {
+            let by = *self.state.nodes.keys().next().unwrap();
+            let incarnation = self.state.nodes[&by].incarnation;
+            let (ip, within) = (self.ip.clone(), Duration::from_secs(10));
+            self.apply(Command::SendErrand { ip, by, incarnation, token, to, within })
+        }
+
+        fn owner(&self) -> (Token, NodeId) {
+            let owner = self.state.owner(&self.ip).unwrap();
+            (owner.token, owner.node)
+        }
+
+        fn end(&mut self, errand: u64, end: ProviderCallOutcome) -> Result<Effect, Refusal> {
+            self.apply(Command::EndErrand { ip: self.ip.clone(), errand: ProviderCallId(errand), end })
+        }
+    }
+
+    #[test]
+    fn one_call_at_a_time_under_the_owners_token() {
+        let mut cluster = Cluster::new();
+        let (token, owner) = cluster.owner();
+        let older = Token::new(token.generation.0, token.epoch.0 - 1);
+        assert!(matches!(cluster.send(older, owner), Err(Refusal::OwnerChanged { .. })));
+        assert!(matches!(cluster.send(token, NodeId(99)), Err(Refusal::OwnerChanged { .. })));
+        assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
+        assert_eq!(cluster.send(token, owner), Err(Refusal::ErrandUnderWay(ProviderCallId(1))));
+        assert_eq!(
+            cluster.end(2, ProviderCallOutcome::Accepted),
+            Err(Refusal::NoSuchErrand(ProviderCallId(2)))
+        );
+        assert_eq!(cluster.end(1, ProviderCallOutcome::Accepted), Ok(Effect::Done));
+        assert_eq!(
+            cluster.end(1, ProviderCallOutcome::Accepted),
+            Err(Refusal::NoSuchErrand(ProviderCallId(1)))
+        );
+        assert_eq!(cluster.send(token, owner), Ok(Effect::Done));
+        assert_eq!(
+            cluster.state.floating_ips[&cluster.ip].errands,
+            ProviderCallId(2),
+            "numbers do not come back"
+        );
+    }
+
+    #[test]
+    fn only_a_recalled_call_can_be_waited_out() {
+        let mut cluster = Cluster::new();
+        let (token, owner) = cluster.owner();
+        cluster.send(token, owner).unwrap();
+        assert_eq!(
+            cluster.end(1, ProviderCallOutcome::WaitedOut),
+            Err(Refusal::ErrandStands(ProviderCallId(1)))
+        );
+        let recall = Command::RecallErrand { ip: cluster.ip.clone(), errand: ProviderCallId(1) };
+        assert_eq!(cluster.apply(recall.clone()), Ok(Effect::Done));
+        assert_eq!(cluster.apply(recall), Ok(Effect::Unchanged));
+        assert_eq!(cluster.end(1, ProviderCallOutcome::WaitedOut), Ok(Effect::Done));
+    }
+
+    #[test]
+    fn calls_need_a_routed_address_and_a_recent_format() {
+        let mut cluster = Cluster::new();
+        let (token, owner) = cluster.owner();
+        cluster.state.format = Format::FIRST;
+        assert!(matches!(cluster.send(token, owner), Err(Refusal::FormatTooNew(_))));
+        cluster.state.format = Format::NEWEST;
+        cluster.state.spec = Some(Arc::new(samples::spec()));
+        assert!(matches!(cluster.send(token, owner), Err(Refusal::UnknownFloatingIp(_))));
+    }
+}

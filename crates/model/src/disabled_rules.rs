@@ -1,0 +1,157 @@
+//! Seeded bugs that each disable one safety rule, to show that the tests and the simulation detect the
+//! omission. Without `--cfg seeded_faults` no rule is disabled, and the checks have no cost.
+
+use std::cell::Cell;
+
+/// A safety rule that is deliberately disabled.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum DisabledRule {
+    /// Lease manager: grants a renewal without a quorum round.
+    GrantWithoutRound,
+    /// Lease manager: lets a renewal join a round that began before the renewal arrived.
+    GrantFromOlderRound,
+    /// Lease manager: keeps granting after a revocation is proposed but not yet committed.
+    GrantAfterProposedRevoke,
+    /// Lease manager: keeps granting after a revocation is committed.
+    GrantAfterRevoke,
+    /// Lease manager: lets a later incarnation renew the token of an earlier one (and lease clients try).
+    OldIncarnationRenews,
+    /// Lease manager: grants a released token again.
+    ReleasedGrantedAgain,
+    /// Fence: complete as soon as it begins.
+    SkipWait,
+    /// Fence: only `L` is waited for, without the allowance for drift and slack.
+    WaitWithoutDrift,
+    /// Fence: a leader of a new term counts from zero, not from its election.
+    NewTermDoesNotWait,
+    /// Lease client: counts the lease from the arrival of the grant.
+    LeaseFromReceipt,
+    /// Lease client: ignores a suspension until the next tick.
+    IgnoreSuspend,
+    /// Lease client: reports `Released` before the address is fully released.
+    ReleasedBeforeStopped,
+    /// Lease client: mistakes the completion of an earlier stop for that of the newest.
+    AnyStopCounts,
+    /// Session store: a writer's token is not compared with the newest.
+    ForgetTokenCheck,
+    /// Floating IP driver: counts an address as released before its worker has released it.
+    StopNotWaitedFor,
+    /// Floating IP driver: holds an address before the guardian knows of it.
+    HoldBeforeGuardian,
+    /// Membership reconciler: does not finish a membership change that an earlier leader left half done.
+    HalfDoneChangeStays,
+    /// Reporter: does not resend its health votes to a new leader.
+    OpinionsToldOnce,
+    /// Controller: treats a recalled provider call as finished immediately.
+    ErrandNotWaitedFor,
+    /// Provider calls: a node makes a call without confirming that the order is still valid.
+    ErrandWithoutRecheck,
+    /// Provider calls: a call has no timeout.
+    ErrandWithoutEnd,
+    /// Apply: the encoding is raised before every member reads the newer one.
+    FormatRaisedTooEarly,
+    /// Announcing: follows the agreed owner before any node was observed to hold the address.
+    AnnounceFromIntention,
+    /// Announcing: accepts a response under a token older than the agreed one.
+    OldAnswerCounts,
+    /// Announcing: an announcement under an older token replaces a newer one.
+    OlderAnnouncementReplaces,
+    /// Sessions: a store that has lost its data is not refilled.
+    StoreNotRefilled,
+    /// Sessions: new rooms are placed though no quorum is known.
+    RoomsWithoutQuorum,
+    /// Managed Redis: another primary is named while endpoints may still use the last one.
+    RedisNotWaitedFor,
+    /// Managed Redis: a restarted server continues as the primary, with the data from its disk.
+    RedisLifeIgnored,
+    /// Redis permits: a permit counts from the quorum's response instead of from the request.
+    PermitFromReceipt,
+    /// Permits: an endpoint is reported as stopped as soon as the stop is requested.
+    EndpointNotWaitedFor,
+    /// Controller: too many failovers keep an address at an owner that is gone.
+    LostOwnerWaitsForBreaker,
+    /// Controller: an owner that external probes cannot reach keeps the address.
+    SilenceMovesNothing,
+    /// Controller: an owner that did not serve the address is not remembered.
+    FailedOwnersForgotten,
+    /// Controller: a site with too few healthy upstreams gets no address, even one without an owner.
+    UnhealthySiteNeverOwns,
+    /// Controller: an owner that reports an expired certificate keeps the address.
+    UnableOwnerStays,
+    /// Permits: an endpoint accepts a permit for a primary that it has reported as stopped.
+    PermitAfterStop,
+}
+
+impl DisabledRule {
+    /// All rules that can be disabled.
+    pub const ALL: [Self; 37] = [
+        Self::GrantWithoutRound,
+        Self::GrantFromOlderRound,
+        Self::GrantAfterProposedRevoke,
+        Self::GrantAfterRevoke,
+        Self::OldIncarnationRenews,
+        Self::ReleasedGrantedAgain,
+        Self::SkipWait,
+        Self::WaitWithoutDrift,
+        Self::NewTermDoesNotWait,
+        Self::LeaseFromReceipt,
+        Self::IgnoreSuspend,
+        Self::ReleasedBeforeStopped,
+        Self::AnyStopCounts,
+        Self::ForgetTokenCheck,
+        Self::StopNotWaitedFor,
+        Self::HoldBeforeGuardian,
+        Self::HalfDoneChangeStays,
+        Self::OpinionsToldOnce,
+        Self::ErrandNotWaitedFor,
+        Self::ErrandWithoutRecheck,
+        Self::ErrandWithoutEnd,
+        Self::FormatRaisedTooEarly,
+        Self::AnnounceFromIntention,
+        Self::OldAnswerCounts,
+        Self::OlderAnnouncementReplaces,
+        Self::StoreNotRefilled,
+        Self::RoomsWithoutQuorum,
+        Self::RedisNotWaitedFor,
+        Self::RedisLifeIgnored,
+        Self::PermitFromReceipt,
+        Self::EndpointNotWaitedFor,
+        Self::LostOwnerWaitsForBreaker,
+        Self::SilenceMovesNothing,
+        Self::FailedOwnersForgotten,
+        Self::UnhealthySiteNeverOwns,
+        Self::UnableOwnerStays,
+        Self::PermitAfterStop,
+    ];
+
+    /// Number of lease rules at the start of [`Self::ALL`]. The tests of the controller cover them.
+    pub const OF_CONTROLLER: usize = 13;
+}
+
+thread_local! {
+    static HERE: Cell<Option<DisabledRule>> = const { Cell::new(None) };
+}
+
+/// The disabled rule, if any.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DisabledRules(Option<DisabledRule>);
+
+impl DisabledRules {
+    /// Whether this build can disable rules: true in a checkout, false in releases and after `cargo install --git`.
+    pub const AVAILABLE: bool = cfg!(seeded_faults);
+
+    /// Sets the disabled rule of this thread. Only tests and the simulation call this.
+    pub fn set_for_thread(fault: Option<DisabledRule>) {
+        HERE.set(fault);
+    }
+
+    /// Returns the disabled rule of this thread.
+    pub fn for_thread() -> Self {
+        Self(HERE.get())
+    }
+
+    /// Whether this rule is disabled.
+    pub fn has(&self, fault: DisabledRule) -> bool {
+        Self::AVAILABLE && self.0 == Some(fault)
+    }
+}

@@ -1,0 +1,297 @@
+//! Selects and words notifications, and suppresses repeats.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+use twinsite_controller::{Alarm, Drift, Notice, Obstacle};
+use twinsite_model::{BootTime, FloatingIpName, NodeId, Operation, OperationKind, Outcome};
+use twinsite_notify::NotificationUrgency;
+
+/// Minimum interval between two notifications of a flapping alarm.
+const AGAIN_AFTER: Duration = Duration::from_mins(15);
+
+/// The content of a notification.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notification {
+    /// The severity.
+    pub urgency: NotificationUrgency,
+    /// Machine-readable topic.
+    pub about: &'static str,
+    /// One-line summary.
+    pub title: String,
+    /// Details.
+    pub text: String,
+}
+
+impl Notification {
+    fn new(
+        urgency: NotificationUrgency,
+        about: &'static str,
+        title: String,
+        text: impl Into<String>,
+    ) -> Self {
+        Self { urgency, about, title, text: text.into() }
+    }
+}
+
+/// Recently sent notifications, kept to suppress repeats.
+#[derive(Debug, Default)]
+pub struct NotificationHistory {
+    /// Notified alarms, each with the time and whether it is still active.
+    alarms: BTreeMap<Alarm, (BootTime, bool)>,
+}
+
+/// Returns the name of a node.
+pub type NodeNameLookup<'a> = &'a dyn Fn(NodeId) -> String;
+
+impl NotificationHistory {
+    /// Returns the notification for a notice, if it needs one.
+    pub fn notice(
+        &mut self,
+        now: BootTime,
+        notice: &Notice,
+        name: NodeNameLookup<'_>,
+    ) -> Option<Notification> {
+        match notice {
+            Notice::Decided(decision) if is_automatic(decision.kind) => Some(Notification::new(
+                NotificationUrgency::Note,
+                "failover-begins",
+                format!("{} moves to {}: {}", decision.ip, name(decision.target), decision.reason.as_str()),
+                decision.evidence.join("\n"),
+            )),
+            Notice::WouldHave(decision) => Some(Notification::new(
+                NotificationUrgency::Note,
+                "would-have-moved",
+                format!("{} would have moved to {}", decision.ip, name(decision.target)),
+                format!(
+                    "The reason: {}. `observe_only` is set, so nothing was done.\n{}",
+                    decision.reason.as_str(),
+                    decision.evidence.join("\n")
+                ),
+            )),
+            Notice::Blocked { ip, reason, rules, unfit } => Some(Notification::new(
+                NotificationUrgency::Alarm,
+                "blocked-failover",
+                format!("{ip} should move and cannot: {}", reason.as_str()),
+                rules
+                    .iter()
+                    .filter(|rule| !rule.satisfied && !rule.overridden)
+                    .map(|rule| &rule.detail)
+                    .chain(unfit)
+                    .map(|line| format!("{line}\n"))
+                    .chain(["`twinsite explain` says what could be done.".to_owned()])
+                    .collect::<String>(),
+            )),
+            Notice::AlarmRaised(alarm) => self.raised(now, alarm, name),
+            Notice::AlarmCleared(alarm) => self.cleared(alarm, name),
+            Notice::Decided(_) | Notice::NearlyMoved { .. } | Notice::LeadershipMoves { .. } => None,
+        }
+    }
+
+    fn raised(&mut self, now: BootTime, alarm: &Alarm, name: NodeNameLookup<'_>) -> Option<Notification> {
+        self.alarms.retain(|_, (at, is_on)| *is_on || now < *at + AGAIN_AFTER);
+        if self.alarms.contains_key(alarm) {
+            return None;
+        }
+        self.alarms.insert(alarm.clone(), (now, true));
+        let (title, remedy) = describe_alarm(alarm, name);
+        Some(Notification::new(NotificationUrgency::Alarm, alarm.as_str(), title, remedy))
+    }
+
+    fn cleared(&mut self, alarm: &Alarm, name: NodeNameLookup<'_>) -> Option<Notification> {
+        let (_, is_on) = self.alarms.get_mut(alarm).filter(|(_, is_on)| *is_on)?;
+        *is_on = false;
+        Some(Notification::new(
+            NotificationUrgency::Over,
+            alarm.as_str(),
+            format!("Over: {}", describe_alarm(alarm, name).0),
+            "",
+        ))
+    }
+}
+
+const fn is_automatic(kind: OperationKind) -> bool {
+    matches!(kind, OperationKind::Failover | OperationKind::Failback | OperationKind::Forced)
+}
+
+/// Returns the notification for the end of a move. A planned move gets one only if its verification failed.
+pub fn ended(
+    ip: &FloatingIpName,
+    operation: &Operation,
+    outcome: Outcome,
+    name: NodeNameLookup<'_>,
+) -> Option<Notification> {
+    let to = name(operation.target);
+    let began = operation.steps.first().map(|step| step.started);
+    let tenths = began.zip(operation.ended).map_or(0, |(from, (to, _))| to.0.saturating_sub(from.0) / 100);
+    let took = humantime::format_duration(Duration::from_millis(tenths * 100));
+    match outcome {
+        Outcome::Verified if is_automatic(operation.kind) => Some(Notification::new(
+            NotificationUrgency::Over,
+            "failover-ended",
+            format!("{ip} is at {to} after {took}"),
+            "It answers there, seen from outside. `twinsite events` has each step.",
+        )),
+        Outcome::Unverified => Some(Notification::new(
+            NotificationUrgency::Alarm,
+            "not-verified",
+            format!("{ip} was moved to {to}, and does not answer from outside"),
+            "`twinsite status`, line `outside`, says what was seen.",
+        )),
+        Outcome::Aborted if is_automatic(operation.kind) => Some(Notification::new(
+            NotificationUrgency::Alarm,
+            "aborted",
+            format!("The move of {ip} to {to} was called off"),
+            "",
+        )),
+        Outcome::Verified | Outcome::Aborted => None,
+    }
+}
+
+/// Returns an alarm's one-line summary and its remedy.
+fn describe_alarm(alarm: &Alarm, name: NodeNameLookup<'_>) -> (String, &'static str) {
+    match alarm {
+        Alarm::RedundancyLost { missing, tolerated } => {
+            let missing: Vec<_> = missing.iter().map(|node| name(*node)).collect();
+            let left = match tolerated {
+                0 => "no further failure is tolerated".to_owned(),
+                1 => "one more failure is tolerated".to_owned(),
+                more => format!("{more} more failures are tolerated"),
+            };
+            (format!("{} missing; {left}", missing.join(", ")), "Bring them back before anything else.")
+        }
+        Alarm::NoStandby { ip } => {
+            (format!("Nobody could take {ip} over now"), "`twinsite explain` lists why.")
+        }
+        Alarm::NotServed { ip, obstacle } => not_served(ip, *obstacle),
+        Alarm::BreakerOpen { .. } => (
+            "Too many automatic failovers: an address leaves no living owner by itself any more".to_owned(),
+            "Find the cause; then `twinsite breaker reset`, or wait.",
+        ),
+        Alarm::NotVerified { ip, .. } => (
+            format!("{ip} does not answer from outside since its last move"),
+            "`twinsite status`, line `outside`.",
+        ),
+        Alarm::Drift { ip, what } => (drift(ip, what, name), "`twinsite status`, lines `DIFFERS`."),
+        Alarm::AddressConflict { ip, hardware } => (
+            format!("A host that is no node answers for {ip}: {hardware}"),
+            "Take the address off that host.",
+        ),
+        Alarm::FailoverPending { ip } => (
+            format!("The provider does not route {ip} to its owner yet"),
+            "`twinsite status`, line `PENDING`, says why. The former owner serves on if it lives.",
+        ),
+        Alarm::ProviderUnable { ip, node } => (
+            format!("{} could not move {ip} at its provider", name(*node)),
+            "`twinsite status`, line `PROVIDER`, says why and what to do.",
+        ),
+        Alarm::NodeUnable { ip, node, why } => (
+            format!("{} could not serve {ip}: {why}", name(*node)),
+            "`twinsite status`, line `UNABLE`, says so as long as it lasts.",
+        ),
+        Alarm::MediaLost { ip, upstreams } => (
+            format!("Media through {ip} does not reach {} meeting instances", upstreams.len()),
+            "`twinsite status`, line `media`, names them.",
+        ),
+        Alarm::SiteUnhealthy { site } => {
+            (format!("No meeting instance at {site} is well"), "`twinsite upstream list` has the evidence.")
+        }
+        Alarm::RedisMissing => (
+            "No Redis can be used: people cannot log in".to_owned(),
+            "`twinsite redis show` says which servers are seen. Start one.",
+        ),
+        Alarm::CertificateEnds { day } => (
+            format!("Certificates of the cluster end on {}", twinsite_host::certificate_status::day(*day)),
+            "`twinsite certificates renew`, where the cluster's folder is.",
+        ),
+        Alarm::RedisAlone { node } => (
+            format!("The Redis beside {} has no replica: what it is told is lost with it", name(*node)),
+            "`twinsite redis show`. Start the other server.",
+        ),
+    }
+}
+
+fn not_served(ip: &FloatingIpName, obstacle: Obstacle) -> (String, &'static str) {
+    match obstacle {
+        Obstacle::Paused => (
+            format!("{ip} has no living owner, and automatic moves are paused"),
+            "`twinsite resume` lets another node take over.",
+        ),
+        Obstacle::Policy => (
+            format!("{ip} has no living owner, and the policy leaves failovers to people"),
+            "`twinsite failover` moves it.",
+        ),
+        Obstacle::NoCandidate => {
+            (format!("{ip} has no living owner, and no node can take it"), "`twinsite explain` lists why.")
+        }
+        Obstacle::OwnersFailed { applied: Some(revision) } => (
+            format!("No node serves {ip} since the specification of revision {revision} was applied"),
+            "`twinsite spec rollback` takes it back. `twinsite explain` lists what failed.",
+        ),
+        Obstacle::OwnersFailed { applied: None } => (
+            format!("Every node that was given {ip} did not serve it"),
+            "`twinsite explain` lists why. They are tried again.",
+        ),
+    }
+}
+
+fn drift(ip: &FloatingIpName, what: &Drift, name: NodeNameLookup<'_>) -> String {
+    match what {
+        Drift::OwnerDoesNotHold { owner } => format!("{} owns {ip} and does not hold it", name(*owner)),
+        Drift::HeldByOther { node, .. } => format!("{} holds {ip} and does not own it", name(*node)),
+        Drift::OutsideSeesOther { node, .. } => format!("From outside {} answers for {ip}", name(*node)),
+        Drift::OutsideSilent => format!("From outside nobody answers for {ip}"),
+        Drift::AnnouncedDiffers { instances } => {
+            format!("{instances} meeting instances announce a wrong address for media")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use twinsite_controller::Decision;
+    use twinsite_model::Reason;
+
+    fn name(node: NodeId) -> String {
+        format!("node-{node}")
+    }
+
+    fn at(minutes: u64) -> BootTime {
+        BootTime::default() + Duration::from_mins(minutes)
+    }
+
+    #[test]
+    fn notifications_of_a_flapping_alarm_are_throttled() {
+        let mut notification_history = NotificationHistory::default();
+        let alarm = Alarm::NoStandby { ip: "public".parse().unwrap() };
+        let (raised, cleared) = (Notice::AlarmRaised(alarm.clone()), Notice::AlarmCleared(alarm));
+        let mut told = |minutes, notice: &Notice| {
+            notification_history.notice(at(minutes), notice, &name).map(|told| told.urgency)
+        };
+        assert_eq!(told(0, &raised), Some(NotificationUrgency::Alarm));
+        assert_eq!(told(0, &raised), None, "a new leader may raise it again");
+        assert_eq!(told(1, &cleared), Some(NotificationUrgency::Over));
+        assert_eq!((told(2, &raised), told(3, &cleared)), (None, None));
+        assert_eq!(told(20, &raised), Some(NotificationUrgency::Alarm));
+    }
+
+    #[test]
+    fn only_unplanned_moves_are_notified() {
+        let mut notification_history = NotificationHistory::default();
+        let mut told = |kind| {
+            let decision = Decision {
+                ip: "public".parse().unwrap(),
+                kind,
+                reason: Reason::OwnerSilent,
+                from: None,
+                target: NodeId(3),
+                evidence: vec!["node 1 was silent for 3 s".to_owned()],
+            };
+            notification_history.notice(at(0), &Notice::Decided(decision), &name)
+        };
+        let failover = told(OperationKind::Failover).unwrap();
+        assert_eq!(failover.title, "public moves to node-3: owner-silent");
+        assert!(failover.text.contains("silent for 3 s"));
+        assert_eq!(told(OperationKind::Switchover), None);
+    }
+}

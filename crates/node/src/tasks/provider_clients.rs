@@ -1,0 +1,56 @@
+//! Clients of the providers for which this host has credentials.
+
+use std::sync::Arc;
+use twinsite_floating_ip::routed::{
+    ExecClient, HetznerRobot, OvhClient, RouteTargets, RoutedApi, TlsSetupError,
+};
+use twinsite_host::config::ProvidersConfig;
+use twinsite_model::spec::ProviderKind;
+
+/// API clients of the providers for which this host has credentials.
+#[derive(Clone, Default)]
+pub struct ProviderClients {
+    pub(super) ovh: Option<OvhClient>,
+    pub(super) hetzner_robot: Option<HetznerRobot>,
+    pub(super) exec: Option<ExecClient>,
+}
+
+/// A provider's settings in `node.toml` are unusable.
+#[derive(Debug, thiserror::Error)]
+#[error("[provider.{provider}]: {problem}")]
+pub struct ProviderSetupError {
+    provider: &'static str,
+    problem: String,
+}
+
+impl ProviderClients {
+    /// Creates the clients without calling any provider.
+    ///
+    /// # Errors
+    ///
+    /// See [`ProviderSetupError`].
+    pub fn new(config: &ProvidersConfig) -> Result<Self, ProviderSetupError> {
+        let problem = |provider, problem| ProviderSetupError { provider, problem };
+        let told = |provider| move |error: TlsSetupError| problem(provider, error.to_string());
+        let ovh = config.ovh().map_err(|why| problem("ovh", why))?;
+        Ok(Self {
+            ovh: ovh.map(OvhClient::new).transpose().map_err(told("ovh"))?,
+            hetzner_robot: config
+                .hetzner_robot()
+                .map(HetznerRobot::new)
+                .transpose()
+                .map_err(told("hetzner-robot"))?,
+            exec: config.exec().map(ExecClient::new),
+        })
+    }
+
+    /// Returns the routing API for an address; `None` without credentials, or if no provider routes the address.
+    pub fn routing_api(&self, provider: ProviderKind, to: RouteTargets) -> Option<Arc<dyn RoutedApi>> {
+        match provider {
+            ProviderKind::Loopback | ProviderKind::Netlink => None,
+            ProviderKind::Ovh => self.ovh.as_ref().map(|ovh| ovh.route(to)),
+            ProviderKind::HetznerRobot => self.hetzner_robot.as_ref().map(|robot| robot.route(to)),
+            ProviderKind::Exec => self.exec.as_ref().map(|exec| exec.route(to)),
+        }
+    }
+}

@@ -1,0 +1,234 @@
+//! Applies the committed state to this process: peer connections, probes, routing, rooms and the public API.
+//! The reconcile loop itself is in `twinsite-agents`.
+
+use super::announcing::AnnouncementHandle;
+use super::floating_ip_deps;
+use super::media::{MediaForwarder, RoomReconnector};
+use super::providers::ProviderCallRunners;
+use super::shared::NodeShared;
+use crate::incident::IncidentSender;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio_util::sync::CancellationToken;
+use twinsite_agents::{FloatingIpDeps, NodeContext, NodeHooks, QuorumWatch, StateReconciler};
+use twinsite_api::WatchHub;
+use twinsite_consensus::{StateChange, TokioRuntime};
+use twinsite_health::{ExternalProber, UpstreamProbes, UpstreamTarget};
+use twinsite_host::config::NodeConfig;
+use twinsite_model::spec::{FloatingIpSpec, NodeSpec};
+use twinsite_model::{
+    ClusterSpec, DrillId, DrillOutcome, Event, FloatingIpName, State, Step, StepResult, Verdict,
+};
+use twinsite_proxy::{CloseMode, RoutingTable};
+
+/// Polling interval while waiting for an address to drain.
+const DRAIN_POLL: Duration = Duration::from_millis(10);
+/// Time allowed for closing client connections after an address is routed elsewhere.
+const GOODBYE: Duration = Duration::from_millis(500);
+
+/// The components of this process that depend on the committed state.
+pub(super) struct NodeComponents {
+    /// State shared by the node's tasks.
+    pub shared: Arc<NodeShared>,
+    /// This host's local configuration.
+    pub config: NodeConfig,
+    /// Probes of upstreams; a witness has none.
+    pub upstreams: Option<Arc<UpstreamProbes>>,
+    /// Probes of floating IPs from outside.
+    pub outside: Arc<ExternalProber>,
+    /// Delivery of `announcedIp`.
+    pub announced: AnnouncementHandle,
+    /// Forwarding of media sent to floating IPs.
+    pub media: MediaForwarder,
+    /// Reconnects rooms whose announced address has changed.
+    pub rejoining: RoomReconnector,
+    /// Publishes changes to the public API.
+    pub hub: WatchHub,
+    /// Passes changes to the incident reports.
+    pub incidents: IncidentSender,
+    /// Tasks that call the providers of routed addresses.
+    pub providers: ProviderCallRunners,
+    /// Stops the provider tasks.
+    pub stop: CancellationToken,
+}
+
+impl NodeComponents {
+    /// Creates the state reconciler for these components.
+    pub(super) fn follow(
+        self,
+        quorum: QuorumWatch,
+    ) -> StateReconciler<TokioRuntime, crate::peer::PeerClient, Self> {
+        let shared = &self.shared;
+        let node_context = NodeContext {
+            me: shared.me,
+            incarnation: shared.incarnation,
+            raft: shared.raft.clone(),
+            controller_task: shared.controller_task.clone(),
+            peers: shared.peers.clone(),
+            supervisor: shared.supervisor.clone(),
+            ip_driver: shared.ip_driver.clone(),
+            report_soon: Arc::clone(&shared.report_soon),
+        };
+        StateReconciler::new(node_context, quorum, self)
+    }
+}
+
+impl NodeComponents {
+    /// Logs a drill's end on every node. Only the leader counts it, so that the sum over all nodes is the number of drills.
+    fn drill_ended(&self, drill: DrillId, name: &str, outcome: DrillOutcome) {
+        let outcome = outcome.as_str();
+        tracing::warn!(%drill, name, outcome, "drill ended");
+        if self.shared.raft.status().borrow().is_leader {
+            metrics::counter!("twinsite_drills_total", "outcome" => outcome).increment(1);
+        }
+    }
+}
+
+impl NodeComponents {
+    /// Closes local connections after the provider has routed an address to its new owner. Client packets no
+    /// longer arrive here, but the close may still reach the clients, which then reconnect immediately.
+    fn routed_away(&self, state: &State, ip: &FloatingIpName) {
+        let is_routed = |ip| state.spec.as_ref()?.floating_ip(ip).map(|ip| ip.provider.is_routed());
+        let is_mine = state.owner(ip).is_some_and(|owner| owner.node == self.shared.me);
+        let Some(proxy) = self.shared.proxy.clone().filter(|_| is_routed(ip) == Some(true) && !is_mine)
+        else {
+            return;
+        };
+        let ip = ip.clone();
+        tokio::spawn(async move { proxy.close_floating(&ip, CloseMode::Planned, GOODBYE).await }.boxed());
+    }
+}
+
+impl NodeHooks for NodeComponents {
+    fn begin(&mut self, state: &Arc<State>) {
+        self.hub.reset(Arc::clone(state));
+        self.rejoining.begin(state);
+        // Any upstream may have been down meanwhile, and other nodes may have moved its rooms.
+        for upstream in state.spec.iter().flat_map(|spec| &spec.upstreams) {
+            self.shared.sessions.upstream_lost(&upstream.name);
+        }
+    }
+
+    fn publish(&mut self, change: &StateChange) {
+        let (revision, wall) = (change.revision, change.state.wall);
+        self.hub.publish(revision, wall, change.events.clone(), Arc::clone(&change.state));
+        self.incidents.send_change(change);
+    }
+
+    fn configure(&mut self, spec: &ClusterSpec) {
+        self.shared.peers.update(spec);
+        if let Some(proxy) = &self.shared.proxy {
+            let addresses = |node: &NodeSpec| {
+                node.http.iter().map(SocketAddr::ip).chain([node.peer.ip()]).collect::<Vec<_>>()
+            };
+            proxy.set_nodes(spec.nodes.iter().flat_map(addresses).collect());
+        }
+        let timing = spec.timing();
+        if let Some(upstreams) = &self.upstreams {
+            upstreams.configure(&spec.health, spec.upstreams.iter().map(UpstreamTarget::of).collect());
+        }
+        // Skip routed addresses that are bound on this host, because the probe would only reach this host.
+        let is_here = |ip: &FloatingIpSpec| {
+            ip.provider.is_routed() && spec.candidates(ip).any(|node| node.id == self.shared.me)
+        };
+        let targets = spec.floating_ips.iter().filter(|ip| !is_here(ip)).filter_map(|ip| {
+            let port = ip.probe_port()?;
+            let address = SocketAddr::new(ip.address, port);
+            // A translating network may not forward the other ports.
+            let is_direct = self.config.dial.resolve(address) == address;
+            let others = ip.ports.iter().copied().filter(|other| is_direct && *other != port).collect();
+            Some((ip.name.clone(), address, others))
+        });
+        let interval = (timing.lease / 4).clamp(Duration::from_millis(50), Duration::from_secs(1));
+        let patience = (timing.lease / 2).clamp(Duration::from_millis(150), Duration::from_secs(1));
+        self.outside.configure(interval, patience, targets.collect());
+        self.announced.configure(spec);
+        self.providers.follow(spec, &self.shared, &self.stop);
+        self.media.configure(spec);
+    }
+
+    fn follow(&mut self, state: &State, events: &[Event]) {
+        if let Some(proxy) = &self.shared.proxy {
+            proxy.publish(RoutingTable::build(state));
+        }
+        for event in events {
+            match event {
+                Event::VerdictChanged { upstream, to: Verdict::Unhealthy, .. } => {
+                    self.shared.sessions.upstream_lost(upstream);
+                }
+                Event::OwnerChanged { ip, .. } => {
+                    self.outside.probe_soon(ip);
+                    self.media.moved();
+                }
+                Event::StepFinished { ip, step: Step::Observe, result: StepResult::Done, .. } => {
+                    self.routed_away(state, ip);
+                }
+                Event::AnnouncedChanged { upstream, address, .. } => {
+                    self.rejoining.announced(state, upstream, *address, self.shared.proxy.as_ref());
+                }
+                Event::DrillBegan { drill, name, by, runner, until } => {
+                    tracing::warn!(%drill, name, by, %runner, %until, "drill started");
+                }
+                Event::DrillStopped { drill, by, reason } => {
+                    tracing::warn!(%drill, by, reason, "drill abort requested");
+                }
+                Event::DrillEnded { drill, name, outcome } => self.drill_ended(*drill, name, *outcome),
+                _ => {}
+            }
+        }
+        let drains = state.drains.iter().map(|(upstream, drain)| (upstream.clone(), drain.since)).collect();
+        self.shared.sessions.put_drains(drains);
+        self.announced.again.notify_one();
+    }
+
+    fn driver_deps(&mut self, ip: &FloatingIpSpec) -> Option<FloatingIpDeps> {
+        let (Some(proxy), Some(guard)) = (&self.shared.proxy, &self.shared.guard) else { return None };
+        if ip.provider.is_routed() {
+            return Some(floating_ip_deps::routed_deps(
+                ip,
+                self.config.permanent_interface(ip),
+                proxy,
+                guard,
+                &self.shared,
+            ));
+        }
+        Some(floating_ip_deps::leased_deps(
+            ip,
+            self.config.interface(ip),
+            proxy,
+            guard,
+            &self.shared.connections,
+        ))
+    }
+
+    fn drain(&mut self, ip: &FloatingIpName, limit: Duration) -> BoxFuture<'static, ()> {
+        let Some(proxy) = self.shared.proxy.clone() else { return Box::pin(std::future::pending()) };
+        let state = self.shared.raft.state();
+        let named = state.spec.as_ref().and_then(|spec| spec.floating_ip(ip));
+        if named.is_some_and(|ip| ip.provider.is_routed()) {
+            // Drained clients would reconnect to this same node until the provider has changed its routes.
+            return Box::pin(std::future::ready(()));
+        }
+        let ip = ip.clone();
+        tracing::debug!(%ip, load = ?proxy.in_flight(&ip), "draining");
+        proxy.drain_floating(&ip, (limit / 2).min(Duration::from_millis(500)));
+        Box::pin(async move {
+            loop {
+                let load = proxy.in_flight(&ip);
+                if load.requests == 0 && load.tunnels <= load.late_tunnels {
+                    return;
+                }
+                tokio::time::sleep(DRAIN_POLL).await;
+            }
+        })
+    }
+
+    fn undrain(&mut self, ip: &FloatingIpName) {
+        if let Some(proxy) = &self.shared.proxy {
+            proxy.undrain_floating(ip);
+        }
+    }
+}

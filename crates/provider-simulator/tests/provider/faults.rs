@@ -1,0 +1,195 @@
+//! Every kind of fault, as clients observe it.
+
+use crate::client::{ADDRESS, Client, GRA, SBG, SOON, is_silent, simulator, trouble};
+use http::Method;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use twinsite_provider_simulator::control::SimulatorRequest;
+use twinsite_provider_simulator::{SimulatedProvider, Simulator, Status, TaskId};
+
+const PATH: &str = "/ip/198.51.100.7";
+
+async fn ovh() -> (Simulator, Client) {
+    let simulator = simulator(SimulatedProvider::Ovh, &[]).await;
+    let client = Client::new(&simulator);
+    (simulator, client)
+}
+
+#[tokio::test]
+async fn one_site_does_not_reach_the_provider_and_the_other_does() {
+    let (simulator, _) = ovh().await;
+    let (gra, sbg) = (Client::from(&simulator, "127.0.1.1"), Client::from(&simulator, "127.0.2.1"));
+    simulator.trouble(trouble("unreachable from=127.0.1.0/24")).unwrap();
+    assert!(is_silent(gra.get(PATH)).await);
+    assert_eq!(sbg.get(PATH).await.status, 200);
+    simulator.heal(None).unwrap();
+    assert_eq!(gra.get(PATH).await.status, 200);
+    simulator.trouble(trouble("unreachable from=127.0.1.0/24,127.0.3.0/24 how=refused")).unwrap();
+    gra.signed(Method::GET, PATH, "").await.unwrap_err();
+    assert_eq!(sbg.get(PATH).await.status, 200);
+}
+
+#[tokio::test]
+async fn the_provider_is_down_for_a_time() {
+    let (simulator, client) = ovh().await;
+    // Ten minutes are 0.6 s here.
+    simulator.trouble(trouble("down for=10m")).unwrap();
+    let began = Instant::now();
+    let down = client.get(PATH).await;
+    assert_eq!((down.status.as_u16(), down.text.contains("<html>")), (503, true), "{}", down.text);
+    while client.get(PATH).await.status != 200 {
+        assert!(began.elapsed() < SOON);
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!(began.elapsed() > Duration::from_millis(500), "{:?}", began.elapsed());
+    assert!(simulator.view().troubles.is_empty());
+}
+
+#[tokio::test]
+async fn silenced_calls_are_neither_answered_nor_executed() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("silence calls=writes")).unwrap();
+    let body = format!(r#"{{"to":"{SBG}"}}"#);
+    let path = format!("/ip/{ADDRESS}/move");
+    assert!(is_silent(client.signed(Method::POST, &path, &body)).await);
+    assert_eq!(client.get(PATH).await.status, 200, "who asks is answered");
+    assert!(simulator.view().tasks.is_empty());
+    // A call that is pending when the fault ends fails and is not executed.
+    let waits = client.signed(Method::POST, &path, &body);
+    let ends = async {
+        sleep(Duration::from_millis(100)).await;
+        simulator.heal(None).unwrap();
+    };
+    let (waited, ()) = timeout(SOON, async { tokio::join!(waits, ends) }).await.unwrap();
+    waited.unwrap_err();
+    assert!(simulator.view().tasks.is_empty());
+}
+
+#[tokio::test]
+async fn a_call_is_carried_out_and_its_answer_is_lost() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("lost-answers calls=writes")).unwrap();
+    let (path, body) = (format!("/ip/{ADDRESS}/move"), format!(r#"{{"to":"{SBG}"}}"#));
+    client.signed(Method::POST, &path, &body).await.unwrap_err();
+    let task = simulator.view().tasks[0].clone();
+    client.until(task.id.0, "done").await;
+    assert_eq!(client.routed_to().await, SBG);
+}
+
+#[tokio::test]
+async fn errors_follow_the_percentage_and_the_seed() {
+    let count = || async {
+        let (simulator, client) = ovh().await;
+        simulator.trouble(trouble("errors status=500 percent=30")).unwrap();
+        let mut seen = Vec::new();
+        for _ in 0..60 {
+            seen.push(client.get(PATH).await.status.as_u16());
+        }
+        seen
+    };
+    let (one, other) = (count().await, count().await);
+    assert_eq!(one, other, "the seed is the same");
+    let errors = one.iter().filter(|status| **status == 500).count();
+    assert!((8..=30).contains(&errors), "{errors} of 60");
+}
+
+#[tokio::test]
+async fn every_status_has_the_shape_of_the_api() {
+    let (simulator, client) = ovh().await;
+    for status in twinsite_provider_simulator::STATUSES {
+        simulator.trouble(trouble(&format!("errors status={status}"))).unwrap();
+        let answer = client.get(PATH).await;
+        assert_eq!(answer.status.as_u16(), status);
+        assert!(answer.json()["class"].is_string(), "{}", answer.text);
+        simulator.heal(None).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn answers_are_slow_by_the_providers_clock() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("slow by=300s")).unwrap();
+    let began = Instant::now();
+    assert_eq!(client.get(PATH).await.status, 200);
+    assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn too_many_calls_are_refused_for_a_while() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("rate-limit most=2 per=2h")).unwrap();
+    let mut seen = Vec::new();
+    for _ in 0..3 {
+        seen.push(client.get(PATH).await);
+    }
+    let statuses: Vec<_> = seen.iter().map(|answer| answer.status.as_u16()).collect();
+    assert_eq!(statuses, [200, 200, 429]);
+    let wait: u64 = seen[2].headers["retry-after"].to_str().unwrap().parse().unwrap();
+    assert!((1..=8).contains(&wait), "two hours are 7.2 s here: {wait}");
+}
+
+#[tokio::test]
+async fn tasks_end_with_the_injected_status() {
+    let (simulator, client) = ovh().await;
+    for (how, status) in [
+        ("customer-error", "customerError"),
+        ("ovh-error", "ovhError"),
+        ("cancelled", "cancelled"),
+        ("not-routed", "done"),
+    ] {
+        simulator.trouble(trouble(&format!("task-ends how={how}"))).unwrap();
+        let task = client.begin(SBG).await;
+        client.until(task, status).await;
+        assert_eq!(client.routed_to().await, GRA, "{how}");
+        simulator.heal(None).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn routing_can_lag_behind_a_done_task() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("task-ends how=routed-later delay=1000s")).unwrap();
+    let task = client.begin(SBG).await;
+    client.until(task, "done").await;
+    let done = Instant::now();
+    while client.routed_to().await != SBG {
+        assert!(done.elapsed() < SOON);
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!(done.elapsed() > Duration::from_millis(500), "{:?}", done.elapsed());
+}
+
+#[tokio::test]
+async fn a_stuck_task_is_ended_by_hand() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("task-ends how=stuck")).unwrap();
+    let task = client.begin(SBG).await;
+    client.until(task, "doing").await;
+    simulator.ask(SimulatorRequest::EndTask { task: TaskId(task), status: Status::Done }).unwrap();
+    client.until(task, "done").await;
+    assert_eq!(client.routed_to().await, SBG);
+}
+
+#[tokio::test]
+async fn moves_take_the_injected_duration() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble("task-times takes=400s")).unwrap();
+    let began = Instant::now();
+    let task = client.begin(SBG).await;
+    client.until(task, "done").await;
+    assert!(began.elapsed() >= Duration::from_millis(400), "{:?}", began.elapsed());
+}
+
+#[tokio::test]
+async fn a_console_move_reroutes_without_a_task() {
+    let (simulator, client) = ovh().await;
+    simulator.trouble(trouble(&format!("move-by-hand address={ADDRESS} to={SBG}"))).unwrap();
+    let began = Instant::now();
+    while client.routed_to().await != SBG {
+        assert!(began.elapsed() < SOON);
+        sleep(Duration::from_millis(5)).await;
+    }
+    assert!(simulator.view().tasks.is_empty(), "no task shows it");
+    let unknown = simulator.trouble(trouble("move-by-hand address=192.0.2.1")).unwrap_err();
+    assert!(unknown.contains("192.0.2.1"), "{unknown}");
+}

@@ -1,0 +1,58 @@
+//! The steps before HTTP on a connection: the PROXY protocol header from a load balancer, and the TLS handshake.
+
+use crate::client_io::ClientIo;
+use crate::client_stream::ClientStream;
+use crate::proxy_protocol::{self, ProxyProtocolError};
+use crate::tls::{HTTP_2, Tls};
+use rustls::HandshakeKind;
+use std::io;
+use std::net::SocketAddr;
+use twinsite_model::spec::Cidr;
+
+/// A connection on which HTTP can begin.
+pub(crate) struct NegotiatedConnection {
+    pub(crate) edge: ClientStream,
+    /// The client's address. For a load balancer's own connections, the balancer's address.
+    pub(crate) client: SocketAddr,
+    /// Whether HTTP/2 was negotiated.
+    pub(crate) is_http2: bool,
+}
+
+/// Reasons for which the handshake fails. The connection is then closed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum HandshakeError {
+    #[error(transparent)]
+    ProxyProtocol(#[from] ProxyProtocolError),
+    #[error("no TLS: {0}")]
+    Tls(io::Error),
+}
+
+/// Reads the PROXY protocol header if the peer is a load balancer, then runs the TLS handshake if `tls` is set.
+pub(crate) async fn handshake(
+    mut io: ClientIo,
+    peer: SocketAddr,
+    balancers: &[Cidr],
+    tls: Option<&Tls>,
+) -> Result<NegotiatedConnection, HandshakeError> {
+    let mut client = peer;
+    if balancers.iter().any(|prefix| prefix.contains(peer.ip().to_canonical())) {
+        let named = proxy_protocol::read(&mut io).await.inspect_err(|_| count_failure("proxy_protocol"))?;
+        client = named.unwrap_or(peer);
+    }
+    let Some(tls) = tls else {
+        return Ok(NegotiatedConnection { edge: ClientStream::Left(io), client, is_http2: false });
+    };
+    let stream = tls.acceptor().accept(io).await.map_err(|error| {
+        count_failure("tls");
+        HandshakeError::Tls(error)
+    })?;
+    let session = stream.get_ref().1;
+    let kind = if session.handshake_kind() == Some(HandshakeKind::Resumed) { "resumed" } else { "full" };
+    metrics::counter!("twinsite_tls_handshakes_total", "kind" => kind).increment(1);
+    let is_http2 = session.alpn_protocol() == Some(HTTP_2);
+    Ok(NegotiatedConnection { edge: ClientStream::Right(Box::new(stream)), client, is_http2 })
+}
+
+fn count_failure(what: &'static str) {
+    metrics::counter!("twinsite_proxy_greetings_failed_total", "what" => what).increment(1);
+}

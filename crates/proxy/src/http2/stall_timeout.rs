@@ -1,0 +1,104 @@
+//! Times out a client that stops reading one response.
+//!
+//! An HTTP/2 client can close the window of one stream and keep the connection alive. The body would never be
+//! polled again, and its upstream would wait indefinitely.
+
+use std::cell::{Cell, RefCell};
+use std::future::{Future, poll_fn};
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+/// The stall timeout of one stream.
+#[derive(Debug, Default)]
+pub(crate) struct StreamTimeout {
+    /// Time at which the last body frame was produced, if the body has not been polled since.
+    waiting_since: Cell<Option<Instant>>,
+    limit: Cell<Duration>,
+}
+
+impl StreamTimeout {
+    /// Sets how long the client may stop reading.
+    pub(crate) fn set_limit(&self, limit: Duration) {
+        self.limit.set(limit);
+    }
+
+    /// Starts the timeout, because a body frame was produced.
+    pub(crate) fn start(&self) {
+        self.waiting_since.set(Some(Instant::now()));
+    }
+
+    /// Stops the timeout, because the body is polled again.
+    pub(crate) fn stop(&self) {
+        self.waiting_since.set(None);
+    }
+
+    fn deadline(&self) -> Option<Instant> {
+        Some(self.waiting_since.get()? + self.limit.get())
+    }
+}
+
+thread_local! {
+    static CURRENT: RefCell<Option<Rc<StreamTimeout>>> = const { RefCell::new(None) };
+}
+
+/// Returns the timeout of the stream that is being polled. `None` on HTTP/1.1, where the connection has the timeout.
+pub(crate) fn current_stream() -> Option<Rc<StreamTimeout>> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// Runs a future until it ends or its client stalls for too long. Dropping the unfinished future resets its stream.
+pub(super) async fn with_stall_timeout<F: Future>(future: F) {
+    let mut future = pin!(future);
+    let (patience, mut timer) = (Rc::<StreamTimeout>::default(), None::<Pin<Box<Sleep>>>);
+    let answered = poll_fn(|cx| {
+        CURRENT.set(Some(Rc::clone(&patience)));
+        let polled = future.as_mut().poll(cx);
+        CURRENT.set(None);
+        if polled.is_ready() {
+            return Poll::Ready(());
+        }
+        let Some(over) = patience.deadline() else {
+            timer = None;
+            return Poll::Pending;
+        };
+        let timer = timer.get_or_insert_with(|| Box::pin(sleep_until(over)));
+        if timer.deadline() != over {
+            timer.as_mut().reset(over);
+        }
+        timer.as_mut().poll(cx)
+    });
+    answered.await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn only_a_client_with_unread_data_times_out() {
+        let limit = Duration::from_millis(50);
+        let given = |asks: bool| {
+            let mut first = true;
+            with_stall_timeout(poll_fn(move |_| {
+                let stream = current_stream().unwrap();
+                stream.set_limit(limit);
+                if std::mem::take(&mut first) {
+                    stream.start();
+                    if asks {
+                        stream.stop();
+                    }
+                }
+                Poll::<()>::Pending
+            }))
+        };
+        let begun = Instant::now();
+        timeout(Duration::from_secs(60), given(false)).await.unwrap();
+        assert!(begun.elapsed() >= limit);
+        assert!(timeout(4 * limit, given(true)).await.is_err(), "its upstream is slow");
+        assert!(current_stream().is_none());
+    }
+}

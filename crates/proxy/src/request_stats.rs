@@ -1,0 +1,194 @@
+//! Request statistics by route and by upstream. Each core has its own counters, which are summed when read.
+//!
+//! A core writes only its own counters, so counting is a plain addition and no cache line moves between cores.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+/// Upper bounds of the duration buckets, in microseconds. One extra bucket holds longer durations.
+const BUCKETS: [u64; 12] =
+    [500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 2_500_000, 10_000_000];
+/// The bucket bounds as Prometheus labels, in seconds.
+const BUCKET_NAMES: [&str; BUCKETS.len() + 1] =
+    ["0.0005", "0.001", "0.0025", "0.005", "0.01", "0.025", "0.05", "0.1", "0.25", "1", "2.5", "10", "+Inf"];
+const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+
+/// One core's counters.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+struct Slot {
+    answers: [AtomicU64; CLASSES.len()],
+    durations: [AtomicU64; BUCKETS.len() + 1],
+    microseconds: AtomicU64,
+    bytes_in: AtomicU64,
+    bytes_out: AtomicU64,
+}
+
+/// Adds to a counter that has only one writer.
+fn add(number: &AtomicU64, more: u64) {
+    number.store(number.load(Ordering::Relaxed).wrapping_add(more), Ordering::Relaxed);
+}
+
+/// The statistics of one route or upstream.
+#[derive(Debug)]
+pub(crate) struct RequestStats {
+    cores: Box<[Slot]>,
+}
+
+/// The measurements of one request.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestSample {
+    /// The response status.
+    pub(crate) status: u16,
+    /// Time from the request head to the last response byte. For an upstream, to the response head.
+    pub(crate) duration: Duration,
+    /// Size of the request body.
+    pub(crate) bytes_in: u64,
+    /// Size of the response body.
+    pub(crate) bytes_out: u64,
+}
+
+impl RequestStats {
+    pub(crate) fn new(cores: usize) -> Self {
+        Self { cores: (0..cores).map(|_| Slot::default()).collect() }
+    }
+
+    /// Counts a request. Only the core with this number may call this.
+    pub(crate) fn count(&self, core: usize, counts: RequestSample) {
+        let Some(slot) = self.cores.get(core) else { return };
+        // No response means that the client left or the lease ended.
+        let status = if counts.status == 0 { 499 } else { counts.status };
+        let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
+        add(&slot.answers[class], 1);
+        let microseconds = u64::try_from(counts.duration.as_micros()).unwrap_or(u64::MAX);
+        add(&slot.durations[BUCKETS.partition_point(|end| *end < microseconds)], 1);
+        add(&slot.microseconds, microseconds);
+        add(&slot.bytes_in, counts.bytes_in);
+        add(&slot.bytes_out, counts.bytes_out);
+    }
+
+    fn sum(&self, of: impl Fn(&Slot) -> &AtomicU64) -> u64 {
+        self.cores.iter().map(|slot| of(slot).load(Ordering::Relaxed)).fold(0, u64::wrapping_add)
+    }
+
+    /// Returns the response counts by status class.
+    fn answers(&self) -> [u64; CLASSES.len()] {
+        std::array::from_fn(|class| self.sum(|slot| &slot.answers[class]))
+    }
+
+    /// Returns the cumulative count of each duration bucket.
+    fn durations(&self) -> [u64; BUCKETS.len() + 1] {
+        let mut sum = 0;
+        std::array::from_fn(|bucket| {
+            sum += self.sum(|slot| &slot.durations[bucket]);
+            sum
+        })
+    }
+}
+
+/// The statistics of all routes or all upstreams, by name. They outlive tables.
+#[derive(Debug, Default)]
+pub(crate) struct StatsRegistry(Mutex<BTreeMap<String, Arc<RequestStats>>>);
+
+impl StatsRegistry {
+    /// Returns the statistics for a name, creating them if needed.
+    pub(crate) fn of(&self, name: &str, cores: usize) -> Arc<RequestStats> {
+        let mut all = self.all();
+        let tally = all.entry(name.to_owned()).or_insert_with(|| Arc::new(RequestStats::new(cores)));
+        Arc::clone(tally)
+    }
+
+    /// Drops the statistics of names that no longer exist, so that frequent renaming does not leak memory.
+    pub(crate) fn keep(&self, exists: impl Fn(&str) -> bool) {
+        self.all().retain(|name, _| exists(name));
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RequestStats>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Renders the Prometheus text format, version 0.0.4. `kind` is `route` or `upstream`.
+    pub(crate) fn render(&self, kind: &str, text: &mut String) {
+        let all = self.all().clone();
+        let mut family = |name: &str, what: &str, lines: &dyn Fn(&str, &RequestStats, &mut String)| {
+            *text += &format!("# TYPE twinsite_{kind}_{name} {what}\n");
+            for (label, tally) in &all {
+                lines(label, tally, text);
+            }
+        };
+        family("answers_total", "counter", &|label, tally, text| {
+            for (class, count) in CLASSES.iter().zip(tally.answers()) {
+                *text += &format!(
+                    "twinsite_{kind}_answers_total{{{kind}=\"{label}\",class=\"{class}\"}} {count}\n"
+                );
+            }
+        });
+        family("seconds", "histogram", &|label, tally, text| {
+            let counts = tally.durations();
+            for (end, count) in BUCKET_NAMES.iter().zip(counts) {
+                *text +=
+                    &format!("twinsite_{kind}_seconds_bucket{{{kind}=\"{label}\",le=\"{end}\"}} {count}\n");
+            }
+            let sum = Duration::from_micros(tally.sum(|slot| &slot.microseconds)).as_secs_f64();
+            let count = counts[BUCKETS.len()];
+            *text += &format!("twinsite_{kind}_seconds_sum{{{kind}=\"{label}\"}} {sum}\n");
+            *text += &format!("twinsite_{kind}_seconds_count{{{kind}=\"{label}\"}} {count}\n");
+        });
+        if kind == "upstream" {
+            return; // bodies are counted once, with their route
+        }
+        family("bytes_total", "counter", &|label, tally, text| {
+            let of = [("in", tally.sum(|slot| &slot.bytes_in)), ("out", tally.sum(|slot| &slot.bytes_out))];
+            for (direction, bytes) in of {
+                *text += &format!(
+                    "twinsite_{kind}_bytes_total{{{kind}=\"{label}\",direction=\"{direction}\"}} {bytes}\n"
+                );
+            }
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn took(milliseconds: u64, status: u16) -> RequestSample {
+        RequestSample { status, duration: Duration::from_millis(milliseconds), bytes_in: 1, bytes_out: 10 }
+    }
+
+    #[test]
+    fn the_counters_of_all_cores_are_summed() {
+        let tallies = StatsRegistry::default();
+        let tally = tallies.of("web", 2);
+        tally.count(0, took(0, 200));
+        tally.count(1, took(1, 204));
+        tally.count(1, took(7, 503));
+        tally.count(0, took(60_000, 101));
+        tally.count(9, took(0, 200)); // there is no such core
+        assert!(Arc::ptr_eq(&tally, &tallies.of("web", 2)));
+        tallies.of("gone", 2);
+        tallies.keep(|name| name == "web");
+        let mut text = String::new();
+        tallies.render("route", &mut text);
+        for line in [
+            "# TYPE twinsite_route_seconds histogram",
+            "twinsite_route_answers_total{route=\"web\",class=\"1xx\"} 1",
+            "twinsite_route_answers_total{route=\"web\",class=\"2xx\"} 2",
+            "twinsite_route_answers_total{route=\"web\",class=\"5xx\"} 1",
+            "twinsite_route_seconds_bucket{route=\"web\",le=\"0.0005\"} 1",
+            "twinsite_route_seconds_bucket{route=\"web\",le=\"0.001\"} 2",
+            "twinsite_route_seconds_bucket{route=\"web\",le=\"0.01\"} 3",
+            "twinsite_route_seconds_bucket{route=\"web\",le=\"10\"} 3",
+            "twinsite_route_seconds_bucket{route=\"web\",le=\"+Inf\"} 4",
+            "twinsite_route_seconds_sum{route=\"web\"} 60.008",
+            "twinsite_route_seconds_count{route=\"web\"} 4",
+            "twinsite_route_bytes_total{route=\"web\",direction=\"in\"} 4",
+            "twinsite_route_bytes_total{route=\"web\",direction=\"out\"} 40",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line}\n{text}");
+        }
+        assert!(!text.contains("gone"), "{text}");
+    }
+}

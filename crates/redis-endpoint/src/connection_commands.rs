@@ -1,0 +1,164 @@
+//! Commands that concern the client's own connection. That connection terminates at the endpoint, so the
+//! endpoint answers them.
+
+use crate::commands::LocalCommand;
+use crate::frame::{CommandArguments, command};
+
+/// Number of databases (the Redis default).
+const DATABASES: u8 = 16;
+/// The Redis version whose commands the endpoint knows.
+const VERSION: &str = "7.0.0";
+
+/// Per-connection state of a client.
+#[derive(Debug, Default)]
+pub(crate) struct ClientSession {
+    pub(crate) id: u64,
+    /// The selected database.
+    pub(crate) database: u8,
+    name: Vec<u8>,
+    /// Whether the client has sent `QUIT`.
+    pub(crate) leaves: bool,
+}
+
+impl ClientSession {
+    pub(crate) fn new(id: u64) -> Self {
+        Self { id, ..Self::default() }
+    }
+
+    /// Returns the reply to a local command.
+    pub(crate) fn answer(&mut self, here: LocalCommand, mut arguments: CommandArguments<'_>) -> Vec<u8> {
+        arguments.next();
+        let words: Vec<_> = arguments.collect();
+        match (here, &words[..]) {
+            (LocalCommand::Ping, []) => b"+PONG\r\n".to_vec(),
+            (LocalCommand::Ping | LocalCommand::Echo, [text]) => bulk(text),
+            // The endpoint authenticates to the server itself. Its clients are on this machine, and are trusted.
+            (LocalCommand::Auth, [_] | [_, _]) => ok(),
+            (LocalCommand::Select, [index]) => self.select(index),
+            (LocalCommand::Hello, options) => self.hello(options),
+            (LocalCommand::Client, [what, rest @ ..]) => self.client(&what.to_ascii_uppercase(), rest),
+            (LocalCommand::Command, [what, ..]) if what.eq_ignore_ascii_case(b"COUNT") => b":0\r\n".to_vec(),
+            (LocalCommand::Command, _) => b"*0\r\n".to_vec(),
+            (LocalCommand::Quit, _) => {
+                self.leaves = true;
+                ok()
+            }
+            (LocalCommand::Reset, []) => {
+                *self = Self::new(self.id);
+                b"+RESET\r\n".to_vec()
+            }
+            _ => b"-ERR wrong number of arguments\r\n".to_vec(),
+        }
+    }
+
+    fn select(&mut self, index: &[u8]) -> Vec<u8> {
+        let index = std::str::from_utf8(index).ok().and_then(|index| index.parse::<i64>().ok());
+        let Some(index) = index else { return b"-ERR value is not an integer or out of range\r\n".to_vec() };
+        match u8::try_from(index).ok().filter(|index| *index < DATABASES) {
+            Some(index) => {
+                self.database = index;
+                ok()
+            }
+            None => b"-ERR DB index is out of range\r\n".to_vec(),
+        }
+    }
+
+    /// `HELLO [version [AUTH user password] [SETNAME name]]`.
+    fn hello(&mut self, options: &[&[u8]]) -> Vec<u8> {
+        if let [version, options @ ..] = options {
+            if !version.iter().all(u8::is_ascii_digit) || version.is_empty() {
+                return b"-ERR Protocol version is not an integer or out of range\r\n".to_vec();
+            }
+            if *version != b"2" {
+                return b"-NOPROTO unsupported protocol version\r\n".to_vec();
+            }
+            let mut options = options.iter();
+            while let Some(option) = options.next() {
+                match &*option.to_ascii_uppercase() {
+                    b"AUTH" if options.len() >= 2 => drop(options.nth(1)),
+                    b"SETNAME" if options.len() >= 1 => {
+                        self.name = options.next().copied().unwrap_or_default().to_vec();
+                    }
+                    _ => return b"-ERR Syntax error in HELLO option\r\n".to_vec(),
+                }
+            }
+        }
+        let id = self.id;
+        let mut answer = b"*14\r\n".to_vec();
+        for word in ["server", "redis", "version", VERSION, "proto"] {
+            answer.extend(bulk(word.as_bytes()));
+        }
+        answer.extend(format!(":2\r\n$2\r\nid\r\n:{id}\r\n").as_bytes());
+        for word in ["mode", "standalone", "role", "master", "modules"] {
+            answer.extend(bulk(word.as_bytes()));
+        }
+        answer.extend(b"*0\r\n");
+        answer
+    }
+
+    fn client(&mut self, what: &[u8], rest: &[&[u8]]) -> Vec<u8> {
+        match (what, rest) {
+            (b"SETNAME", [name]) => {
+                if name.iter().any(|byte| !(b'!'..=b'~').contains(byte)) {
+                    let why = "Client names cannot contain spaces, newlines or special characters.";
+                    return format!("-ERR {why}\r\n").into_bytes();
+                }
+                self.name = name.to_vec();
+                ok()
+            }
+            (b"GETNAME", []) if self.name.is_empty() => b"$-1\r\n".to_vec(),
+            (b"GETNAME", []) => bulk(&self.name),
+            (b"SETINFO", [_, _]) | (b"NO-EVICT" | b"NO-TOUCH", [_]) => ok(),
+            (b"ID", []) => format!(":{}\r\n", self.id).into_bytes(),
+            _ => b"-ERR twinsite: this CLIENT command is about a connection to the server, and this is none\r\n".to_vec(),
+        }
+    }
+}
+
+fn ok() -> Vec<u8> {
+    b"+OK\r\n".to_vec()
+}
+
+fn bulk(text: &[u8]) -> Vec<u8> {
+    // Encode a one-element array and strip the array header.
+    command([text].into_iter()).split_off(4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn execute(guest: &mut ClientSession, here: LocalCommand, line: &str) -> String {
+        let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        let command = command(words.into_iter());
+        String::from_utf8(guest.answer(here, CommandArguments::of(&command))).unwrap()
+    }
+
+    #[test]
+    fn protocol_3_is_refused_and_protocol_2_works() {
+        let mut guest = ClientSession::new(7);
+        assert_eq!(
+            execute(&mut guest, LocalCommand::Hello, "HELLO 3 SETNAME a"),
+            "-NOPROTO unsupported protocol version\r\n"
+        );
+        let hello = execute(&mut guest, LocalCommand::Hello, "HELLO 2 AUTH u p SETNAME a");
+        assert!(
+            hello.starts_with("*14\r\n$6\r\nserver\r\n$5\r\nredis\r\n") && hello.contains("\r\nid\r\n:7\r\n")
+        );
+        assert_eq!(execute(&mut guest, LocalCommand::Client, "CLIENT GETNAME"), "$1\r\na\r\n");
+        assert!(execute(&mut guest, LocalCommand::Hello, "HELLO x").starts_with("-ERR"));
+    }
+
+    #[test]
+    fn the_database_is_the_clients_own() {
+        let mut guest = ClientSession::default();
+        assert_eq!(execute(&mut guest, LocalCommand::Select, "SELECT 3"), "+OK\r\n");
+        assert_eq!(
+            execute(&mut guest, LocalCommand::Select, "SELECT 16"),
+            "-ERR DB index is out of range\r\n"
+        );
+        assert_eq!(guest.database, 3);
+        execute(&mut guest, LocalCommand::Reset, "RESET");
+        assert_eq!(guest.database, 0);
+    }
+}

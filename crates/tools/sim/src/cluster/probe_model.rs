@@ -1,0 +1,249 @@
+//! The nodes' observations: upstream health after a probe delay, and the addresses as probed from outside.
+
+use super::kernel::Kernel;
+use super::obstacles::Obstacle;
+use super::provider::SimProvider;
+use super::rooms::Rooms;
+use crate::runtime::{Executor, SimRuntime};
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use twinsite_agents::{
+    FloatingIpHandles, LocalRedisStatus, ObservationChange, PermitIssuer, ProbeSource, ProviderCallStatus,
+    ProviderStatusMap,
+};
+use twinsite_consensus::AsyncRuntime;
+use twinsite_controller::{
+    AnnouncedView, EndpointView, FloatingIpView, LoadView, NodeReport, OutsideView, RedisView, StoreView,
+    UpstreamView,
+};
+use twinsite_model::spec::NodeKind;
+use twinsite_model::{
+    ClusterSpec, FloatingIpName, Format, Incarnation, NodeId, SiteName, State, Token, UpstreamName,
+};
+use twinsite_sessions::{StoreRole, StoreStatus};
+
+/// Maximum time for probes to detect a change.
+const NOTICED_WITHIN: Duration = Duration::from_millis(150);
+
+pub(super) type Health = BTreeMap<UpstreamName, bool>;
+
+/// The true state of the upstreams and machines. Clones share it.
+#[derive(Clone)]
+pub(super) struct ProbeModel {
+    health: watch::Sender<Health>,
+    provider: SimProvider,
+    machines: Arc<Mutex<Machines>>,
+}
+
+/// The kernels of all machines, with the node that is on each and its site.
+#[derive(Default)]
+struct Machines {
+    now: BTreeMap<NodeId, (SiteName, Kernel)>,
+    /// The kernels of replaced nodes.
+    former: Vec<(SiteName, Kernel)>,
+    addresses: BTreeMap<IpAddr, FloatingIpName>,
+    /// The site of every current or former node.
+    sites: BTreeMap<NodeId, SiteName>,
+}
+
+impl ProbeModel {
+    /// Creates the model with all upstreams healthy.
+    pub(super) fn new(spec: &ClusterSpec, provider: SimProvider) -> Self {
+        let health = spec.upstreams.iter().map(|upstream| (upstream.name.clone(), true)).collect();
+        let addresses = spec.floating_ips.iter().map(|ip| (ip.address, ip.name.clone())).collect();
+        let machines = Machines { addresses, ..Machines::default() };
+        Self { health: watch::Sender::new(health), provider, machines: Arc::new(Mutex::new(machines)) }
+    }
+
+    fn machines(&self) -> MutexGuard<'_, Machines> {
+        self.machines.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Registers a node with its machine and site.
+    pub(super) fn put(&self, node: NodeId, site: SiteName, kernel: Kernel) {
+        let mut machines = self.machines();
+        machines.sites.insert(node, site.clone());
+        machines.now.insert(node, (site, kernel));
+    }
+
+    /// Removes a replaced node.
+    pub(super) fn take(&self, node: NodeId) {
+        let mut machines = self.machines();
+        let former = machines.now.remove(&node);
+        machines.former.extend(former);
+    }
+
+    /// Returns the node that answers an observer's probe of an address, among the nodes that the observer reaches.
+    pub(super) fn answers(
+        &self,
+        ip: &FloatingIpName,
+        observer: NodeId,
+        is_reached: impl Fn(NodeId) -> bool,
+    ) -> Option<(NodeId, Token)> {
+        let machines = self.machines();
+        let near = machines.sites.get(&observer);
+        let lets_in = |site: &SiteName, kernel: &Kernel| match kernel.obstacle() {
+            Some(Obstacle::Unreached) => near == Some(site),
+            obstacle => !obstacle.is_some_and(Obstacle::refuses_connections),
+        };
+        // Packets to a routed address reach one machine only, even if others would answer.
+        let routed = self.provider.routing(ip);
+        let is_routed = |node: NodeId| routed.as_ref().is_none_or(|routed| routed.to == Some(node));
+        let reached = machines.now.iter().filter(|(node, _)| is_routed(**node) && is_reached(**node));
+        let mut reached = reached.filter(|(_, (site, kernel))| lets_in(site, kernel));
+        reached.find_map(|(node, (_, kernel))| Some((*node, kernel.answers(ip)?.0)))
+    }
+
+    /// The newest token under which a node of this site has ever answered for an address, if it is a floating one.
+    pub(super) fn has_answered(&self, site: &SiteName, address: IpAddr) -> Option<Token> {
+        let machines = self.machines();
+        let ip = machines.addresses.get(&address)?;
+        let there = machines.now.values().chain(&machines.former).filter(|(at, _)| at == site);
+        there.filter_map(|(_, kernel)| kernel.has_answered(ip)).max()
+    }
+
+    /// Whether a node is, or was, at this site.
+    pub(super) fn is_at(&self, node: NodeId, site: &SiteName) -> bool {
+        self.machines().sites.get(&node) == Some(site)
+    }
+
+    /// Changes the health of upstreams.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Health)) {
+        self.health.send_modify(change);
+    }
+
+    /// Whether an upstream is healthy.
+    pub(super) fn is_healthy(&self, upstream: &UpstreamName) -> bool {
+        self.health.borrow().get(upstream).copied().unwrap_or_default()
+    }
+
+    /// Returns one node incarnation's view of upstream health, which lags behind the truth.
+    pub(super) fn observed_health(&self) -> watch::Receiver<Health> {
+        let mut truth = self.health.subscribe();
+        let seen = watch::Sender::new(truth.borrow_and_update().clone());
+        let opinions = seen.subscribe();
+        let mut random = Executor::random();
+        drop(SimRuntime::spawn(async move {
+            while truth.changed().await.is_ok() {
+                let notice = random.u64(..=NOTICED_WITHIN.as_nanos() as u64);
+                SimRuntime::sleep(Duration::from_nanos(notice)).await;
+                seen.send_replace(truth.borrow_and_update().clone());
+            }
+        }));
+        opinions
+    }
+}
+
+/// The observations of one node incarnation.
+pub(super) struct SimProbes {
+    pub(super) incarnation: Incarnation,
+    pub(super) kernel: Kernel,
+    pub(super) opinions: watch::Receiver<Health>,
+    pub(super) outside: watch::Receiver<ProbeResults>,
+    /// The announced addresses read back from the site's instances, and the token of the node's last announcement.
+    pub(super) announced: watch::Receiver<BTreeMap<UpstreamName, Option<IpAddr>>>,
+    pub(super) under: Arc<Mutex<Token>>,
+    pub(super) ip_driver: FloatingIpHandles,
+    pub(super) peers_heard: Arc<Mutex<BTreeSet<NodeId>>>,
+    pub(super) draining: Arc<AtomicBool>,
+    pub(super) changed: Arc<Notify>,
+    pub(super) errands: ProviderStatusMap,
+    pub(super) format_max: Format,
+    pub(super) rooms: Rooms,
+    pub(super) redis: (Option<PermitIssuer>, LocalRedisStatus),
+}
+
+impl ProbeSource for SimProbes {
+    fn report(&self, state: &State, seq: u64, full: bool) -> NodeReport {
+        let node = state.spec.as_ref().and_then(|spec| spec.node(self.rooms.me));
+        let serves = node.is_some_and(|node| node.kind != NodeKind::Witness);
+        let opinions = self.opinions.borrow();
+        let upstreams = opinions.iter().filter(|_| serves).map(|(upstream, healthy)| UpstreamView {
+            upstream: upstream.clone(),
+            healthy: *healthy,
+            detail: String::new(),
+            age: Duration::ZERO,
+        });
+        let (ip_driver, outside) = (self.ip_driver.lock(), self.outside.borrow());
+        let errands = self.errands.each::<SimRuntime>();
+        let obstacle = self.kernel.obstacle();
+        let views = state.floating_ips.keys().map(|ip| {
+            let own = ip_driver.get(ip);
+            let said = errands.get(ip).cloned().unwrap_or_default();
+            let held = own.and_then(|ip_driver| ip_driver.observe().attached);
+            let lets_in = !obstacle.is_some_and(Obstacle::refuses_connections);
+            let view = FloatingIpView {
+                held,
+                drained: own.and_then(|ip_driver| ip_driver.drained()),
+                routing: said.routing,
+                errand: said.errand,
+                provider: errands.get(ip).map(ProviderCallStatus::provider),
+                outside: outside.get(ip).cloned(),
+                stranger: None,
+                media: None, // media datagrams are not simulated
+                unable: obstacle.filter(|_| serves).and_then(|obstacle| obstacle.found(held.is_some())),
+                // Clients arrive all the time.
+                last_clients: held.filter(|_| lets_in).map(|_| (443, Duration::ZERO)).into_iter().collect(),
+            };
+            (ip.clone(), view)
+        });
+        NodeReport {
+            node: self.rooms.me,
+            incarnation: self.incarnation,
+            seq,
+            format_max: self.format_max,
+            version: "sim".to_owned(),
+            applied: state.revision,
+            not_ready: None,
+            draining: self.draining.load(Ordering::Relaxed),
+            store: match *self.rooms.sessions.store_status().borrow() {
+                StoreStatus::Up { role: StoreRole::Embedded } => StoreView::Embedded,
+                StoreStatus::Up { role: StoreRole::Primary } => StoreView::Reachable,
+                StoreStatus::Down { why } => StoreView::Unreachable { detail: why.to_string() },
+            },
+            peers_heard: self.peers_heard.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+            upstreams: full.then(|| upstreams.collect()),
+            floating_ips: views.collect(),
+            announced: self.announced(),
+            unannounced: BTreeMap::new(),
+            // Unhealthy upstreams are gone here, never late.
+            site_reachable: false,
+            load: LoadView { rooms: 0, tunnels: 0 },
+            redis: RedisView {
+                endpoint: self.redis.0.as_ref().map_or(EndpointView::None, PermitIssuer::view),
+                server: self.redis.1.latest::<SimRuntime>(),
+                ..RedisView::default()
+            },
+            certificate: None,
+            rooms_in_use: if full { self.rooms.live().into_keys().collect() } else { Vec::new() },
+        }
+    }
+
+    async fn changed(&mut self) -> ObservationChange {
+        tokio::select! {
+            biased;
+            Ok(()) = self.opinions.changed() => ObservationChange::Opinions,
+            () = self.changed.notified() => ObservationChange::Rest,
+            Ok(()) = self.outside.changed() => ObservationChange::Rest,
+            Ok(()) = self.announced.changed() => ObservationChange::Rest,
+        }
+    }
+}
+
+impl SimProbes {
+    fn announced(&self) -> Vec<AnnouncedView> {
+        let token = *self.under.lock().unwrap_or_else(PoisonError::into_inner);
+        let announced = self.announced.borrow();
+        let views = announced.iter().filter_map(|(upstream, address)| {
+            Some(AnnouncedView { upstream: upstream.clone(), address: (*address)?, token })
+        });
+        views.collect()
+    }
+}
+
+/// The latest probe result of each address.
+pub(super) type ProbeResults = BTreeMap<FloatingIpName, OutsideView>;

@@ -1,0 +1,84 @@
+//! A cluster in network namespaces, started by `twinsite lab up`.
+
+use crate::{CommandOutput, owner, program, retry, run, run_command};
+use serde_json::Value;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+/// A lab that is shut down on drop.
+pub struct PersistentLab {
+    /// Its name, which is unique on this machine.
+    pub name: String,
+    /// The output of `lab up --json`.
+    pub up: Value,
+}
+
+impl PersistentLab {
+    /// The name of a lab of this test process.
+    pub fn name(suffix: &str) -> String {
+        format!("test-{}-{suffix}", std::process::id())
+    }
+
+    /// Starts a lab with these options and environment variables.
+    #[track_caller]
+    pub fn up(suffix: &str, options: &[&str], environment: &[(&str, &str)]) -> Self {
+        let name = Self::name(suffix);
+        let mut command = Command::new(program());
+        command.args(["lab", "up", "--embedded", "--json", "--name", &name]).args(options);
+        command.envs(environment.iter().copied());
+        Self { up: run_command(command).assert_success().json(), name }
+    }
+
+    /// The network namespace of a host.
+    pub fn namespace(&self, host: &str) -> String {
+        format!("twinsite-lab-{}-{host}", self.up["pid"])
+    }
+
+    /// The folder with the files of the cluster.
+    pub fn directory(&self) -> PathBuf {
+        self.up["directory"].as_str().unwrap_or_default().into()
+    }
+
+    /// Runs `twinsite lab VERB` for this lab.
+    pub fn control(&self, verb: &str, arguments: &[&str]) -> CommandOutput {
+        run(&[&["lab", verb, "--name", &self.name], arguments].concat())
+    }
+
+    /// Runs `twinsite lab VERB`, which must succeed. Returns its output.
+    #[track_caller]
+    pub fn done(&self, verb: &str, arguments: &[&str]) -> String {
+        self.control(verb, arguments).assert_success().out
+    }
+
+    /// Runs a program in the network of a host. It must succeed. Returns its output.
+    #[track_caller]
+    pub fn run_on(&self, host: &str, line: &str) -> String {
+        let mut command = Command::new("ip");
+        command.args(["netns", "exec", &self.namespace(host)]).args(line.split(' '));
+        run_command(command).assert_success().out
+    }
+
+    /// Runs a command of an operator against the cluster.
+    pub fn ask(&self, arguments: &[&str]) -> CommandOutput {
+        run(&[arguments, &["--client", self.up["client_file"].as_str().unwrap_or_default()]].concat())
+    }
+
+    /// Waits for a `status --json` with a quorum that meets a condition.
+    #[track_caller]
+    pub fn wait(&self, what: &str, wanted: impl Fn(&Value) -> bool) -> Value {
+        retry(what, Duration::from_mins(1), || self.ask(&["status", "--json"]).json_if(&wanted))
+    }
+
+    /// Waits until the floating IP has an owner, and returns its name.
+    #[track_caller]
+    pub fn owner(&self) -> String {
+        owner(&self.wait("an owner", |status| owner(status).is_some())).unwrap_or_default()
+    }
+}
+
+impl Drop for PersistentLab {
+    fn drop(&mut self) {
+        self.control("down", &[]);
+    }
+}
