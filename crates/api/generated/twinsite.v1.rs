@@ -48,10 +48,10 @@ pub struct State {
     /// The token that guards writes of session placement.
     #[prost(message, optional, tag = "13")]
     pub session_token: ::core::option::Option<Token>,
-    /// The drill that runs.
+    /// The running drill.
     #[prost(message, optional, tag = "14")]
     pub drill: ::core::option::Option<Drill>,
-    /// The newest drill that is over, without its report.
+    /// The newest finished drill, without its report.
     #[prost(message, optional, tag = "15")]
     pub last_drill: ::core::option::Option<Drill>,
     /// The managed Redis; absent if there is none.
@@ -61,10 +61,10 @@ pub struct State {
 /// The Redis that the cluster manages for meeting servers.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Redis {
-    /// The server that is, or was last, used.
+    /// The current or most recent primary.
     #[prost(message, optional, tag = "1")]
     pub primary: ::core::option::Option<RedisPrimary>,
-    /// Set while another one is being chosen, and nobody uses any: why.
+    /// The reason for the switch in progress, if any. No primary is used during a switch.
     #[prost(string, optional, tag = "2")]
     pub changing: ::core::option::Option<::prost::alloc::string::String>,
     /// Earlier changes, the newest last.
@@ -73,7 +73,7 @@ pub struct Redis {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisPrimary {
-    /// The node beside which it runs.
+    /// The node on whose host the server runs.
     #[prost(uint64, tag = "1")]
     pub node: u64,
     #[prost(string, tag = "2")]
@@ -82,10 +82,10 @@ pub struct RedisPrimary {
     pub site: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub token: ::core::option::Option<Token>,
-    /// Since when it is, milliseconds since 1970.
+    /// Time of the appointment, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub since_ms: u64,
-    /// Whether it takes writes only with a replica.
+    /// Whether the primary accepts writes only with a replica.
     #[prost(bool, tag = "6")]
     pub paired: bool,
 }
@@ -93,7 +93,7 @@ pub struct RedisPrimary {
 pub struct RedisMove {
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<Token>,
-    /// Empty for the first one.
+    /// Name of the previous primary's node; empty if there was none.
     #[prost(string, tag = "2")]
     pub from: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -102,22 +102,23 @@ pub struct RedisMove {
     pub why: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
-    /// When the last one was given up, and when there was a new one, milliseconds since 1970.
+    /// Start and end of the switch, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub began_ms: u64,
     #[prost(uint64, tag = "7")]
     pub ended_ms: u64,
-    /// What the new one may not have; absent if it has everything.
+    /// The writes that the new primary may lack; absent if no loss is possible.
     #[prost(message, optional, tag = "8")]
     pub loss: ::core::option::Option<RedisLoss>,
 }
-/// What a new primary may not have.
+/// The writes that a new primary may lack.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisLoss {
-    /// Bytes of the last one's history, before the time that follows.
+    /// Number of bytes of replication history that may be missing before the interval `last_ns`.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// What the last one was told in its last moments, in nanoseconds; absent: nobody can tell, it may lack anything.
+    /// Length of the old primary's final interval, whose writes may be lost, in nanoseconds. Absent if unknown:
+    /// any data may be missing.
     #[prost(uint64, optional, tag = "2")]
     pub last_ns: ::core::option::Option<u64>,
 }
@@ -132,16 +133,16 @@ pub struct NodeState {
     /// `proxy`, `witness` or `edge`.
     #[prost(string, tag = "4")]
     pub kind: ::prost::alloc::string::String,
-    /// Where the other nodes reach it.
+    /// The address at which other nodes reach this node.
     #[prost(string, tag = "5")]
     pub peer_address: ::prost::alloc::string::String,
-    /// Where this API answers.
+    /// The address of this API.
     #[prost(string, tag = "6")]
     pub api_address: ::prost::alloc::string::String,
-    /// Its present life, as a decimal number; empty if it has never been heard.
+    /// The node's current incarnation, as a decimal number; empty if the node has never reported.
     #[prost(string, tag = "7")]
     pub incarnation: ::prost::alloc::string::String,
-    /// Since when it lives, milliseconds since 1970.
+    /// Time at which the incarnation was recorded, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "8")]
     pub since_ms: u64,
     /// The program's version.
@@ -159,32 +160,32 @@ pub struct UpstreamState {
     pub address: ::prost::alloc::string::String,
     #[prost(enumeration = "Verdict", tag = "4")]
     pub verdict: i32,
-    /// Since when the probes say so, milliseconds since 1970.
+    /// Time at which the probes' verdict last changed, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub since_ms: u64,
     /// Probe result of each observer. GetState at the leader returns the newest ones; all other responses have those of `since_ms`.
     #[prost(string, repeated, tag = "6")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Set while a person wants it empty.
+    /// Set while an operator is draining the upstream.
     #[prost(message, optional, tag = "7")]
     pub drain: ::core::option::Option<Drain>,
-    /// The address that it was last seen to announce; empty if it never was. GetState at the leader also leaves it empty while the
-    /// instance responds without an address.
+    /// The address that the upstream was last observed to announce; empty if there was none. GetState at the
+    /// leader also leaves it empty while the instance responds without an address.
     #[prost(string, tag = "8")]
     pub announced_ip: ::prost::alloc::string::String,
-    /// The token under which that was derived.
+    /// The token under which announced_ip was derived.
     #[prost(message, optional, tag = "9")]
     pub announced_token: ::core::option::Option<Token>,
-    /// Since when it announces that, milliseconds since 1970.
+    /// Time since which the upstream has announced that address, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "10")]
     pub announced_since_ms: u64,
-    /// The address that it should announce, by who holds the floating IPs; empty if there is no telling.
+    /// The address that the upstream should announce, given the owners of the floating IPs; empty if it cannot be determined.
     #[prost(string, tag = "11")]
     pub expected_ip: ::prost::alloc::string::String,
     /// Age of the oldest line of `evidence`. Only GetState at the leader sets it.
     #[prost(uint64, optional, tag = "12")]
     pub evidence_age_ms: ::core::option::Option<u64>,
-    /// The text that it announces, if that is no address; may be empty. Only GetState at the leader sets it.
+    /// The text that the upstream announces, if it is not an address; may be empty. Only GetState at the leader sets it.
     #[prost(string, optional, tag = "13")]
     pub invalid_announcement: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -194,7 +195,7 @@ pub struct Drain {
     pub since_ms: u64,
     #[prost(string, tag = "2")]
     pub by: ::prost::alloc::string::String,
-    /// When it should be empty; 0 if the person did not say.
+    /// Time by which the upstream should be empty; 0 if the operator set none.
     #[prost(uint64, tag = "3")]
     pub deadline_ms: u64,
 }
@@ -206,7 +207,7 @@ pub struct FloatingIpState {
     pub address: ::prost::alloc::string::String,
     #[prost(uint32, repeated, tag = "3")]
     pub ports: ::prost::alloc::vec::Vec<u32>,
-    /// Who holds the newest token.
+    /// The holder of the newest token.
     #[prost(message, optional, tag = "4")]
     pub owner: ::core::option::Option<Owner>,
     /// The move under way.
@@ -222,14 +223,14 @@ pub struct Owner {
     pub node_name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub site: ::prost::alloc::string::String,
-    /// The node's life, as a decimal number.
+    /// The node's incarnation, as a decimal number.
     #[prost(string, tag = "4")]
     pub incarnation: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "5")]
     pub token: ::core::option::Option<Token>,
     #[prost(uint64, tag = "6")]
     pub since_ms: u64,
-    /// Whether its right to renew was taken away.
+    /// Whether the right to renew was revoked.
     #[prost(bool, tag = "7")]
     pub revoked: bool,
 }
@@ -244,7 +245,7 @@ pub struct Pause {
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-/// A move of a floating IP, from decision to proof.
+/// A move of a floating IP, from decision to verification.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Operation {
     /// The revision at which it began.
@@ -264,7 +265,7 @@ pub struct Operation {
     pub target: u64,
     #[prost(string, tag = "8")]
     pub target_name: ::prost::alloc::string::String,
-    /// `controller`, or who asked.
+    /// The requester: `controller`, or the caller's name.
     #[prost(string, tag = "9")]
     pub by: ::prost::alloc::string::String,
     /// Safety rules that were overridden.
@@ -298,7 +299,7 @@ pub struct StepRecord {
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
 }
-/// A drill, running or over.
+/// A running or finished drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Drill {
     /// Its id: the revision at which it began.
@@ -307,18 +308,18 @@ pub struct Drill {
     /// The scenario's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     #[prost(uint64, tag = "4")]
     pub runner: u64,
     #[prost(string, tag = "5")]
     pub runner_name: ::prost::alloc::string::String,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub since_ms: u64,
-    /// When it ends at the latest; 0 once it is over.
+    /// The drill's deadline; 0 once it has ended.
     #[prost(uint64, tag = "7")]
     pub until_ms: u64,
     /// When it ended; 0 while it runs.
@@ -327,7 +328,7 @@ pub struct Drill {
     /// Unspecified while it runs.
     #[prost(enumeration = "DrillOutcome", tag = "9")]
     pub outcome: i32,
-    /// Who wants it to end, and why; empty while nobody does.
+    /// The requester of a stop, and the reason; empty if no stop was requested.
     #[prost(string, tag = "10")]
     pub stopped_by: ::prost::alloc::string::String,
     #[prost(string, tag = "11")]
@@ -341,11 +342,11 @@ pub struct Drill {
 #[repr(i32)]
 pub enum Verdict {
     Unspecified = 0,
-    /// Not enough observers have said anything yet.
+    /// Too few observers have reported.
     Unknown = 1,
     Healthy = 2,
     Unhealthy = 3,
-    /// Healthy, and a person wants it empty.
+    /// Healthy, but an operator is draining it.
     Draining = 4,
 }
 impl Verdict {
@@ -374,7 +375,7 @@ impl Verdict {
         }
     }
 }
-/// Why an address moves, in which way.
+/// The kind of move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum OperationKind {
@@ -383,7 +384,7 @@ pub enum OperationKind {
     Placement = 1,
     /// Unplanned.
     Failover = 2,
-    /// Planned, both sides up.
+    /// Planned, with both nodes running.
     Switchover = 3,
     /// Back to the preferred site, by policy.
     Failback = 4,
@@ -418,7 +419,7 @@ impl OperationKind {
         }
     }
 }
-/// What made the controller, or a person, decide.
+/// The reason why the controller or an operator started a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MoveReason {
@@ -435,7 +436,7 @@ pub enum MoveReason {
     OwnerStopped = 10,
     /// The specification changes the address, or does not name it any more.
     Reconfigured = 11,
-    /// The owner lives, and the other nodes get no answer at the address.
+    /// The owner is alive, but the other nodes get no response at the address.
     Unreachable = 12,
 }
 impl MoveReason {
@@ -564,11 +565,11 @@ impl StepResult {
 pub enum Fence {
     Unspecified = 0,
     NoOwner = 1,
-    /// It let go, or its guardian saw it end.
+    /// The owner released the address, or its guardian reported the end of its process.
     Released = 2,
-    /// Every lease of it has ended.
+    /// All leases of the old owner have expired.
     Waited = 3,
-    /// A person attested that it is off.
+    /// An operator attested that the owner's machine is off.
     Attested = 4,
 }
 impl Fence {
@@ -602,11 +603,11 @@ impl Fence {
 #[repr(i32)]
 pub enum Outcome {
     Unspecified = 0,
-    /// Seen from outside with the new token.
+    /// Verified from outside, with the new token.
     Verified = 1,
-    /// The address is at the target; the proof from outside is missing.
+    /// The address is at the target, but was not verified from outside.
     Unverified = 2,
-    /// Called off before the target had the token.
+    /// Aborted before the target had the token.
     Aborted = 3,
 }
 impl Outcome {
@@ -640,11 +641,11 @@ pub enum DrillOutcome {
     Unspecified = 0,
     /// Every limit and expectation held.
     Passed = 1,
-    /// Something did not hold.
+    /// A limit or expectation did not hold.
     Failed = 2,
-    /// It was broken off, and went the way back.
+    /// The drill was stopped early, and took the steps to restore the original placement.
     Aborted = 3,
-    /// Nobody said how it ended.
+    /// No outcome was reported.
     Abandoned = 4,
 }
 impl DrillOutcome {
@@ -752,44 +753,44 @@ pub mod event {
         CertificateWithdrawn(super::CertificateWithdrawn),
     }
 }
-/// Nobody may use the primary Redis any more.
+/// A switch of the primary Redis began. Endpoints may no longer use the primary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisGivenUp {
-    /// The node whose server shall be primary; absent: whichever has the most.
+    /// The node of the next primary. If absent, the server with the most data is selected.
     #[prost(uint64, optional, tag = "1")]
     pub to: ::core::option::Option<u64>,
     #[prost(string, tag = "2")]
     pub why: ::prost::alloc::string::String,
 }
-/// Nobody can use the primary Redis any more.
+/// Endpoints can no longer use the old primary Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisFenced {
-    /// The token that has ended.
+    /// The fenced token.
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<Token>,
 }
-/// A Redis is primary.
+/// A Redis server was appointed primary.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisAppointed {
-    /// The node beside which it runs.
+    /// The node on whose host the server runs.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// By which it is used.
+    /// The token under which endpoints use the primary.
     #[prost(message, optional, tag = "2")]
     pub token: ::core::option::Option<Token>,
     #[prost(enumeration = "RedisMode", tag = "3")]
     pub mode: i32,
-    /// What may be lost.
+    /// The possible data loss.
     #[prost(message, optional, tag = "4")]
     pub loss: ::core::option::Option<RedisLoss>,
 }
-/// Writes wait for a replica, or not any more.
+/// The write mode of the primary Redis changed.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisModeSet {
     #[prost(enumeration = "RedisMode", tag = "1")]
     pub mode: i32,
 }
-/// A certificate was withdrawn before its end.
+/// A certificate was withdrawn before it expired.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateWithdrawn {
     /// Serial number, in hexadecimal.
@@ -921,7 +922,7 @@ pub struct Paused {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resumed {
-    /// Whether the pause ended by itself.
+    /// Whether the pause expired.
     #[prost(bool, tag = "1")]
     pub expired: bool,
     #[prost(string, tag = "2")]
@@ -936,7 +937,7 @@ pub struct BreakerReset {
 pub struct GenerationRaised {
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// What the person named and attested.
+    /// The operator's statement: the lost machines, and any attestation.
     #[prost(string, tag = "2")]
     pub statement: ::prost::alloc::string::String,
 }
@@ -964,37 +965,37 @@ pub struct RoomsExpired {
     #[prost(uint32, tag = "1")]
     pub count: u32,
 }
-/// A node is to call the provider of a floating IP.
+/// A node was ordered to call the provider of a floating IP. "Errand" is the wire name of a provider call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ErrandSent {
     #[prost(string, tag = "1")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// Counts the errands for this address.
+    /// Sequence number of the provider call for this address.
     #[prost(uint64, tag = "2")]
     pub errand: u64,
-    /// Who calls.
+    /// The id of the node that makes the call.
     #[prost(uint64, tag = "3")]
     pub by: u64,
-    /// The life of it.
+    /// That node's incarnation.
     #[prost(string, tag = "4")]
     pub incarnation: ::prost::alloc::string::String,
-    /// Under which token.
+    /// The owner's token under which the call is made.
     #[prost(message, optional, tag = "5")]
     pub token: ::core::option::Option<Token>,
-    /// Where the address shall be routed.
+    /// The id of the node to route the address to.
     #[prost(uint64, tag = "6")]
     pub to: u64,
-    /// How long the call may be under way, in nanoseconds.
+    /// Timeout of the call, in nanoseconds.
     #[prost(uint64, tag = "7")]
     pub within_ns: u64,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// Time of the order, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "8")]
     pub since_ms: u64,
-    /// Whether it must not begin any more.
+    /// Whether the call may no longer start.
     #[prost(bool, tag = "9")]
     pub recalled: bool,
 }
-/// An errand must not begin any more.
+/// A provider call was recalled, and may no longer start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ErrandRecalled {
     #[prost(string, tag = "1")]
@@ -1002,7 +1003,7 @@ pub struct ErrandRecalled {
     #[prost(uint64, tag = "2")]
     pub errand: u64,
 }
-/// An errand is over.
+/// A provider call ended.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ErrandEnded {
     #[prost(string, tag = "1")]
@@ -1020,17 +1021,17 @@ pub struct DrillBegan {
     /// The scenario's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Who wants it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     #[prost(uint64, tag = "4")]
     pub runner: u64,
-    /// When it ends at the latest, in milliseconds since the Unix epoch.
+    /// The drill's deadline, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub until_ms: u64,
 }
-/// A person wants the drill to end.
+/// An operator requested that the drill stop.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrillStopped {
     #[prost(uint64, tag = "1")]
@@ -1056,9 +1057,9 @@ pub struct DrillEnded {
 #[repr(i32)]
 pub enum RedisMode {
     Unspecified = 0,
-    /// It does.
+    /// Writes require a replica.
     Paired = 1,
-    /// It does not.
+    /// Writes do not require a replica.
     Solo = 2,
 }
 impl RedisMode {
@@ -1083,20 +1084,20 @@ impl RedisMode {
         }
     }
 }
-/// How an errand ended.
+/// Outcome of a provider call ("errand").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ErrandEnd {
     Unspecified = 0,
-    /// The provider took the call.
+    /// The provider accepted the call.
     Accepted = 1,
-    /// The provider refused it.
+    /// The provider rejected the call.
     Refused = 2,
-    /// There was no answer.
+    /// No response arrived.
     Unanswered = 3,
-    /// It was not made.
+    /// The node skipped the call.
     NotMade = 4,
-    /// Its node says nothing, and its time is over.
+    /// The node reported no outcome, and the call's timeout has passed.
     WaitedOut = 5,
 }
 impl ErrandEnd {
@@ -1139,27 +1140,27 @@ pub struct GetStateResponse {
     /// The state's revision.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
-    /// How the answer came about.
+    /// The consistency level of this response.
     #[prost(enumeration = "Consistency", tag = "3")]
     pub consistency: i32,
-    /// Whether the node that answers knows that a quorum exists.
+    /// Whether the responding node knows that a quorum exists.
     #[prost(bool, tag = "4")]
     pub has_quorum: bool,
-    /// How long ago it last knew, in milliseconds; unset if never.
+    /// Time since the last confirmation of a quorum, in milliseconds; unset if there was none.
     #[prost(uint64, optional, tag = "5")]
     pub quorum_age_ms: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "6")]
     pub health: ::core::option::Option<ClusterHealth>,
 }
-/// How the cluster is, as the node that answers sees it.
+/// The cluster's health, as the responding node sees it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ClusterHealth {
-    /// The node that answers.
+    /// The responding node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
-    /// Who leads, as far as it knows; unset if nobody.
+    /// The leader's id; unset if the responding node knows no leader.
     #[prost(uint64, optional, tag = "3")]
     pub leader: ::core::option::Option<u64>,
     #[prost(string, tag = "4")]
@@ -1170,39 +1171,39 @@ pub struct ClusterHealth {
     pub term: u64,
     #[prost(message, repeated, tag = "7")]
     pub members: ::prost::alloc::vec::Vec<Member>,
-    /// How many more voters may fail with a quorum left. Only the leader can tell.
+    /// Number of further voters that may fail without loss of the quorum. Only the leader sets it.
     #[prost(uint32, optional, tag = "8")]
     pub tolerated_failures: ::core::option::Option<u32>,
-    /// What nodes report about the floating IPs. Only the leader can tell.
+    /// The nodes' observations of the floating IPs. Only the leader sets them.
     #[prost(message, repeated, tag = "9")]
     pub truths: ::prost::alloc::vec::Vec<FloatingIpTruth>,
-    /// The servers of the managed Redis. Only the leader can tell.
+    /// The servers of the managed Redis. Only the leader sets them.
     #[prost(message, repeated, tag = "10")]
     pub redis: ::prost::alloc::vec::Vec<RedisServer>,
     /// Ids of the other nodes that answer the responding node. Every node can report these.
     #[prost(uint64, repeated, tag = "11")]
     pub hears: ::prost::alloc::vec::Vec<u64>,
-    /// One line for each unusable server of the managed Redis, with cause and remedy. Only the leader can tell.
+    /// One line for each unusable server of the managed Redis, with cause and remedy. Only the leader sets them.
     #[prost(string, repeated, tag = "12")]
     pub redis_problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A server of the managed Redis, as the node beside it sees it.
+/// A server of the managed Redis, as the node on its host sees it.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RedisServer {
     #[prost(uint64, tag = "1")]
     pub node: u64,
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
-    /// Whether it is primary, by its own word.
+    /// Whether the server reports itself as primary.
     #[prost(bool, tag = "3")]
     pub primary: bool,
-    /// Whether a primary has a replica that follows closely, and a replica a primary.
+    /// For a primary: whether a replica is closely in sync. For a replica: whether it is linked to a primary.
     #[prost(bool, tag = "4")]
     pub linked: bool,
-    /// How far a replica is behind the primary, when both were last looked at.
+    /// A replica's lag behind the primary, as of the latest observations of both.
     #[prost(uint64, optional, tag = "5")]
     pub behind_bytes: ::core::option::Option<u64>,
-    /// For how long a replica has heard nothing of its primary, at most.
+    /// Upper bound on the time since a replica's last contact with its primary.
     #[prost(uint64, optional, tag = "6")]
     pub silence_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "7")]
@@ -1216,39 +1217,40 @@ pub struct Member {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub address: ::prost::alloc::string::String,
-    /// Whether it votes; otherwise it only receives the log.
+    /// Whether the member votes; otherwise it only receives the log.
     #[prost(bool, tag = "4")]
     pub votes: bool,
     #[prost(bool, tag = "5")]
     pub leads: bool,
-    /// Whether the leader hears it. Only the leader can tell.
+    /// Whether the leader receives the member's reports. Only the leader sets it.
     #[prost(bool, optional, tag = "6")]
     pub heard: ::core::option::Option<bool>,
-    /// The last log entry that it is known to have. Only the leader can tell.
+    /// The last log index that the member is known to have. Only the leader sets it.
     #[prost(uint64, optional, tag = "7")]
     pub matched: ::core::option::Option<u64>,
 }
-/// Where the truths about one address agree and differ.
+/// Independent observations ("truths") of one address, which may disagree.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FloatingIpTruth {
     #[prost(string, tag = "1")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// Nodes that answer for it, by their own kernels.
+    /// Nodes that hold the address, according to their own kernels.
     #[prost(message, repeated, tag = "2")]
     pub held_by: ::prost::alloc::vec::Vec<Holder>,
-    /// Who answered probes from outside, for each node that asked.
+    /// The result of each node's external probe.
     #[prost(message, repeated, tag = "3")]
     pub outside: ::prost::alloc::vec::Vec<OutsideProbe>,
-    /// The hardware address of a host that is no node and answers for it too, as its holder sees it; empty if there is none.
+    /// The MAC address of a conflicting host outside the cluster that also answers for the address, as the owner
+    /// sees it. Empty if there is none.
     #[prost(string, tag = "4")]
     pub stranger: ::prost::alloc::string::String,
-    /// Where the address's provider routes it, for each node that can ask; empty for addresses that no provider routes.
+    /// The provider's routing, as seen by each node that can query it. Empty for addresses that no provider routes.
     #[prost(message, repeated, tag = "5")]
     pub provider: ::prost::alloc::vec::Vec<ProviderSight>,
-    /// Which instances media that comes to it reaches, for each node that asked.
+    /// The instances that media sent to the address reaches, for each probing node.
     #[prost(message, repeated, tag = "6")]
     pub media: ::prost::alloc::vec::Vec<MediaProbe>,
-    /// Nodes that may own it and could not serve it now.
+    /// Possible owners that cannot serve the address now.
     #[prost(message, repeated, tag = "7")]
     pub unable: ::prost::alloc::vec::Vec<UnableNode>,
 }
@@ -1263,13 +1265,13 @@ pub struct UnableNode {
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
 }
-/// What one node knows of a provider.
+/// One node's view of a provider.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProviderSight {
-    /// Who asked.
+    /// The node that queried the provider.
     #[prost(string, tag = "1")]
     pub asked_by: ::prost::alloc::string::String,
-    /// Where the address is routed; unset if that is no node, or not known.
+    /// The node to which the address is routed; unset if the target is unknown or is not a node.
     #[prost(uint64, optional, tag = "2")]
     pub node: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
@@ -1277,7 +1279,7 @@ pub struct ProviderSight {
     /// Whether the provider answered.
     #[prost(bool, tag = "4")]
     pub answered: bool,
-    /// Whether the provider works on a change.
+    /// Whether a change is in progress at the provider.
     #[prost(bool, tag = "5")]
     pub busy: bool,
     /// Why this node could not move the address; empty if it could.
@@ -1286,13 +1288,13 @@ pub struct ProviderSight {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct MediaProbe {
-    /// Who asked.
+    /// The probing node.
     #[prost(string, tag = "1")]
     pub asked_by: ::prost::alloc::string::String,
-    /// How many instances answered.
+    /// Number of instances that responded.
     #[prost(uint32, tag = "2")]
     pub reached: u32,
-    /// Those that did not, with what happened instead.
+    /// The instances that did not respond, each with its error.
     #[prost(message, repeated, tag = "3")]
     pub lost: ::prost::alloc::vec::Vec<LostMedia>,
 }
@@ -1314,23 +1316,23 @@ pub struct Holder {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct OutsideProbe {
-    /// Who asked.
+    /// The probing node.
     #[prost(string, tag = "1")]
     pub asked_by: ::prost::alloc::string::String,
-    /// Who answered; unset if nobody did.
+    /// The node that responded; unset if the probe failed.
     #[prost(uint64, optional, tag = "2")]
     pub node: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
     pub node_name: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub token: ::core::option::Option<Token>,
-    /// Why nobody answered.
+    /// The reason why the probe failed.
     #[prost(string, tag = "5")]
     pub silent: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchRequest {
-    /// Every change after this revision; 0 for the present state first, then every change.
+    /// The revision after which the watch starts. With 0, the watch starts with the current state.
     #[prost(uint64, tag = "1")]
     pub from_revision: u64,
 }
@@ -1349,7 +1351,7 @@ pub mod watch_response {
         /// One revision.
         #[prost(message, tag = "2")]
         Change(super::Change),
-        /// Nothing happened up to this revision; sent when it is quiet.
+        /// No further changes occurred up to this revision. Sent while the watch is idle.
         #[prost(message, tag = "3")]
         Bookmark(super::Bookmark),
     }
@@ -1374,7 +1376,7 @@ pub struct ExplainRequest {
     /// The floating IP; empty for the only one.
     #[prost(string, tag = "1")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// LOCAL: by the agreed state as the node that is asked knows it, without reports and forecasts.
+    /// With LOCAL, the explanation uses only the responding node's replicated state, without reports and forecasts.
     #[prost(enumeration = "Consistency", tag = "2")]
     pub consistency: i32,
 }
@@ -1383,12 +1385,12 @@ pub struct ExplainResponse {
     #[prost(message, optional, tag = "1")]
     pub explanation: ::core::option::Option<Explanation>,
 }
-/// Everything that can be said about one address.
+/// The full explanation of one address.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Explanation {
     #[prost(string, tag = "1")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// Whether the node that explains leads. If not, it knows the agreed state and no reports.
+    /// Whether the responding node is the leader. Other nodes have the replicated state but no reports.
     #[prost(bool, tag = "2")]
     pub by_leader: bool,
     #[prost(message, optional, tag = "3")]
@@ -1396,10 +1398,10 @@ pub struct Explanation {
     /// Set while a move is under way.
     #[prost(message, optional, tag = "4")]
     pub moving: ::core::option::Option<MovingExplanation>,
-    /// Why nothing is being moved; empty while something is.
+    /// The reasons why no move is in progress; empty during a move.
     #[prost(message, repeated, tag = "5")]
     pub quiet: ::prost::alloc::vec::Vec<QuietReason>,
-    /// Whether it could fail over now.
+    /// Whether the address could fail over now.
     #[prost(message, optional, tag = "6")]
     pub failover: ::core::option::Option<Forecast>,
     #[prost(message, repeated, tag = "7")]
@@ -1411,17 +1413,17 @@ pub struct Explanation {
 pub struct OwnerExplanation {
     #[prost(message, optional, tag = "1")]
     pub owner: ::core::option::Option<Owner>,
-    /// The move that made it the owner, if it is remembered.
+    /// The move that assigned the owner, if it is still retained.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
     #[prost(enumeration = "OperationKind", tag = "3")]
     pub kind: i32,
     #[prost(enumeration = "MoveReason", tag = "4")]
     pub reason: i32,
-    /// How long ago the leader last granted it time, in milliseconds; unset if not in its term.
+    /// Time since the leader's last lease grant to the owner, in milliseconds; unset if there was none in this term.
     #[prost(uint64, optional, tag = "5")]
     pub last_grant_age_ms: ::core::option::Option<u64>,
-    /// Whether its reports are fresh.
+    /// Whether the owner's reports are fresh.
     #[prost(bool, tag = "6")]
     pub heard: bool,
 }
@@ -1447,7 +1449,7 @@ pub struct QuietReason {
     /// A short name: `owner-well`, `lease-may-hold`, `rules-forbid`, ...
     #[prost(string, tag = "1")]
     pub code: ::prost::alloc::string::String,
-    /// One line for people.
+    /// One-line message for operators.
     #[prost(string, tag = "2")]
     pub text: ::prost::alloc::string::String,
     /// The rules that forbid a move, if that is the reason.
@@ -1468,26 +1470,26 @@ pub struct RuleResult {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Forecast {
-    /// Whether it could fail over now; unset if only the leader can tell.
+    /// Whether the address could fail over now; unset if only the leader can determine that.
     #[prost(bool, optional, tag = "1")]
     pub possible: ::core::option::Option<bool>,
     #[prost(uint64, tag = "2")]
     pub target: u64,
     #[prost(string, tag = "3")]
     pub target_name: ::prost::alloc::string::String,
-    /// About how long it takes if the owner's process crashed and its guardian said so.
+    /// Estimated failover time if the owner's process crashes and its guardian reports it.
     #[prost(uint64, tag = "4")]
     pub after_crash_ms: u64,
-    /// About how long if the owner's whole machine fell silent.
+    /// Estimated failover time if the owner's whole machine stops responding.
     #[prost(uint64, tag = "5")]
     pub after_silence_ms: u64,
-    /// Why not, a line each.
+    /// The reasons why a failover is not possible, one per line.
     #[prost(string, repeated, tag = "6")]
     pub why_not: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// On how many past moves after_crash_ms rests, by their median; on the timings alone if 0.
+    /// Number of past moves whose median gives after_crash_ms. If 0, the estimate uses only the configured timings.
     #[prost(uint32, tag = "7")]
     pub after_crash_moves: u32,
-    /// On how many past moves after_silence_ms rests, beside the time for which a lease is waited out.
+    /// Number of past moves on which after_silence_ms is based, in addition to the wait for the lease to expire.
     #[prost(uint32, tag = "8")]
     pub after_silence_moves: u32,
 }
@@ -1497,21 +1499,21 @@ pub struct Candidate {
     pub node: u64,
     #[prost(string, tag = "2")]
     pub node_name: ::prost::alloc::string::String,
-    /// 0 for the best; unset if it is none.
+    /// The candidate's rank, 0 for the best; unset if the node is not eligible.
     #[prost(uint32, optional, tag = "3")]
     pub rank: ::core::option::Option<u32>,
-    /// Why it is none.
+    /// The reason why the node is not eligible.
     #[prost(string, tag = "4")]
     pub unfit: ::prost::alloc::string::String,
 }
-/// How new an answer must be.
+/// Consistency level of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum Consistency {
     Unspecified = 0,
-    /// As new as a quorum can tell. The default.
+    /// The current state, confirmed by a quorum. The default.
     Linearizable = 1,
-    /// Whatever the node that is asked knows; it says how old that may be.
+    /// The responding node's local state. The response indicates how stale it may be.
     Local = 2,
 }
 impl Consistency {
@@ -1548,7 +1550,7 @@ pub mod cluster_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Answers everything about the cluster. Reads are linearizable unless LOCAL is asked for.
+    /// Reports on the cluster. Reads are linearizable unless the request selects LOCAL.
     #[derive(Debug, Clone)]
     pub struct ClusterServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -1629,7 +1631,7 @@ pub mod cluster_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// The state, and how the cluster is.
+        /// Returns the state and the cluster's health.
         pub async fn get_state(
             &mut self,
             request: impl tonic::IntoRequest<super::GetStateRequest>,
@@ -1654,7 +1656,7 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.ClusterService", "GetState"));
             self.inner.unary(req, path, codec).await
         }
-        /// The state, then every change, one message for each revision.
+        /// Streams the state, then every change, with one message per revision.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchRequest>,
@@ -1679,7 +1681,7 @@ pub mod cluster_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.ClusterService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Why things are as they are, and what could happen now.
+        /// Explains the placement of a floating IP, and forecasts a failover.
         pub async fn explain(
             &mut self,
             request: impl tonic::IntoRequest<super::ExplainRequest>,
@@ -1720,7 +1722,7 @@ pub mod cluster_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServiceServer.
     #[async_trait]
     pub trait ClusterService: std::marker::Send + std::marker::Sync + 'static {
-        /// The state, and how the cluster is.
+        /// Returns the state and the cluster's health.
         async fn get_state(
             &self,
             request: tonic::Request<super::GetStateRequest>,
@@ -1734,18 +1736,18 @@ pub mod cluster_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// The state, then every change, one message for each revision.
+        /// Streams the state, then every change, with one message per revision.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Why things are as they are, and what could happen now.
+        /// Explains the placement of a floating IP, and forecasts a failover.
         async fn explain(
             &self,
             request: tonic::Request<super::ExplainRequest>,
         ) -> std::result::Result<tonic::Response<super::ExplainResponse>, tonic::Status>;
     }
-    /// Answers everything about the cluster. Reads are linearizable unless LOCAL is asked for.
+    /// Reports on the cluster. Reads are linearizable unless the request selects LOCAL.
     #[derive(Debug)]
     pub struct ClusterServiceServer<T> {
         inner: Arc<T>,
@@ -1998,17 +2000,17 @@ pub mod cluster_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// What surrounds every change.
+/// Metadata that accompanies every mutating call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Mutation {
-    /// The caller's id: a repetition with the same id is recognised and not done twice.
+    /// Idempotency key chosen by the caller. A retry with the same id is not applied twice.
     #[prost(string, tag = "1")]
     pub request_id: ::prost::alloc::string::String,
     /// Refuse unless the state is at this revision.
     #[prost(uint64, optional, tag = "2")]
     pub expected_revision: ::core::option::Option<u64>,
 }
-/// A move that a person wants.
+/// An operator's request to move an address.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Move {
     /// The floating IP; empty for the only one.
@@ -2017,16 +2019,16 @@ pub struct Move {
     /// Safety rules to override, by name.
     #[prost(string, repeated, tag = "4")]
     pub overrides: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Say what would happen, and do nothing.
+    /// Return the plan without starting the move.
     #[prost(bool, tag = "5")]
     pub plan_only: bool,
-    /// Where to; the best node if unset.
+    /// The destination; the best node if unset.
     #[prost(oneof = "r#move::To", tags = "2, 3")]
     pub to: ::core::option::Option<r#move::To>,
 }
 /// Nested message and enum types in `Move`.
 pub mod r#move {
-    /// Where to; the best node if unset.
+    /// The destination; the best node if unset.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum To {
         /// The best node of this site.
@@ -2037,7 +2039,7 @@ pub mod r#move {
         Node(::prost::alloc::string::String),
     }
 }
-/// What a move would do.
+/// The plan of a move.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Plan {
     #[prost(string, tag = "1")]
@@ -2046,17 +2048,17 @@ pub struct Plan {
     pub kind: i32,
     #[prost(string, tag = "3")]
     pub from_name: ::prost::alloc::string::String,
-    /// Empty when nobody can.
+    /// Empty if no node can take the address.
     #[prost(string, tag = "4")]
     pub target_name: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "5")]
     pub steps: ::prost::alloc::vec::Vec<PlannedStep>,
     #[prost(message, repeated, tag = "6")]
     pub rules: ::prost::alloc::vec::Vec<RuleResult>,
-    /// Why it would be refused; empty when it would begin.
+    /// The reason why the move would be rejected; empty if it would begin.
     #[prost(string, tag = "7")]
     pub refusal: ::prost::alloc::string::String,
-    /// How long new connections would find nobody, in milliseconds.
+    /// Predicted outage for new connections, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub predicted_outage_ms: u64,
     /// Rooms whose participants would reconnect; unset if the owner has not reported.
@@ -2065,7 +2067,7 @@ pub struct Plan {
     /// Tunnels that would reconnect.
     #[prost(uint32, optional, tag = "10")]
     pub tunnels: ::core::option::Option<u32>,
-    /// On how many past moves predicted_outage_ms rests, by their median; on the timings alone if 0.
+    /// Number of past moves whose median gives predicted_outage_ms. If 0, the prediction uses only the configured timings.
     #[prost(uint32, tag = "11")]
     pub predicted_from_moves: u32,
 }
@@ -2075,7 +2077,7 @@ pub struct PlannedStep {
     pub step: i32,
     #[prost(string, tag = "2")]
     pub what: ::prost::alloc::string::String,
-    /// The longest that it takes when all goes well, in milliseconds.
+    /// Maximum duration of the step if no fault occurs, in milliseconds.
     #[prost(uint64, tag = "3")]
     pub at_most_ms: u64,
 }
@@ -2090,10 +2092,10 @@ pub struct SwitchoverRequest {
 pub struct SwitchoverResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The operation to follow; 0 when only planned.
+    /// The operation to follow; 0 for a plan-only request.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// Set when only planned.
+    /// Set only for a plan-only request.
     #[prost(message, optional, tag = "3")]
     pub plan: ::core::option::Option<Plan>,
 }
@@ -2108,10 +2110,10 @@ pub struct FailoverRequest {
 pub struct FailoverResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// The operation to follow; 0 when only planned.
+    /// The operation to follow; 0 for a plan-only request.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// Set when only planned.
+    /// Set only for a plan-only request.
     #[prost(message, optional, tag = "3")]
     pub plan: ::core::option::Option<Plan>,
 }
@@ -2163,24 +2165,24 @@ pub struct GetLedgerRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct GetLedgerResponse {
-    /// A row for each way of which there was any move.
+    /// One row for each move trigger with at least one move.
     #[prost(message, repeated, tag = "1")]
     pub rows: ::prost::alloc::vec::Vec<LedgerRow>,
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
-/// How long moves of one way took.
+/// Failover statistics of the moves with one trigger.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LedgerRow {
     #[prost(enumeration = "MoveWay", tag = "1")]
     pub way: i32,
-    /// Each step that any of them had, in the order of steps.
+    /// The duration of each step that occurred in any of the moves, in step order.
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<LedgerStep>,
-    /// From the beginning of the fence until the target was seen to hold the address; unset if none came so far.
+    /// Time from the start of the fence until the target was observed to hold the address; unset if no move got that far.
     #[prost(message, optional, tag = "3")]
     pub handover: ::core::option::Option<Spread>,
-    /// From the decision to the end.
+    /// Time from the decision to the end of the move.
     #[prost(message, optional, tag = "4")]
     pub whole: ::core::option::Option<Spread>,
 }
@@ -2191,7 +2193,7 @@ pub struct LedgerStep {
     #[prost(message, optional, tag = "2")]
     pub spread: ::core::option::Option<Spread>,
 }
-/// How durations are spread, by nearest rank, in milliseconds.
+/// Nearest-rank percentiles of a set of durations, in milliseconds.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Spread {
     #[prost(uint32, tag = "1")]
@@ -2205,16 +2207,16 @@ pub struct Spread {
     #[prost(uint64, tag = "5")]
     pub max_ms: u64,
 }
-/// In which way an address left its owner.
+/// The trigger ("way") of a move: how the address left its owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum MoveWay {
     Unspecified = 0,
-    /// Planned, and the owner let go.
+    /// Planned, and the owner released the address.
     Planned = 1,
-    /// Unplanned, and the owner or its guardian let go.
+    /// Unplanned, and the owner or its guardian released the address.
     Released = 2,
-    /// The owner's lease was waited out.
+    /// The owner was silent, and its lease expired.
     Silent = 3,
     /// A person attested that the owner's machine is off.
     Attested = 4,
@@ -2257,8 +2259,8 @@ pub mod operation_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Moves floating IPs, and tells how moves went. A forced failover without a quorum is not offered here: it is done
-    /// offline, on one survivor, by `twinsite recover`.
+    /// Moves floating IPs, and reports on past moves. A forced failover without a quorum is not part of this API:
+    /// run `twinsite recover` offline on one surviving node.
     #[derive(Debug, Clone)]
     pub struct OperationServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2364,7 +2366,7 @@ pub mod operation_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.OperationService", "Switchover"));
             self.inner.unary(req, path, codec).await
         }
-        /// Moves an address although its owner is not well.
+        /// Moves an address away from an unhealthy owner.
         pub async fn failover(
             &mut self,
             request: impl tonic::IntoRequest<super::FailoverRequest>,
@@ -2389,7 +2391,7 @@ pub mod operation_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.OperationService", "Failover"));
             self.inner.unary(req, path, codec).await
         }
-        /// Calls a move off, before the target has the token.
+        /// Aborts a move before the target has the token.
         pub async fn abort(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRequest>,
@@ -2411,7 +2413,7 @@ pub mod operation_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.OperationService", "Abort"));
             self.inner.unary(req, path, codec).await
         }
-        /// A move, running or finished.
+        /// Returns a running or finished move.
         pub async fn get_operation(
             &mut self,
             request: impl tonic::IntoRequest<super::GetOperationRequest>,
@@ -2436,7 +2438,7 @@ pub mod operation_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.OperationService", "GetOperation"));
             self.inner.unary(req, path, codec).await
         }
-        /// All moves that are remembered, the newest last.
+        /// Lists all retained moves, the newest last.
         pub async fn list_operations(
             &mut self,
             request: impl tonic::IntoRequest<super::ListOperationsRequest>,
@@ -2463,7 +2465,7 @@ pub mod operation_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// How long each phase of the remembered moves took.
+        /// Returns failover statistics (the "ledger"): the duration of each phase of the retained moves.
         pub async fn get_ledger(
             &mut self,
             request: impl tonic::IntoRequest<super::GetLedgerRequest>,
@@ -2512,7 +2514,7 @@ pub mod operation_service_server {
             tonic::Response<super::SwitchoverResponse>,
             tonic::Status,
         >;
-        /// Moves an address although its owner is not well.
+        /// Moves an address away from an unhealthy owner.
         async fn failover(
             &self,
             request: tonic::Request<super::FailoverRequest>,
@@ -2520,12 +2522,12 @@ pub mod operation_service_server {
             tonic::Response<super::FailoverResponse>,
             tonic::Status,
         >;
-        /// Calls a move off, before the target has the token.
+        /// Aborts a move before the target has the token.
         async fn abort(
             &self,
             request: tonic::Request<super::AbortRequest>,
         ) -> std::result::Result<tonic::Response<super::AbortResponse>, tonic::Status>;
-        /// A move, running or finished.
+        /// Returns a running or finished move.
         async fn get_operation(
             &self,
             request: tonic::Request<super::GetOperationRequest>,
@@ -2533,7 +2535,7 @@ pub mod operation_service_server {
             tonic::Response<super::GetOperationResponse>,
             tonic::Status,
         >;
-        /// All moves that are remembered, the newest last.
+        /// Lists all retained moves, the newest last.
         async fn list_operations(
             &self,
             request: tonic::Request<super::ListOperationsRequest>,
@@ -2541,7 +2543,7 @@ pub mod operation_service_server {
             tonic::Response<super::ListOperationsResponse>,
             tonic::Status,
         >;
-        /// How long each phase of the remembered moves took.
+        /// Returns failover statistics (the "ledger"): the duration of each phase of the retained moves.
         async fn get_ledger(
             &self,
             request: tonic::Request<super::GetLedgerRequest>,
@@ -2550,8 +2552,8 @@ pub mod operation_service_server {
             tonic::Status,
         >;
     }
-    /// Moves floating IPs, and tells how moves went. A forced failover without a quorum is not offered here: it is done
-    /// offline, on one survivor, by `twinsite recover`.
+    /// Moves floating IPs, and reports on past moves. A forced failover without a quorum is not part of this API:
+    /// run `twinsite recover` offline on one surviving node.
     #[derive(Debug)]
     pub struct OperationServiceServer<T> {
         inner: Arc<T>,
@@ -2946,17 +2948,17 @@ pub struct RunDrillRequest {
     /// The scenario, as text.
     #[prost(string, tag = "2")]
     pub scenario_toml: ::prost::alloc::string::String,
-    /// What messages about the scenario call it: the name of its file.
+    /// Name of the scenario file, for messages.
     #[prost(string, tag = "3")]
     pub file: ::prost::alloc::string::String,
     /// The floating IP; empty for the only one.
     #[prost(string, tag = "4")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// Say what would be done, and do nothing.
+    /// Preview the drill without running it.
     #[prost(bool, tag = "5")]
     pub dry_run: bool,
 }
-/// How a drill goes.
+/// A message about a drill's progress.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RunDrillResponse {
     #[prost(oneof = "run_drill_response::Message", tags = "1, 2, 3, 4")]
@@ -2966,21 +2968,21 @@ pub struct RunDrillResponse {
 pub mod run_drill_response {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Message {
-        /// The first message: what will be done. The only one of a dry run.
+        /// The first message: the plan. A dry run sends no other.
         #[prost(message, tag = "1")]
         Preview(super::DrillPreview),
-        /// It begins.
+        /// The drill has started.
         #[prost(message, tag = "2")]
         Accepted(super::DrillAccepted),
-        /// What happens now. Comes again and again.
+        /// The current status. Sent repeatedly.
         #[prost(message, tag = "3")]
         Progress(super::DrillProgress),
-        /// The last message: it is over.
+        /// The last message: the drill has ended.
         #[prost(message, tag = "4")]
         Finished(super::DrillFinished),
     }
 }
-/// What a drill would do.
+/// The plan of a drill.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DrillPreview {
     /// The scenario's name.
@@ -2988,24 +2990,24 @@ pub struct DrillPreview {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub floating_ip: ::prost::alloc::string::String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     #[prost(string, tag = "3")]
     pub runner: ::prost::alloc::string::String,
-    /// Who owns the address now, and at which site.
+    /// The current owner of the address, and its site.
     #[prost(string, tag = "4")]
     pub owner: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub owner_site: ::prost::alloc::string::String,
-    /// What is done, in order, the way back included.
+    /// The steps in order, including those that restore the original placement.
     #[prost(message, repeated, tag = "6")]
     pub steps: ::prost::alloc::vec::Vec<DrillStep>,
-    /// What was asked before it begins.
+    /// The preconditions that were checked.
     #[prost(message, repeated, tag = "7")]
     pub guards: ::prost::alloc::vec::Vec<DrillGuard>,
-    /// How long it may last, in milliseconds.
+    /// Maximum duration of the drill, in milliseconds.
     #[prost(uint64, tag = "8")]
     pub lasts_at_most_ms: u64,
-    /// How long new connections would find nobody, in milliseconds, all moves together.
+    /// Predicted outage for new connections, summed over all moves, in milliseconds.
     #[prost(uint64, tag = "9")]
     pub predicted_outage_ms: u64,
     /// Rooms whose participants would reconnect at each move; unset if the owner has not reported.
@@ -3027,7 +3029,7 @@ pub struct DrillStep {
     #[prost(bool, tag = "2")]
     pub moves: bool,
 }
-/// A condition of a drill.
+/// A precondition of a drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrillGuard {
     #[prost(string, tag = "1")]
@@ -3039,31 +3041,31 @@ pub struct DrillGuard {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrillAccepted {
-    /// Its id.
+    /// The drill's id.
     #[prost(uint64, tag = "1")]
     pub drill: u64,
-    /// When it ends at the latest, in milliseconds since the Unix epoch.
+    /// The drill's deadline, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub until_ms: u64,
 }
-/// Where a drill is.
+/// The current status of a drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrillProgress {
     #[prost(enumeration = "DrillPhase", tag = "1")]
     pub phase: i32,
-    /// What happens, in a few words.
+    /// A short description of the current activity.
     #[prost(string, tag = "2")]
     pub what: ::prost::alloc::string::String,
-    /// The longest time without an answer so far, in milliseconds.
+    /// The longest time without a response so far, in milliseconds.
     #[prost(uint64, tag = "3")]
     pub gap_ms: u64,
-    /// New connections that were answered.
+    /// Number of new connections that got a response.
     #[prost(uint64, tag = "4")]
     pub probes_ok: u64,
-    /// New connections that were not.
+    /// Number of new connections that got no response.
     #[prost(uint64, tag = "5")]
     pub probes_failed: u64,
-    /// Why it is broken off; empty while it is not.
+    /// The reason why the drill is being aborted; empty otherwise.
     #[prost(string, tag = "6")]
     pub aborting: ::prost::alloc::string::String,
 }
@@ -3095,7 +3097,7 @@ pub struct ListDrillsResponse {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct GetDrillRequest {
-    /// Its id; 0 for the newest.
+    /// The drill's id; 0 for the newest.
     #[prost(uint64, tag = "1")]
     pub drill: u64,
 }
@@ -3106,18 +3108,18 @@ pub struct GetDrillResponse {
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
-/// A part of a drill.
+/// A phase of a drill.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum DrillPhase {
     Unspecified = 0,
-    /// Looked at in peace, before the first step.
+    /// Baseline measurement before the first step.
     Before = 1,
     /// The steps of the scenario.
     Steps = 2,
-    /// Until all has settled.
+    /// Waiting for the cluster to settle.
     Settling = 3,
-    /// The way back.
+    /// Restoring the original placement.
     WayBack = 4,
 }
 impl DrillPhase {
@@ -3158,7 +3160,8 @@ pub mod drill_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Rehearses planned moves on the live cluster, watched from outside, with a way back. One drill at a time.
+    /// Rehearses planned moves on the live cluster, probes them from outside, and restores the original placement.
+    /// Only one drill runs at a time.
     #[derive(Debug, Clone)]
     pub struct DrillServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3239,8 +3242,8 @@ pub mod drill_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Runs a drill on the node that is asked, and tells how it goes. A drill whose caller goes away goes on; it is in the
-        /// history when it is over.
+        /// Runs a drill on the responding node and streams its progress. The drill continues if the caller
+        /// disconnects, and appears in the history when it ends.
         pub async fn run_drill(
             &mut self,
             request: impl tonic::IntoRequest<super::RunDrillRequest>,
@@ -3265,7 +3268,7 @@ pub mod drill_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.DrillService", "RunDrill"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Asks for the end of the drill that runs: it goes the way back first.
+        /// Requests that the running drill stop. The drill first restores the original placement.
         pub async fn abort_drill(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortDrillRequest>,
@@ -3290,7 +3293,7 @@ pub mod drill_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.DrillService", "AbortDrill"));
             self.inner.unary(req, path, codec).await
         }
-        /// The drill that runs, and those that are remembered, the newest last, without their reports.
+        /// Lists the retained drills and the running one, the newest last, without their reports.
         pub async fn list_drills(
             &mut self,
             request: impl tonic::IntoRequest<super::ListDrillsRequest>,
@@ -3315,7 +3318,7 @@ pub mod drill_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.DrillService", "ListDrills"));
             self.inner.unary(req, path, codec).await
         }
-        /// A drill that is remembered, with its report.
+        /// Returns a retained drill with its report.
         pub async fn get_drill(
             &mut self,
             request: impl tonic::IntoRequest<super::GetDrillRequest>,
@@ -3362,13 +3365,13 @@ pub mod drill_service_server {
             >
             + std::marker::Send
             + 'static;
-        /// Runs a drill on the node that is asked, and tells how it goes. A drill whose caller goes away goes on; it is in the
-        /// history when it is over.
+        /// Runs a drill on the responding node and streams its progress. The drill continues if the caller
+        /// disconnects, and appears in the history when it ends.
         async fn run_drill(
             &self,
             request: tonic::Request<super::RunDrillRequest>,
         ) -> std::result::Result<tonic::Response<Self::RunDrillStream>, tonic::Status>;
-        /// Asks for the end of the drill that runs: it goes the way back first.
+        /// Requests that the running drill stop. The drill first restores the original placement.
         async fn abort_drill(
             &self,
             request: tonic::Request<super::AbortDrillRequest>,
@@ -3376,7 +3379,7 @@ pub mod drill_service_server {
             tonic::Response<super::AbortDrillResponse>,
             tonic::Status,
         >;
-        /// The drill that runs, and those that are remembered, the newest last, without their reports.
+        /// Lists the retained drills and the running one, the newest last, without their reports.
         async fn list_drills(
             &self,
             request: tonic::Request<super::ListDrillsRequest>,
@@ -3384,7 +3387,7 @@ pub mod drill_service_server {
             tonic::Response<super::ListDrillsResponse>,
             tonic::Status,
         >;
-        /// A drill that is remembered, with its report.
+        /// Returns a retained drill with its report.
         async fn get_drill(
             &self,
             request: tonic::Request<super::GetDrillRequest>,
@@ -3393,7 +3396,8 @@ pub mod drill_service_server {
             tonic::Status,
         >;
     }
-    /// Rehearses planned moves on the live cluster, watched from outside, with a way back. One drill at a time.
+    /// Rehearses planned moves on the live cluster, probes them from outside, and restores the original placement.
+    /// Only one drill runs at a time.
     #[derive(Debug)]
     pub struct DrillServiceServer<T> {
         inner: Arc<T>,
@@ -3695,7 +3699,7 @@ pub mod drill_service_server {
 pub struct PauseRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
-    /// For how long, in milliseconds; the policy's default if unset.
+    /// Duration of the pause, in milliseconds; the policy's default if unset.
     #[prost(uint64, optional, tag = "2")]
     pub duration_ms: ::core::option::Option<u64>,
     #[prost(string, tag = "3")]
@@ -3724,7 +3728,7 @@ pub struct SetDrainRequest {
     pub upstream: ::prost::alloc::string::String,
     #[prost(bool, tag = "3")]
     pub draining: bool,
-    /// By when it should be empty, in milliseconds from now.
+    /// Time until the upstream should be empty, in milliseconds.
     #[prost(uint64, optional, tag = "4")]
     pub within_ms: ::core::option::Option<u64>,
 }
@@ -3747,7 +3751,7 @@ pub struct ResetBreakerResponse {
 pub struct SwitchRedisRequest {
     #[prost(message, optional, tag = "1")]
     pub mutation: ::core::option::Option<Mutation>,
-    /// The node beside which it runs.
+    /// The node on whose host the new primary runs.
     #[prost(uint64, tag = "2")]
     pub to: u64,
     #[prost(string, tag = "3")]
@@ -3782,7 +3786,7 @@ pub struct CheckSpecResponse {
     /// The revision of the state that it was checked against.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Why ApplySpec would refuse it; empty if it would not.
+    /// The reason why ApplySpec would reject the specification; empty if it would accept it.
     #[prost(string, tag = "2")]
     pub refusal: ::prost::alloc::string::String,
 }
@@ -3793,13 +3797,13 @@ pub struct ListSpecsRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListSpecsResponse {
-    /// The earlier ones, the newest last: the cluster keeps the last twenty, as far as they have a megabyte together.
+    /// Earlier specifications, the newest last. The cluster retains up to 20, with at most 1 MB in total.
     #[prost(message, repeated, tag = "1")]
     pub earlier: ::prost::alloc::vec::Vec<EarlierSpec>,
-    /// The revision at which the one in force was applied.
+    /// The revision at which the current specification was applied.
     #[prost(uint64, tag = "2")]
     pub spec_revision: u64,
-    /// The one in force, as JSON.
+    /// The current specification, as JSON.
     #[prost(string, tag = "3")]
     pub spec_json: ::prost::alloc::string::String,
 }
@@ -3809,13 +3813,13 @@ pub struct EarlierSpec {
     /// The revision at which it was applied.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// When another took its place, milliseconds since 1970.
+    /// Time at which it was replaced, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub until_ms: u64,
-    /// Who applied that other.
+    /// The caller that applied the replacement.
     #[prost(string, tag = "3")]
     pub replaced_by: ::prost::alloc::string::String,
-    /// What it said, as JSON.
+    /// The specification, as JSON.
     #[prost(string, tag = "4")]
     pub spec_json: ::prost::alloc::string::String,
 }
@@ -3912,7 +3916,7 @@ pub mod maintenance_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Stops automatic moves for a while. A pause always ends by itself.
+        /// Pauses automatic moves. Every pause expires automatically.
         pub async fn pause(
             &mut self,
             request: impl tonic::IntoRequest<super::PauseRequest>,
@@ -3956,7 +3960,7 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "Resume"));
             self.inner.unary(req, path, codec).await
         }
-        /// Begins or ends the draining of an upstream.
+        /// Starts or stops draining an upstream.
         pub async fn set_drain(
             &mut self,
             request: impl tonic::IntoRequest<super::SetDrainRequest>,
@@ -4008,7 +4012,7 @@ pub mod maintenance_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Makes another server of the managed Redis primary, without losing anything if both are well.
+        /// Promotes another server of the managed Redis to primary. No data is lost if both servers are healthy.
         pub async fn switch_redis(
             &mut self,
             request: impl tonic::IntoRequest<super::SwitchRedisRequest>,
@@ -4085,7 +4089,7 @@ pub mod maintenance_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MaintenanceService", "CheckSpec"));
             self.inner.unary(req, path, codec).await
         }
-        /// What the specification was before; to go back, apply one of these.
+        /// Lists the current and earlier specifications. To roll back, apply an earlier one.
         pub async fn list_specs(
             &mut self,
             request: impl tonic::IntoRequest<super::ListSpecsRequest>,
@@ -4126,7 +4130,7 @@ pub mod maintenance_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MaintenanceServiceServer.
     #[async_trait]
     pub trait MaintenanceService: std::marker::Send + std::marker::Sync + 'static {
-        /// Stops automatic moves for a while. A pause always ends by itself.
+        /// Pauses automatic moves. Every pause expires automatically.
         async fn pause(
             &self,
             request: tonic::Request<super::PauseRequest>,
@@ -4136,7 +4140,7 @@ pub mod maintenance_service_server {
             &self,
             request: tonic::Request<super::ResumeRequest>,
         ) -> std::result::Result<tonic::Response<super::ResumeResponse>, tonic::Status>;
-        /// Begins or ends the draining of an upstream.
+        /// Starts or stops draining an upstream.
         async fn set_drain(
             &self,
             request: tonic::Request<super::SetDrainRequest>,
@@ -4152,7 +4156,7 @@ pub mod maintenance_service_server {
             tonic::Response<super::ResetBreakerResponse>,
             tonic::Status,
         >;
-        /// Makes another server of the managed Redis primary, without losing anything if both are well.
+        /// Promotes another server of the managed Redis to primary. No data is lost if both servers are healthy.
         async fn switch_redis(
             &self,
             request: tonic::Request<super::SwitchRedisRequest>,
@@ -4176,7 +4180,7 @@ pub mod maintenance_service_server {
             tonic::Response<super::CheckSpecResponse>,
             tonic::Status,
         >;
-        /// What the specification was before; to go back, apply one of these.
+        /// Lists the current and earlier specifications. To roll back, apply an earlier one.
         async fn list_specs(
             &self,
             request: tonic::Request<super::ListSpecsRequest>,
@@ -4699,8 +4703,8 @@ pub struct RetireNodeRequest {
 pub struct RetireNodeResponse {
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// Whether the consensus counts without the node already. If not, the same call answers again when it does, or after a
-    /// second.
+    /// Whether the node has already left the Raft membership. If not, repeat the call: it returns when the node
+    /// has left, or after one second.
     #[prost(bool, tag = "2")]
     pub done: bool,
 }
@@ -4731,10 +4735,10 @@ pub struct NodeCertificate {
     /// Serial number, in hexadecimal.
     #[prost(string, tag = "3")]
     pub serial: ::prost::alloc::string::String,
-    /// End of its validity.
+    /// Expiry time of the certificate.
     #[prost(uint64, tag = "4")]
     pub ends_ms: u64,
-    /// End of the validity of the authority's own certificate.
+    /// Expiry time of the CA certificate.
     #[prost(uint64, tag = "5")]
     pub authority_ends_ms: u64,
 }
@@ -4768,7 +4772,7 @@ pub struct WithdrawCertificateResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InstallCertificateRequest {
-    /// The authority's certificate, in PEM: the one that the node has, or one with the same key and a later end.
+    /// The CA certificate, in PEM: the node's current one, or one with the same key and a later expiry.
     #[prost(string, tag = "1")]
     pub authority: ::prost::alloc::string::String,
     /// The node's certificate, in PEM.
@@ -4783,7 +4787,7 @@ pub struct InstallCertificateResponse {
     /// Serial number of the certificate that the node uses now, in hexadecimal.
     #[prost(string, tag = "1")]
     pub serial: ::prost::alloc::string::String,
-    /// End of its validity.
+    /// Expiry time of the certificate.
     #[prost(uint64, tag = "2")]
     pub ends_ms: u64,
 }
@@ -4881,7 +4885,7 @@ pub mod membership_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Members, who votes, who leads, how far each log is.
+        /// Lists the members with their votes, leadership and log positions.
         pub async fn list_members(
             &mut self,
             request: impl tonic::IntoRequest<super::ListMembersRequest>,
@@ -4957,7 +4961,7 @@ pub mod membership_service_client {
                 .insert(GrpcMethod::new("twinsite.v1.MembershipService", "RetireNode"));
             self.inner.unary(req, path, codec).await
         }
-        /// Hands leadership to a node.
+        /// Transfers leadership to a node.
         pub async fn transfer_leadership(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeadershipRequest>,
@@ -4987,7 +4991,7 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Certificates that nodes use now, and those that were withdrawn.
+        /// Lists the certificates that nodes use now, and the withdrawn ones.
         pub async fn list_certificates(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCertificatesRequest>,
@@ -5014,7 +5018,7 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Withdraws a certificate before its end: no node accepts it any more.
+        /// Withdraws a certificate before it expires, so that all nodes reject it.
         pub async fn withdraw_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::WithdrawCertificateRequest>,
@@ -5044,8 +5048,7 @@ pub mod membership_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Gives the node that receives the call a new certificate of its own, which it uses without a restart. The cluster's
-        /// authority must have signed it.
+        /// Installs a new certificate on the responding node, without a restart. The cluster's CA must have signed it.
         pub async fn install_certificate(
             &mut self,
             request: impl tonic::IntoRequest<super::InstallCertificateRequest>,
@@ -5091,7 +5094,7 @@ pub mod membership_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with MembershipServiceServer.
     #[async_trait]
     pub trait MembershipService: std::marker::Send + std::marker::Sync + 'static {
-        /// Members, who votes, who leads, how far each log is.
+        /// Lists the members with their votes, leadership and log positions.
         async fn list_members(
             &self,
             request: tonic::Request<super::ListMembersRequest>,
@@ -5113,7 +5116,7 @@ pub mod membership_service_server {
             tonic::Response<super::RetireNodeResponse>,
             tonic::Status,
         >;
-        /// Hands leadership to a node.
+        /// Transfers leadership to a node.
         async fn transfer_leadership(
             &self,
             request: tonic::Request<super::TransferLeadershipRequest>,
@@ -5121,7 +5124,7 @@ pub mod membership_service_server {
             tonic::Response<super::TransferLeadershipResponse>,
             tonic::Status,
         >;
-        /// Certificates that nodes use now, and those that were withdrawn.
+        /// Lists the certificates that nodes use now, and the withdrawn ones.
         async fn list_certificates(
             &self,
             request: tonic::Request<super::ListCertificatesRequest>,
@@ -5129,7 +5132,7 @@ pub mod membership_service_server {
             tonic::Response<super::ListCertificatesResponse>,
             tonic::Status,
         >;
-        /// Withdraws a certificate before its end: no node accepts it any more.
+        /// Withdraws a certificate before it expires, so that all nodes reject it.
         async fn withdraw_certificate(
             &self,
             request: tonic::Request<super::WithdrawCertificateRequest>,
@@ -5137,8 +5140,7 @@ pub mod membership_service_server {
             tonic::Response<super::WithdrawCertificateResponse>,
             tonic::Status,
         >;
-        /// Gives the node that receives the call a new certificate of its own, which it uses without a restart. The cluster's
-        /// authority must have signed it.
+        /// Installs a new certificate on the responding node, without a restart. The cluster's CA must have signed it.
         async fn install_certificate(
             &self,
             request: tonic::Request<super::InstallCertificateRequest>,
@@ -5598,25 +5600,25 @@ pub mod membership_service_server {
 pub struct MoveRoomRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub room: ::prost::alloc::vec::Vec<u8>,
-    /// The upstream that it leaves.
+    /// The room's current upstream.
     #[prost(string, tag = "2")]
     pub from: ::prost::alloc::string::String,
-    /// The upstream to which it goes.
+    /// The room's new upstream.
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveRoomResponse {
-    /// Where it is now.
+    /// The room's upstream after the call.
     #[prost(string, tag = "1")]
     pub upstream: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListPinsRequest {
-    /// At most so many; 1,000 if 0.
+    /// Maximum number of rooms; 1,000 if 0.
     #[prost(uint32, tag = "1")]
     pub page_size: u32,
-    /// Where the last page ended; empty for the first one.
+    /// The `next` value of the previous page; empty for the first page.
     #[prost(bytes = "vec", tag = "2")]
     pub after: ::prost::alloc::vec::Vec<u8>,
 }
@@ -5624,7 +5626,7 @@ pub struct ListPinsRequest {
 pub struct ListPinsResponse {
     #[prost(message, repeated, tag = "1")]
     pub pins: ::prost::alloc::vec::Vec<RoomPin>,
-    /// Set if there are more: ask again with it.
+    /// Set if there are more rooms. Pass it as `after` in the next request.
     #[prost(bytes = "vec", tag = "2")]
     pub next: ::prost::alloc::vec::Vec<u8>,
 }
@@ -5636,7 +5638,7 @@ pub struct RoomPin {
     pub upstream: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub token: ::core::option::Option<Token>,
-    /// People in it, as far as the node that is asked has heard lately.
+    /// Number of participants, according to the latest reports that the responding node received.
     #[prost(uint32, tag = "4")]
     pub participants: u32,
 }
@@ -5678,7 +5680,7 @@ pub mod session_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Session placement, as the node that is asked knows it.
+    /// Session placement, as the responding node knows it.
     #[derive(Debug, Clone)]
     pub struct SessionServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -5759,7 +5761,7 @@ pub mod session_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Rooms and where they are, in pages. Rooms are named by their keys, which are hashes.
+        /// Lists rooms and their upstreams, in pages. Rooms are identified by their keys, which are hashes.
         pub async fn list_pins(
             &mut self,
             request: impl tonic::IntoRequest<super::ListPinsRequest>,
@@ -5811,8 +5813,8 @@ pub mod session_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Gives a room another place, wherever that node hears of it first. Its people lose their connections, come again, and
-        /// meet there. A room that is elsewhere by now stays there.
+        /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
+        /// room that is no longer on `from` is not moved.
         pub async fn move_room(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveRoomRequest>,
@@ -5853,7 +5855,7 @@ pub mod session_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SessionServiceServer.
     #[async_trait]
     pub trait SessionService: std::marker::Send + std::marker::Sync + 'static {
-        /// Rooms and where they are, in pages. Rooms are named by their keys, which are hashes.
+        /// Lists rooms and their upstreams, in pages. Rooms are identified by their keys, which are hashes.
         async fn list_pins(
             &self,
             request: tonic::Request<super::ListPinsRequest>,
@@ -5869,8 +5871,8 @@ pub mod session_service_server {
             tonic::Response<super::ListConnectionsResponse>,
             tonic::Status,
         >;
-        /// Gives a room another place, wherever that node hears of it first. Its people lose their connections, come again, and
-        /// meet there. A room that is elsewhere by now stays there.
+        /// Moves a room to another upstream. Its participants are disconnected, and reconnect to the new upstream. A
+        /// room that is no longer on `from` is not moved.
         async fn move_room(
             &self,
             request: tonic::Request<super::MoveRoomRequest>,
@@ -5879,7 +5881,7 @@ pub mod session_service_server {
             tonic::Status,
         >;
     }
-    /// Session placement, as the node that is asked knows it.
+    /// Session placement, as the responding node knows it.
     #[derive(Debug)]
     pub struct SessionServiceServer<T> {
         inner: Arc<T>,

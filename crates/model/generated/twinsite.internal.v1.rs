@@ -2,10 +2,10 @@
 /// One entry of the log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogProposal {
-    /// The leader's wall clock when it proposed, in milliseconds since the Unix epoch.
+    /// The leader's wall clock at the time of the proposal, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub at_ms: u64,
-    /// Who wants it.
+    /// The proposer.
     #[prost(string, tag = "2")]
     pub by: ::prost::alloc::string::String,
     /// The caller's id of a mutation, 1 to 64 bytes.
@@ -14,7 +14,7 @@ pub struct LogProposal {
     /// Refuse unless the state is at this revision.
     #[prost(uint64, optional, tag = "4")]
     pub expected_revision: ::core::option::Option<u64>,
-    /// What to do. Required.
+    /// The command. Required.
     #[prost(
         oneof = "log_proposal::Command",
         tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41, 42, 43, 44, 45, 46, 47, 48, 49, 60"
@@ -23,7 +23,7 @@ pub struct LogProposal {
 }
 /// Nested message and enum types in `LogProposal`.
 pub mod log_proposal {
-    /// What to do. Required.
+    /// The command. Required.
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Command {
         /// Replaces the specification.
@@ -32,43 +32,43 @@ pub mod log_proposal {
         /// Adds or changes a node of the specification.
         #[prost(message, tag = "17")]
         PutNode(super::PutNode),
-        /// Takes a node out for good.
+        /// Removes a node permanently.
         #[prost(message, tag = "18")]
         RetireNode(super::RetireNode),
         /// Lets the cluster use a newer format.
         #[prost(message, tag = "19")]
         RaiseFormat(super::RaiseFormat),
-        /// Notes a node's present life.
+        /// Records a node's current incarnation.
         #[prost(message, tag = "20")]
         RecordLife(super::RecordLife),
-        /// Notes new verdicts.
+        /// Records new verdicts.
         #[prost(message, tag = "21")]
         SetVerdicts(super::SetVerdicts),
-        /// Begins or ends the draining of an upstream.
+        /// Starts or stops draining an upstream.
         #[prost(message, tag = "22")]
         SetDrain(super::SetDrain),
         /// Begins a move.
         #[prost(message, tag = "23")]
         BeginOperation(super::BeginOperation),
-        /// Notes the start of a step.
+        /// Records the start of a step.
         #[prost(message, tag = "24")]
         StartStep(super::StartStep),
-        /// Notes the end of a step.
+        /// Records the end of a step.
         #[prost(message, tag = "25")]
         FinishStep(super::FinishStep),
-        /// Notes that the old owner can no longer act.
+        /// Records that the old owner can no longer act.
         #[prost(message, tag = "26")]
         CompleteFence(super::CompleteFence),
         /// Gives the target the next token.
         #[prost(message, tag = "27")]
         Assign(super::Assign),
-        /// Names another target.
+        /// Changes the target of a move.
         #[prost(message, tag = "28")]
         Retarget(super::Retarget),
         /// Ends an operation whose target holds the address.
         #[prost(message, tag = "29")]
         CloseOperation(super::CloseOperation),
-        /// Calls an operation off.
+        /// Aborts an operation.
         #[prost(message, tag = "30")]
         AbortOperation(super::AbortOperation),
         /// Stops automatic moves until a point in time.
@@ -83,7 +83,7 @@ pub mod log_proposal {
         /// The first command after a forced recovery.
         #[prost(message, tag = "34")]
         RaiseGeneration(super::RaiseGeneration),
-        /// Notes what upstreams were seen to announce.
+        /// Records the addresses that upstreams were observed to announce.
         #[prost(message, tag = "35")]
         RecordAnnounced(super::RecordAnnounced),
         /// Places a room in the embedded store.
@@ -92,16 +92,16 @@ pub mod log_proposal {
         /// Confirms rooms that are in use.
         #[prost(message, tag = "37")]
         TouchRooms(super::TouchRooms),
-        /// Forgets rooms that nobody used.
+        /// Removes unused rooms.
         #[prost(message, tag = "38")]
         ExpireRooms(super::ExpireRooms),
-        /// Since format 2. Sends a node to the provider.
+        /// Since format 2. Orders a node to make a provider call ("errand").
         #[prost(message, tag = "39")]
         SendErrand(super::SendErrand),
-        /// Since format 2. Nobody may begin an errand any more.
+        /// Since format 2. Recalls a provider call, which may then no longer start.
         #[prost(message, tag = "40")]
         RecallErrand(super::RecallErrand),
-        /// Since format 2. Notes the end of an errand.
+        /// Since format 2. Records the end of a provider call.
         #[prost(message, tag = "41")]
         EndErrand(super::EndErrand),
         /// Since format 3. Begins a drill.
@@ -110,30 +110,30 @@ pub mod log_proposal {
         /// Since format 3. Asks the runner to end the drill.
         #[prost(message, tag = "43")]
         StopDrill(super::StopDrill),
-        /// Since format 3. Notes the end of a drill.
+        /// Since format 3. Records the end of a drill.
         #[prost(message, tag = "44")]
         EndDrill(super::EndDrill),
-        /// Since format 6. Makes new TLS session tickets with another key.
+        /// Since format 6. Rotates the TLS session ticket key.
         #[prost(message, tag = "45")]
         RotateTicketKey(super::RotateTicketKey),
-        /// Since format 8. Nobody may use the primary Redis any more.
+        /// Since format 8. Begins a switch of the primary Redis, which endpoints may then no longer use.
         #[prost(message, tag = "46")]
         BeginRedisSwitch(super::BeginRedisSwitch),
-        /// Since format 8. Nobody can.
+        /// Since format 8. Records that endpoints can no longer use the old primary Redis.
         #[prost(message, tag = "47")]
         FenceRedis(super::FenceRedis),
-        /// Since format 8. Names the primary Redis.
+        /// Since format 8. Appoints the primary Redis.
         #[prost(message, tag = "48")]
         AppointRedis(super::AppointRedis),
-        /// Since format 8. Writes wait for a replica, or not any more.
+        /// Since format 8. Sets whether writes wait for a replica.
         #[prost(message, tag = "49")]
         SetRedisMode(super::SetRedisMode),
-        /// Since format 9. Withdraws a certificate before its end.
+        /// Since format 9. Withdraws a certificate before it expires.
         #[prost(message, tag = "60")]
         WithdrawCertificate(super::WithdrawCertificate),
     }
 }
-/// Withdraws a certificate before its end.
+/// Withdraws a certificate before it expires.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WithdrawCertificate {
     /// Serial number: hexadecimal, lower case, without leading zeros.
@@ -143,49 +143,49 @@ pub struct WithdrawCertificate {
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Nobody may use the primary Redis any more.
+/// Begins a switch of the primary Redis, which endpoints may then no longer use.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginRedisSwitch {
-    /// Its token, if there is one.
+    /// The primary's token, if there is one.
     #[prost(message, optional, tag = "1")]
     pub from: ::core::option::Option<LogToken>,
-    /// The node whose server shall be primary; absent: whichever has the most.
+    /// The node of the next primary. If absent, the server with the most data is selected.
     #[prost(uint64, optional, tag = "2")]
     pub to: ::core::option::Option<u64>,
-    /// Why.
+    /// The reason for the switch.
     #[prost(string, tag = "3")]
     pub why: ::prost::alloc::string::String,
 }
-/// Nobody can use the primary Redis any more.
+/// Records that endpoints can no longer use the old primary Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FenceRedis {
-    /// The token that has ended. Required.
+    /// The fenced token. Required.
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<LogToken>,
 }
-/// Names the primary Redis.
+/// Appoints the primary Redis.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AppointRedis {
-    /// The token of the one before, if there was one.
+    /// The previous primary's token, if there was one.
     #[prost(message, optional, tag = "1")]
     pub after: ::core::option::Option<LogToken>,
-    /// The node beside which the server runs.
+    /// The node on whose host the server runs.
     #[prost(uint64, tag = "2")]
     pub node: u64,
-    /// The life of the server's process.
+    /// The incarnation of the server's process.
     #[prost(uint64, tag = "3")]
     pub life: u64,
     /// Whether writes wait for a replica.
     #[prost(enumeration = "LogRedisMode", tag = "4")]
     pub mode: i32,
-    /// What may be lost.
+    /// The possible data loss.
     #[prost(message, optional, tag = "5")]
     pub loss: ::core::option::Option<LogRedisLoss>,
-    /// How long a permit for it lasts, in nanoseconds.
+    /// Validity of a permit for this primary, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub permit_ns: u64,
 }
-/// Writes wait for a replica, or not any more.
+/// Sets whether writes wait for a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetRedisMode {
     /// The primary's token. Required.
@@ -195,13 +195,14 @@ pub struct SetRedisMode {
     #[prost(enumeration = "LogRedisMode", tag = "2")]
     pub mode: i32,
 }
-/// What a new primary may not have.
+/// The writes that a new primary may lack.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogRedisLoss {
-    /// Bytes of the last one's history, before the time that follows.
+    /// Number of bytes of replication history that may be missing before the interval `last_ns`.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
-    /// What the last one was told in its last moments, in nanoseconds; absent: nobody can tell, it may lack anything.
+    /// Length of the old primary's final interval, whose writes may be lost, in nanoseconds. Absent if unknown:
+    /// any data may be missing.
     #[prost(uint64, optional, tag = "2")]
     pub last_ns: ::core::option::Option<u64>,
 }
@@ -239,7 +240,7 @@ pub struct PutNode {
     #[prost(message, optional, tag = "1")]
     pub node: ::core::option::Option<SpecJson>,
 }
-/// Takes a node out for good.
+/// Removes a node permanently.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RetireNode {
     /// The node's id.
@@ -253,30 +254,30 @@ pub struct RaiseFormat {
     #[prost(uint32, tag = "1")]
     pub format: u32,
 }
-/// Notes a node's present life.
+/// Records a node's current incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecordLife {
     /// The node's id.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life.
+    /// The node's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: u64,
-    /// The newest format that it reads.
+    /// The newest format that the node reads.
     #[prost(uint32, tag = "3")]
     pub format_max: u32,
     /// The program's version.
     #[prost(string, tag = "4")]
     pub version: ::prost::alloc::string::String,
 }
-/// Notes new verdicts.
+/// Records new verdicts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SetVerdicts {
     /// One for each upstream whose verdict changed.
     #[prost(message, repeated, tag = "1")]
     pub verdicts: ::prost::alloc::vec::Vec<NewVerdict>,
 }
-/// A verdict to be noted.
+/// A verdict to record.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewVerdict {
     /// The upstream's name.
@@ -289,16 +290,16 @@ pub struct NewVerdict {
     #[prost(string, repeated, tag = "3")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// Begins or ends the draining of an upstream.
+/// Starts or stops draining an upstream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetDrain {
     /// The upstream's name.
     #[prost(string, tag = "1")]
     pub upstream: ::prost::alloc::string::String,
-    /// Whether it shall drain.
+    /// Whether to drain the upstream.
     #[prost(bool, tag = "2")]
     pub draining: bool,
-    /// When it should be empty.
+    /// Time by which the upstream should be empty.
     #[prost(uint64, optional, tag = "3")]
     pub deadline_ms: ::core::option::Option<u64>,
 }
@@ -308,29 +309,29 @@ pub struct BeginOperation {
     /// The floating IP's name.
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
-    /// What kind of move.
+    /// The kind of move.
     #[prost(enumeration = "LogOperationKind", tag = "2")]
     pub kind: i32,
-    /// Why.
+    /// The reason for the move.
     #[prost(enumeration = "LogReason", tag = "3")]
     pub reason: i32,
-    /// What was seen.
+    /// The observations behind the decision.
     #[prost(string, repeated, tag = "4")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The token that is revoked.
     #[prost(message, optional, tag = "5")]
     pub from: ::core::option::Option<LogToken>,
-    /// The id of the node that shall hold the address.
+    /// The id of the node that will own the address.
     #[prost(uint64, tag = "6")]
     pub target: u64,
-    /// The life of it.
+    /// The target's incarnation.
     #[prost(fixed64, tag = "7")]
     pub target_incarnation: u64,
     /// Rules overridden by name.
     #[prost(enumeration = "LogSafetyRule", repeated, tag = "8")]
     pub overrides: ::prost::alloc::vec::Vec<i32>,
 }
-/// Notes the start of a step.
+/// Records the start of a step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StartStep {
     /// The floating IP's name.
@@ -343,7 +344,7 @@ pub struct StartStep {
     #[prost(enumeration = "LogStep", tag = "3")]
     pub step: i32,
 }
-/// Notes the end of a step.
+/// Records the end of a step.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FinishStep {
     /// The floating IP's name.
@@ -355,14 +356,14 @@ pub struct FinishStep {
     /// The step.
     #[prost(enumeration = "LogStep", tag = "3")]
     pub step: i32,
-    /// How it ended.
+    /// The step's result.
     #[prost(enumeration = "LogStepResult", tag = "4")]
     pub result: i32,
-    /// One line about it.
+    /// One line of detail.
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
 }
-/// Notes that the old owner can no longer act.
+/// Records that the old owner can no longer act.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CompleteFence {
     /// The floating IP's name.
@@ -371,10 +372,10 @@ pub struct CompleteFence {
     /// The operation's id.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// How it was fenced.
+    /// How the old owner was fenced.
     #[prost(enumeration = "LogFence", tag = "3")]
     pub fence: i32,
-    /// One line about it.
+    /// One line of detail.
     #[prost(string, tag = "4")]
     pub detail: ::prost::alloc::string::String,
 }
@@ -388,7 +389,7 @@ pub struct Assign {
     #[prost(uint64, tag = "2")]
     pub operation: u64,
 }
-/// Names another target.
+/// Changes the target of a move.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retarget {
     /// The floating IP's name.
@@ -397,13 +398,13 @@ pub struct Retarget {
     /// The operation's id.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// The id of the node that shall hold the address instead.
+    /// The id of the new target.
     #[prost(uint64, tag = "3")]
     pub target: u64,
-    /// The life of it.
+    /// The target's incarnation.
     #[prost(fixed64, tag = "4")]
     pub target_incarnation: u64,
-    /// Why.
+    /// The reason for the change.
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
 }
@@ -416,11 +417,11 @@ pub struct CloseOperation {
     /// The operation's id.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// How it ended.
+    /// The operation's outcome.
     #[prost(enumeration = "LogOutcome", tag = "3")]
     pub outcome: i32,
 }
-/// Calls an operation off.
+/// Aborts an operation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortOperation {
     /// The floating IP's name.
@@ -429,52 +430,52 @@ pub struct AbortOperation {
     /// The operation's id.
     #[prost(uint64, tag = "2")]
     pub operation: u64,
-    /// Why.
+    /// The reason for the abort.
     #[prost(string, tag = "3")]
     pub detail: ::prost::alloc::string::String,
 }
-/// Sends a node to the provider.
+/// Orders a node to make a provider call ("errand").
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SendErrand {
     /// The floating IP's name.
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
-    /// Who calls.
+    /// The id of the node that makes the call.
     #[prost(uint64, tag = "2")]
     pub by: u64,
-    /// The life of it.
+    /// That node's incarnation.
     #[prost(fixed64, tag = "3")]
     pub incarnation: u64,
     /// The owner's token.
     #[prost(message, optional, tag = "4")]
     pub token: ::core::option::Option<LogToken>,
-    /// Where the address shall be routed.
+    /// The id of the node to route the address to.
     #[prost(uint64, tag = "5")]
     pub to: u64,
-    /// How long the call may take, in nanoseconds.
+    /// Timeout of the call, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub within_ns: u64,
 }
-/// Nobody may begin an errand any more.
+/// Recalls a provider call, which may then no longer start.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecallErrand {
     /// The floating IP's name.
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
-    /// The errand's number.
+    /// Sequence number of the provider call.
     #[prost(uint64, tag = "2")]
     pub errand: u64,
 }
-/// Notes the end of an errand.
+/// Records the end of a provider call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndErrand {
     /// The floating IP's name.
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
-    /// The errand's number.
+    /// Sequence number of the provider call.
     #[prost(uint64, tag = "2")]
     pub errand: u64,
-    /// How it ended. Required.
+    /// The call's outcome. Required.
     #[prost(enumeration = "LogErrandEnd", tag = "3")]
     pub end: i32,
 }
@@ -484,16 +485,16 @@ pub struct BeginDrill {
     /// The scenario's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Who wants it.
+    /// The requester.
     #[prost(string, tag = "2")]
     pub by: ::prost::alloc::string::String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     #[prost(uint64, tag = "3")]
     pub runner: u64,
-    /// The life of it.
+    /// The runner's incarnation.
     #[prost(fixed64, tag = "4")]
     pub incarnation: u64,
-    /// When it ends at the latest, in milliseconds since the Unix epoch.
+    /// The drill's deadline, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub until_ms: u64,
 }
@@ -503,24 +504,24 @@ pub struct StopDrill {
     /// The drill's id.
     #[prost(uint64, tag = "1")]
     pub drill: u64,
-    /// Why.
+    /// The reason for the stop.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Notes the end of a drill.
+/// Records the end of a drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndDrill {
     /// The drill's id.
     #[prost(uint64, tag = "1")]
     pub drill: u64,
-    /// How it ended. Required.
+    /// The drill's outcome. Required.
     #[prost(enumeration = "LogDrillOutcome", tag = "2")]
     pub outcome: i32,
     /// The report as JSON; empty if there is none.
     #[prost(string, tag = "3")]
     pub summary: ::prost::alloc::string::String,
 }
-/// Makes new TLS session tickets with another key.
+/// Rotates the TLS session ticket key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateTicketKey {
     /// The secret from which the key is made: 32 bytes.
@@ -530,17 +531,17 @@ pub struct RotateTicketKey {
 /// Stops automatic moves until a point in time.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pause {
-    /// When the pause ends by itself.
+    /// Time at which the pause expires.
     #[prost(uint64, tag = "1")]
     pub until_ms: u64,
-    /// Why.
+    /// The reason for the pause.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
 /// Ends a pause.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Resume {
-    /// Whether it ended by itself.
+    /// Whether the pause expired.
     #[prost(bool, tag = "1")]
     pub expired: bool,
 }
@@ -553,21 +554,21 @@ pub struct RaiseGeneration {
     /// The new generation.
     #[prost(uint64, tag = "1")]
     pub generation: u64,
-    /// What the person named and attested.
+    /// The operator's statement: the lost machines, and any attestation.
     #[prost(string, tag = "2")]
     pub statement: ::prost::alloc::string::String,
 }
-/// Notes what upstreams were seen to announce.
+/// Records the addresses that upstreams were observed to announce.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RecordAnnounced {
-    /// The id of the node that read it back.
+    /// The id of the node that read the address back.
     #[prost(uint64, tag = "1")]
     pub by: u64,
     /// One for each upstream.
     #[prost(message, repeated, tag = "2")]
     pub announced: ::prost::alloc::vec::Vec<NewAnnounced>,
 }
-/// What one upstream was seen to announce.
+/// The address that one upstream was observed to announce.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NewAnnounced {
     /// The upstream's name.
@@ -589,7 +590,7 @@ pub struct PinRoom {
     /// The upstream's name.
     #[prost(string, tag = "2")]
     pub upstream: ::prost::alloc::string::String,
-    /// The place that may be overwritten.
+    /// The placement that may be overwritten.
     #[prost(string, optional, tag = "3")]
     pub replace: ::core::option::Option<::prost::alloc::string::String>,
     /// The writer's session token. Required.
@@ -606,14 +607,14 @@ pub struct TouchRooms {
     #[prost(message, optional, tag = "2")]
     pub token: ::core::option::Option<LogToken>,
 }
-/// Forgets rooms that nobody used.
+/// Removes unused rooms.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExpireRooms {
-    /// Everything touched before this.
+    /// Rooms last touched before this time expire.
     #[prost(uint64, tag = "1")]
     pub before_ms: u64,
 }
-/// The replicated state. Lists that stand for tables are in the order of their keys, each key once.
+/// The replicated state. Lists that represent maps are sorted by key, without duplicates.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Snapshot {
     /// The log index of the last command that changed anything.
@@ -634,16 +635,16 @@ pub struct Snapshot {
     /// The revision at which it was applied.
     #[prost(uint64, tag = "6")]
     pub spec_revision: u64,
-    /// Each node's present life.
+    /// Each node's current incarnation.
     #[prost(message, repeated, tag = "7")]
     pub nodes: ::prost::alloc::vec::Vec<SnapshotNode>,
-    /// Ids that must never come back.
+    /// Ids of removed nodes, which must never be reused.
     #[prost(uint64, repeated, tag = "8")]
     pub retired_nodes: ::prost::alloc::vec::Vec<u64>,
     /// The agreed health of each upstream.
     #[prost(message, repeated, tag = "9")]
     pub verdicts: ::prost::alloc::vec::Vec<SnapshotVerdict>,
-    /// Upstreams being emptied.
+    /// Upstreams that are draining.
     #[prost(message, repeated, tag = "10")]
     pub drains: ::prost::alloc::vec::Vec<SnapshotDrain>,
     /// The floating IPs.
@@ -661,7 +662,7 @@ pub struct Snapshot {
     /// Finished operations, the newest last.
     #[prost(message, repeated, tag = "15")]
     pub history: ::prost::alloc::vec::Vec<SnapshotOperation>,
-    /// What each upstream was last seen to announce.
+    /// The address that each upstream was last observed to announce.
     #[prost(message, repeated, tag = "16")]
     pub announced: ::prost::alloc::vec::Vec<SnapshotAnnounced>,
     /// The highest token seen by the embedded session store. Required.
@@ -679,48 +680,48 @@ pub struct Snapshot {
     /// The longest wait after it, in nanoseconds.
     #[prost(uint64, tag = "21")]
     pub longest_wait_ns: u64,
-    /// Since format 3. The drill that runs.
+    /// Since format 3. The running drill.
     #[prost(message, optional, tag = "22")]
     pub drill: ::core::option::Option<SnapshotDrill>,
-    /// Since format 3. Drills that are over, the newest last.
+    /// Since format 3. Finished drills, the newest last.
     #[prost(message, repeated, tag = "23")]
     pub drills: ::prost::alloc::vec::Vec<SnapshotDrillRecord>,
     /// Since format 6. The secrets behind TLS session tickets, the newest last.
     #[prost(message, repeated, tag = "24")]
     pub ticket_keys: ::prost::alloc::vec::Vec<SnapshotTicketKey>,
-    /// Since format 6. What the specification was before, the newest last.
+    /// Since format 6. Earlier specifications, the newest last.
     #[prost(message, repeated, tag = "25")]
     pub earlier_specs: ::prost::alloc::vec::Vec<SnapshotEarlierSpec>,
-    /// Since format 8. Which server of the managed Redis is primary.
+    /// Since format 8. The state of the managed Redis.
     #[prost(message, optional, tag = "26")]
     pub redis: ::core::option::Option<SnapshotRedis>,
-    /// Since format 9. The specification that was applied last, while it is not in force as a whole.
+    /// Since format 9. The most recently applied specification, while part of it is pending.
     #[prost(message, optional, tag = "27")]
     pub pending_spec: ::core::option::Option<SpecJson>,
     /// Since format 9. The revision at which a fence last let more of a pending specification come into force.
     #[prost(uint64, tag = "28")]
     pub spec_settled: u64,
-    /// Since format 9. The lives of nodes that the breaker has counted.
+    /// Since format 9. The node incarnations whose loss the breaker has counted.
     #[prost(message, repeated, tag = "29")]
     pub lost_lives: ::prost::alloc::vec::Vec<SnapshotLostLife>,
-    /// Since format 9. Certificates that were withdrawn before their end.
+    /// Since format 9. Certificates that were withdrawn before they expired.
     #[prost(message, repeated, tag = "31")]
     pub withdrawn_certificates: ::prost::alloc::vec::Vec<SnapshotWithdrawnCertificate>,
 }
-/// A life of a node that the breaker has counted.
+/// A node incarnation whose loss the breaker has counted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotLostLife {
     /// The node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life.
+    /// The node's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: u64,
-    /// When an address last left it, milliseconds since 1970.
+    /// Time at which an address last left the node, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub at_ms: u64,
 }
-/// A certificate that was withdrawn before its end.
+/// A certificate that was withdrawn before it expired.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotWithdrawnCertificate {
     /// Serial number: hexadecimal, lower case, without leading zeros.
@@ -729,67 +730,67 @@ pub struct SnapshotWithdrawnCertificate {
     /// Time of the withdrawal.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
-    /// Name of the person.
+    /// The operator who withdrew the certificate.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
     /// Reason.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-/// Which server of the managed Redis is primary.
+/// The state of the managed Redis.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRedis {
-    /// The highest epoch given out.
+    /// The highest epoch issued.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
-    /// The server that is, or was last, used.
+    /// The current or most recent primary.
     #[prost(message, optional, tag = "2")]
     pub primary: ::core::option::Option<SnapshotRedisPrimary>,
-    /// Another is being chosen.
+    /// The switch in progress.
     #[prost(message, optional, tag = "3")]
     pub switch: ::core::option::Option<SnapshotRedisSwitch>,
     /// Earlier changes, the newest last.
     #[prost(message, repeated, tag = "4")]
     pub moves: ::prost::alloc::vec::Vec<SnapshotRedisMove>,
 }
-/// A server in its part as primary.
+/// A Redis server that was appointed primary.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRedisPrimary {
-    /// The node beside which it runs.
+    /// The node on whose host the server runs.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life of its process.
+    /// The incarnation of the server's process.
     #[prost(uint64, tag = "2")]
     pub life: u64,
-    /// By which it is used. Required.
+    /// The token under which endpoints use the primary. Required.
     #[prost(message, optional, tag = "3")]
     pub token: ::core::option::Option<LogToken>,
-    /// Since when.
+    /// Time of the appointment.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
     /// Whether writes wait for a replica.
     #[prost(enumeration = "LogRedisMode", tag = "5")]
     pub mode: i32,
-    /// How long a permit for it lasts, in nanoseconds.
+    /// Validity of a permit for this primary, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub permit_ns: u64,
 }
-/// Another primary is being chosen.
+/// A switch of the primary that is in progress.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotRedisSwitch {
-    /// The node whose server shall be primary; absent: whichever has the most.
+    /// The node of the next primary. If absent, the server with the most data is selected.
     #[prost(uint64, optional, tag = "1")]
     pub to: ::core::option::Option<u64>,
-    /// Why.
+    /// The reason for the switch.
     #[prost(string, tag = "2")]
     pub why: ::prost::alloc::string::String,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// Since when.
+    /// Start time.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
-    /// Whether nobody can use the last one any more.
+    /// Whether endpoints can no longer use the last primary.
     #[prost(bool, tag = "5")]
     pub fenced: bool,
 }
@@ -799,25 +800,25 @@ pub struct SnapshotRedisMove {
     /// The new token. Required.
     #[prost(message, optional, tag = "1")]
     pub token: ::core::option::Option<LogToken>,
-    /// The primary before, if there was one.
+    /// The previous primary, if there was one.
     #[prost(uint64, optional, tag = "2")]
     pub from: ::core::option::Option<u64>,
-    /// The primary after.
+    /// The new primary.
     #[prost(uint64, tag = "3")]
     pub to: u64,
-    /// Why.
+    /// The reason for the change.
     #[prost(string, tag = "4")]
     pub why: ::prost::alloc::string::String,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "5")]
     pub by: ::prost::alloc::string::String,
-    /// When the last one was given up.
+    /// Time at which the switch began.
     #[prost(uint64, tag = "6")]
     pub began_ms: u64,
-    /// When there was a new one.
+    /// Time at which the new primary was appointed.
     #[prost(uint64, tag = "7")]
     pub ended_ms: u64,
-    /// What may be lost.
+    /// The possible data loss.
     #[prost(message, optional, tag = "8")]
     pub loss: ::core::option::Option<LogRedisLoss>,
 }
@@ -827,7 +828,7 @@ pub struct SnapshotTicketKey {
     /// 32 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub secret: ::prost::alloc::vec::Vec<u8>,
-    /// Since when, milliseconds since 1970.
+    /// Time of the rotation, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
 }
@@ -837,17 +838,17 @@ pub struct SnapshotEarlierSpec {
     /// The revision at which it was applied.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// When another took its place, milliseconds since 1970.
+    /// Time at which it was replaced, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub until_ms: u64,
-    /// Who applied that other.
+    /// The caller that applied the replacement.
     #[prost(string, tag = "3")]
     pub replaced_by: ::prost::alloc::string::String,
-    /// What it said. Required.
+    /// The specification. Required.
     #[prost(message, optional, tag = "4")]
     pub spec: ::core::option::Option<SpecJson>,
 }
-/// The drill that runs.
+/// The running drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotDrill {
     /// Its id: the revision at which it began.
@@ -856,36 +857,36 @@ pub struct SnapshotDrill {
     /// The scenario's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Who wants it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// The node that runs it.
+    /// The node that runs the drill.
     #[prost(uint64, tag = "4")]
     pub runner: u64,
-    /// The life of it.
+    /// The runner's incarnation.
     #[prost(fixed64, tag = "5")]
     pub incarnation: u64,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "6")]
     pub since_ms: u64,
-    /// When it ends at the latest.
+    /// The drill's deadline.
     #[prost(uint64, tag = "7")]
     pub until_ms: u64,
-    /// Who wants it to end now.
+    /// The request to stop the drill, if any.
     #[prost(message, optional, tag = "8")]
     pub stop: ::core::option::Option<SnapshotDrillStop>,
 }
-/// A person wants a drill to end.
+/// An operator's request to stop a drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotDrillStop {
-    /// Who.
+    /// The requester.
     #[prost(string, tag = "1")]
     pub by: ::prost::alloc::string::String,
-    /// Why.
+    /// The reason for the stop.
     #[prost(string, tag = "2")]
     pub reason: ::prost::alloc::string::String,
 }
-/// A drill that is over.
+/// A finished drill.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotDrillRecord {
     /// Its id: the revision at which it began.
@@ -894,35 +895,35 @@ pub struct SnapshotDrillRecord {
     /// The scenario's name.
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// The node that ran it.
+    /// The node that ran the drill.
     #[prost(uint64, tag = "4")]
     pub runner: u64,
-    /// When it began, in milliseconds since the Unix epoch.
+    /// Start time, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "5")]
     pub since_ms: u64,
-    /// When it ended.
+    /// End time.
     #[prost(uint64, tag = "6")]
     pub ended_ms: u64,
-    /// How it ended. Required.
+    /// The drill's outcome. Required.
     #[prost(enumeration = "LogDrillOutcome", tag = "7")]
     pub outcome: i32,
     /// The report as JSON; empty if there is none.
     #[prost(string, tag = "8")]
     pub summary: ::prost::alloc::string::String,
 }
-/// A node's present life.
+/// A node's current incarnation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotNode {
     /// The node's id.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life.
+    /// The node's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: u64,
-    /// The newest format that it reads.
+    /// The newest format that the node reads.
     #[prost(uint32, tag = "3")]
     pub format_max: u32,
     /// The program's version.
@@ -941,26 +942,26 @@ pub struct SnapshotVerdict {
     /// Its health.
     #[prost(enumeration = "LogVerdict", tag = "2")]
     pub health: i32,
-    /// Since when.
+    /// Time of the last change.
     #[prost(uint64, tag = "3")]
     pub since_ms: u64,
     /// One line for each observer.
     #[prost(string, repeated, tag = "4")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// An upstream being emptied.
+/// The drain of an upstream.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotDrain {
     /// The upstream's name.
     #[prost(string, tag = "1")]
     pub upstream: ::prost::alloc::string::String,
-    /// Since when.
+    /// Start time.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// When it should be empty.
+    /// Time by which the upstream should be empty.
     #[prost(uint64, optional, tag = "4")]
     pub deadline_ms: ::core::option::Option<u64>,
 }
@@ -970,19 +971,19 @@ pub struct SnapshotFloatingIp {
     /// Its name.
     #[prost(string, tag = "1")]
     pub ip: ::prost::alloc::string::String,
-    /// The highest epoch given out.
+    /// The highest epoch issued.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
-    /// Who holds the newest token.
+    /// The holder of the newest token.
     #[prost(message, optional, tag = "3")]
     pub owner: ::core::option::Option<SnapshotOwner>,
     /// The move under way.
     #[prost(message, optional, tag = "4")]
     pub operation: ::core::option::Option<SnapshotOperation>,
-    /// Since format 2. How many errands there were.
+    /// Since format 2. Number of provider calls so far.
     #[prost(uint64, tag = "5")]
     pub errands: u64,
-    /// Since format 2. The errand under way.
+    /// Since format 2. The provider call in progress.
     #[prost(message, optional, tag = "6")]
     pub errand: ::core::option::Option<SnapshotErrand>,
     /// Since format 9. The owners that failed since the address was last served.
@@ -992,13 +993,13 @@ pub struct SnapshotFloatingIp {
 /// Owners that were given an address and did not serve it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotFailedOwners {
-    /// The newest life of each node that failed.
+    /// The newest failed incarnation of each node.
     #[prost(message, repeated, tag = "1")]
     pub lives: ::prost::alloc::vec::Vec<SnapshotFailedOwner>,
     /// Number of times that every candidate had failed.
     #[prost(uint32, tag = "2")]
     pub rounds: u32,
-    /// When the last of them failed, milliseconds since 1970.
+    /// Time of the latest failure, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub last_ms: u64,
 }
@@ -1008,32 +1009,32 @@ pub struct SnapshotFailedOwner {
     /// The node.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life.
+    /// The node's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: u64,
 }
-/// A call at a provider.
+/// A provider call ("errand").
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotErrand {
-    /// Its number.
+    /// Sequence number of the provider call.
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    /// Who calls.
+    /// The id of the node that makes the call.
     #[prost(uint64, tag = "2")]
     pub by: u64,
-    /// The life of it.
+    /// That node's incarnation.
     #[prost(fixed64, tag = "3")]
     pub incarnation: u64,
-    /// Under which token.
+    /// The owner's token under which the call is made.
     #[prost(message, optional, tag = "4")]
     pub token: ::core::option::Option<LogToken>,
-    /// Where the address shall be routed.
+    /// The id of the node to route the address to.
     #[prost(uint64, tag = "5")]
     pub to: u64,
-    /// How long the call may take, in nanoseconds.
+    /// Timeout of the call, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub within_ns: u64,
-    /// Since when, in milliseconds since the Unix epoch.
+    /// Time of the order, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "7")]
     pub since_ms: u64,
     /// Whether it was recalled.
@@ -1046,16 +1047,16 @@ pub struct SnapshotOwner {
     /// The node's id.
     #[prost(uint64, tag = "1")]
     pub node: u64,
-    /// The life of it.
+    /// The node's incarnation.
     #[prost(fixed64, tag = "2")]
     pub incarnation: u64,
     /// The token. Required.
     #[prost(message, optional, tag = "3")]
     pub token: ::core::option::Option<LogToken>,
-    /// Since when.
+    /// Time of the assignment.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
-    /// Whether the right to renew was taken away.
+    /// Whether the right to renew was revoked.
     #[prost(bool, tag = "5")]
     pub revoked: bool,
 }
@@ -1068,25 +1069,25 @@ pub struct SnapshotOperation {
     /// The floating IP's name.
     #[prost(string, tag = "2")]
     pub ip: ::prost::alloc::string::String,
-    /// What kind of move.
+    /// The kind of move.
     #[prost(enumeration = "LogOperationKind", tag = "3")]
     pub kind: i32,
-    /// Why.
+    /// The reason for the move.
     #[prost(enumeration = "LogReason", tag = "4")]
     pub reason: i32,
-    /// What was seen.
+    /// The observations behind the decision.
     #[prost(string, repeated, tag = "5")]
     pub evidence: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Who held the address.
+    /// The previous owner.
     #[prost(message, optional, tag = "6")]
     pub from: ::core::option::Option<SnapshotOwner>,
-    /// The id of the node that shall hold it.
+    /// The id of the node that will own the address.
     #[prost(uint64, tag = "7")]
     pub target: u64,
-    /// The life of it.
+    /// The target's incarnation.
     #[prost(fixed64, tag = "8")]
     pub target_incarnation: u64,
-    /// Who asked.
+    /// The requester.
     #[prost(string, tag = "9")]
     pub by: ::prost::alloc::string::String,
     /// Rules overridden by name.
@@ -1114,7 +1115,7 @@ pub struct SnapshotStep {
     /// The step.
     #[prost(enumeration = "LogStep", tag = "1")]
     pub step: i32,
-    /// When it began.
+    /// Start time.
     #[prost(uint64, tag = "2")]
     pub started_ms: u64,
     /// How it ended, together with finished_ms.
@@ -1123,27 +1124,27 @@ pub struct SnapshotStep {
     /// When it ended; present exactly if there is a result.
     #[prost(uint64, optional, tag = "4")]
     pub finished_ms: ::core::option::Option<u64>,
-    /// One line about it.
+    /// One line of detail.
     #[prost(string, tag = "5")]
     pub detail: ::prost::alloc::string::String,
 }
 /// The pause in force.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPause {
-    /// When it ends by itself.
+    /// Time at which the pause expires.
     #[prost(uint64, tag = "1")]
     pub until_ms: u64,
-    /// Since when.
+    /// Start time.
     #[prost(uint64, tag = "2")]
     pub since_ms: u64,
-    /// Who wanted it.
+    /// The requester.
     #[prost(string, tag = "3")]
     pub by: ::prost::alloc::string::String,
-    /// Why.
+    /// The reason for the pause.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
 }
-/// What one upstream was last seen to announce.
+/// The address that one upstream was last observed to announce.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotAnnounced {
     /// The upstream's name.
@@ -1155,14 +1156,14 @@ pub struct SnapshotAnnounced {
     /// The token under which it was derived. Required.
     #[prost(message, optional, tag = "3")]
     pub token: ::core::option::Option<LogToken>,
-    /// Since when.
+    /// Time since which the upstream has announced the address.
     #[prost(uint64, tag = "4")]
     pub since_ms: u64,
-    /// The id of the node that read it back.
+    /// The id of the node that read the address back.
     #[prost(uint64, tag = "5")]
     pub by: u64,
 }
-/// The place of a room.
+/// The placement of a room.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotPin {
     /// The room's key, 16 bytes.
@@ -1187,7 +1188,7 @@ pub struct SnapshotRequest {
     /// The caller's id.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// The revision at which it was carried out.
+    /// The revision at which the request was applied.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
 }
@@ -1197,9 +1198,9 @@ pub struct SnapshotRequest {
 pub enum LogRedisMode {
     /// Never written.
     Unspecified = 0,
-    /// It does.
+    /// Writes require a replica.
     Paired = 1,
-    /// It does not.
+    /// Writes do not require a replica.
     Solo = 2,
 }
 impl LogRedisMode {
@@ -1230,13 +1231,13 @@ impl LogRedisMode {
 pub enum LogVerdict {
     /// Never written.
     Unspecified = 0,
-    /// Not enough observers.
+    /// Too few observers have reported.
     Unknown = 1,
-    /// Good.
+    /// Healthy.
     Healthy = 2,
-    /// Bad.
+    /// Unhealthy.
     Unhealthy = 3,
-    /// Good, and a person wants it empty.
+    /// Healthy, but an operator is draining it.
     Draining = 4,
 }
 impl LogVerdict {
@@ -1265,7 +1266,7 @@ impl LogVerdict {
         }
     }
 }
-/// Why an address moves.
+/// The kind of move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LogOperationKind {
@@ -1310,7 +1311,7 @@ impl LogOperationKind {
         }
     }
 }
-/// What led to the decision.
+/// The reason why the controller or an operator started a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LogReason {
@@ -1322,19 +1323,19 @@ pub enum LogReason {
     OwnerReleased = 2,
     /// The owner did not renew.
     OwnerSilent = 3,
-    /// The owner lives again under a new incarnation.
+    /// The owner restarted with a new incarnation.
     OwnerRestarted = 4,
     /// No upstream of the owner's site is healthy.
     SiteUnhealthy = 5,
     /// The owner may no longer own.
     OwnerIneligible = 6,
-    /// A person asked.
+    /// An operator requested the move.
     Operator = 7,
-    /// The preferred site has been well for the agreed time.
+    /// The preferred site has been healthy for the configured time.
     Preference = 8,
     /// The first placement after a forced recovery.
     Recovery = 9,
-    /// The owner was stopped in good order.
+    /// The owner shut down gracefully.
     OwnerStopped = 10,
     /// Since format 9. The specification changes the address, or does not name it any more.
     Reconfigured = 11,
@@ -1389,9 +1390,9 @@ impl LogReason {
 pub enum LogStep {
     /// Never written.
     Unspecified = 0,
-    /// Evidence weighed, target chosen.
+    /// The controller evaluates the evidence and chooses the target.
     Decide = 1,
-    /// The old owner finishes what runs.
+    /// The old owner finishes its work in progress.
     Drain = 2,
     /// The old owner can no longer act.
     Fence = 3,
@@ -1401,7 +1402,7 @@ pub enum LogStep {
     Observe = 5,
     /// The meeting instances announce the right address.
     Announce = 6,
-    /// Seen from outside.
+    /// An external probe confirms the move.
     Verify = 7,
 }
 impl LogStep {
@@ -1442,11 +1443,11 @@ impl LogStep {
 pub enum LogStepResult {
     /// Never written.
     Unspecified = 0,
-    /// As wanted.
+    /// The step succeeded.
     Done = 1,
-    /// Nothing to do.
+    /// The step was not needed.
     Skipped = 2,
-    /// Its time ran out.
+    /// The step timed out.
     TimedOut = 3,
 }
 impl LogStepResult {
@@ -1481,9 +1482,9 @@ pub enum LogFence {
     Unspecified = 0,
     /// There was no owner.
     NoOwner = 1,
-    /// Its holder or its guardian said so.
+    /// The owner or its guardian reported the release.
     Released = 2,
-    /// Every lease of it has ended.
+    /// All leases of the old owner have expired.
     LeaseEnded = 3,
     /// A person attested that the machine is off.
     Attested = 4,
@@ -1524,13 +1525,13 @@ pub enum LogSafetyRule {
     TargetHealthy = 1,
     /// The target reaches the session store.
     TargetReachesStore = 2,
-    /// The target is heard, is ready and may own.
+    /// The target reports to the leader, is ready, and may own the address.
     TargetReady = 3,
     /// Automatic moves are not paused.
     NotPaused = 4,
     /// The breaker is closed.
     BreakerClosed = 5,
-    /// If a provider routes the address: some node's credentials move it there. Since format 7.
+    /// For a provider-routed address: some node has credentials that can route it to the target. Since format 7.
     ProviderReady = 6,
 }
 impl LogSafetyRule {
@@ -1569,11 +1570,11 @@ impl LogSafetyRule {
 pub enum LogOutcome {
     /// Never written.
     Unspecified = 0,
-    /// The address is at the target, seen from outside.
+    /// The address is at the target, as verified from outside.
     Verified = 1,
-    /// The address is at the target, unproven.
+    /// The address is at the target, but was not verified from outside.
     Unverified = 2,
-    /// Called off.
+    /// The move was aborted.
     Aborted = 3,
 }
 impl LogOutcome {
@@ -1604,15 +1605,15 @@ impl LogOutcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LogDrillOutcome {
-    /// Not said.
+    /// Never written.
     Unspecified = 0,
     /// Every limit and expectation held.
     Passed = 1,
-    /// Something did not hold.
+    /// A limit or expectation did not hold.
     Failed = 2,
-    /// It was broken off.
+    /// The drill was stopped early.
     Aborted = 3,
-    /// Nobody said how it ended.
+    /// No outcome was reported.
     Abandoned = 4,
 }
 impl LogDrillOutcome {
@@ -1641,21 +1642,21 @@ impl LogDrillOutcome {
         }
     }
 }
-/// How an errand ended.
+/// Outcome of a provider call ("errand").
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum LogErrandEnd {
-    /// Not said.
+    /// Never written.
     Unspecified = 0,
-    /// The provider took the call.
+    /// The provider accepted the call.
     Accepted = 1,
-    /// The provider refused it.
+    /// The provider rejected the call.
     Refused = 2,
-    /// There was no answer.
+    /// No response arrived.
     Unanswered = 3,
-    /// It was not made.
+    /// The node skipped the call.
     NotMade = 4,
-    /// Its node says nothing, and its time is over.
+    /// The node reported no outcome, and the call's timeout has passed.
     WaitedOut = 5,
 }
 impl LogErrandEnd {

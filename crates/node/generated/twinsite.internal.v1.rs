@@ -70,23 +70,23 @@ pub struct ReportedCertificate {
     /// Serial number, in hexadecimal.
     #[prost(string, tag = "1")]
     pub serial: ::prost::alloc::string::String,
-    /// End of its validity.
+    /// Expiry time of the certificate.
     #[prost(uint64, tag = "2")]
     pub ends_ms: u64,
-    /// End of the validity of the authority's own certificate.
+    /// Expiry time of the CA certificate.
     #[prost(uint64, tag = "3")]
     pub authority_ends_ms: u64,
 }
-/// What a node sees of the managed Redis.
+/// A node's observations of the managed Redis.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRedis {
-    /// Whether it runs an endpoint.
+    /// Whether the node's host runs an endpoint.
     #[prost(bool, tag = "1")]
     pub endpoint: bool,
     /// The endpoint uses no primary up to this token, and never will.
     #[prost(message, optional, tag = "2")]
     pub stopped: ::core::option::Option<Token>,
-    /// The server beside the node, if that answers and has all its data.
+    /// The server on the node's host, if it responds and has all its data.
     #[prost(message, optional, tag = "3")]
     pub server: ::core::option::Option<ReportedRedisServer>,
     /// Reason why that server is unusable, with the remedy.
@@ -98,24 +98,25 @@ pub struct ReportedRedis {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRedisServer {
-    /// The life of its process.
+    /// The incarnation of the server's process.
     #[prost(fixed64, tag = "1")]
     pub life: u64,
-    /// Set if it is primary: replicas that follow it closely.
+    /// Number of replicas that are closely in sync. Set only for a primary.
     #[prost(uint32, optional, tag = "2")]
     pub replicas: ::core::option::Option<u32>,
-    /// Whether a replica follows somebody now.
+    /// Whether a replica is currently linked to a primary.
     #[prost(bool, tag = "3")]
     pub linked: bool,
-    /// How far it is in the history that it shares with the primary, in bytes.
+    /// The server's replication offset, in bytes.
     #[prost(uint64, tag = "4")]
     pub offset: u64,
     #[prost(uint64, tag = "5")]
     pub keys: u64,
-    /// How long ago it was looked at, in nanoseconds.
+    /// Age of this observation, in nanoseconds.
     #[prost(uint64, tag = "6")]
     pub age_ns: u64,
-    /// For how long a replica had heard nothing of its primary then, at most, in nanoseconds; absent: it has heard nothing yet.
+    /// Upper bound on the time since the replica's last contact with its primary, as of the observation, in
+    /// nanoseconds. Absent: no contact yet.
     #[prost(uint64, optional, tag = "7")]
     pub silence_ns: ::core::option::Option<u64>,
 }
@@ -145,27 +146,28 @@ pub struct ReportedAddress {
     pub outside_token: ::core::option::Option<Token>,
     #[prost(string, optional, tag = "7")]
     pub outside_silent: ::core::option::Option<::prost::alloc::string::String>,
-    /// What the provider says, if it was asked.
+    /// The routing that the provider reports, if it was queried.
     #[prost(message, optional, tag = "8")]
     pub routing: ::core::option::Option<ReportedRouting>,
-    /// The last errand that ended in this life.
+    /// The last provider call ("errand") that ended in this incarnation.
     #[prost(uint64, tag = "9")]
     pub errand: u64,
     #[prost(enumeration = "ReportedErrandEnd", tag = "10")]
     pub errand_end: i32,
-    /// The hardware address of a host that is no node and answers for the address too: six bytes.
+    /// The MAC address (six bytes) of a conflicting host outside the cluster that also answers for the address.
     #[prost(bytes = "vec", optional, tag = "11")]
     pub stranger: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
-    /// Set if the node has credentials at the address's provider: why it could not move it all the same, or nothing.
+    /// Set if the node has credentials at the address's provider. Holds the reason why it still cannot move the
+    /// address; empty if it can.
     #[prost(string, optional, tag = "12")]
     pub provider: ::core::option::Option<::prost::alloc::string::String>,
-    /// Set if instances were asked through the address at the ports of media.
+    /// Set if the instances' media ports were probed through the address.
     #[prost(message, optional, tag = "13")]
     pub media: ::core::option::Option<ReportedMedia>,
     /// Set if the node could not serve the address now: the reason and the remedy.
     #[prost(string, optional, tag = "14")]
     pub unable: ::core::option::Option<::prost::alloc::string::String>,
-    /// The newest client at each port of the address. Nodes of the cluster are no clients.
+    /// The newest client at each port of the address. Nodes of the cluster do not count as clients.
     #[prost(message, repeated, tag = "15")]
     pub last_clients: ::prost::alloc::vec::Vec<LastClient>,
     /// The port that `outside_silent` is about.
@@ -182,10 +184,10 @@ pub struct LastClient {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportedMedia {
-    /// How many answered.
+    /// Number of instances that responded.
     #[prost(uint32, tag = "1")]
     pub reached: u32,
-    /// Others.
+    /// The instances that did not respond.
     #[prost(message, repeated, tag = "2")]
     pub lost: ::prost::alloc::vec::Vec<LostMedia>,
 }
@@ -198,12 +200,12 @@ pub struct LostMedia {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportedRouting {
-    /// Not set: to something that is no node.
+    /// The node to which the provider routes the address. Unset if the target is not a node.
     #[prost(uint64, optional, tag = "1")]
     pub to: ::core::option::Option<u64>,
     #[prost(bool, tag = "2")]
     pub busy: bool,
-    /// The newest errand that had ended before the provider was asked.
+    /// The newest provider call that had ended before this query.
     #[prost(uint64, tag = "3")]
     pub after: u64,
 }
@@ -218,13 +220,13 @@ pub struct ReportedAnnouncement {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReportResponse {
-    /// Whether the node that was asked leads.
+    /// Whether the responding node is the leader.
     #[prost(bool, tag = "1")]
     pub leads: bool,
-    /// Whether it leads and a quorum confirmed so a moment ago.
+    /// Whether it is the leader and a quorum recently confirmed that.
     #[prost(bool, tag = "2")]
     pub has_quorum: bool,
-    /// If it leads: the nodes to which providers route floating IPs, by all who have looked.
+    /// Set by the leader: the node to which each floating IP is routed, according to all nodes that queried the provider.
     #[prost(map = "string, uint64", tag = "3")]
     pub routes: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
 }
@@ -240,7 +242,8 @@ pub struct RenewRequest {
     pub token: ::core::option::Option<Token>,
     #[prost(uint64, tag = "5")]
     pub sequence: u64,
-    /// Whether the lease runs as the owner asks. One that goes on saying no does not hear the answers.
+    /// Whether the owner's lease is valid when it sends the request. Repeated `false` means that the responses
+    /// do not reach the owner.
     #[prost(bool, tag = "6")]
     pub holding: bool,
 }
@@ -248,7 +251,7 @@ pub struct RenewRequest {
 pub struct RenewResponse {
     #[prost(uint64, tag = "1")]
     pub sequence: u64,
-    /// Set if granted: for how long, from the send time of the request.
+    /// Set if granted: the lease's duration, from the send time of the request.
     #[prost(uint64, optional, tag = "2")]
     pub lease_nanos: ::core::option::Option<u64>,
     #[prost(enumeration = "RenewRefusal", tag = "3")]
@@ -269,10 +272,10 @@ pub struct ReleaseRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReleaseResponse {
-    /// Whether the node that was asked leads. Only then was anything done.
+    /// Whether the responding node is the leader. Only the leader processes a release.
     #[prost(bool, tag = "1")]
     pub leads: bool,
-    /// The token that the state knows for the address: later than the released one when nothing is left to do.
+    /// The address's token in the state. If it is newer than the released one, no further action is needed.
     #[prost(message, optional, tag = "2")]
     pub current: ::core::option::Option<Token>,
 }
@@ -304,10 +307,10 @@ pub struct ProposeSessionResponse {
 pub mod propose_session_response {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Result {
-        /// The room's place.
+        /// The room's placement.
         #[prost(message, tag = "1")]
         Placed(super::Pin),
-        /// Done, without anything to tell.
+        /// The command succeeded, and has no result.
         #[prost(bool, tag = "2")]
         Done(bool),
         /// The token was older than the newest seen.
@@ -321,7 +324,7 @@ pub mod propose_session_response {
         Full(bool),
     }
 }
-/// The place of a room.
+/// The placement of a room.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Pin {
     #[prost(bytes = "vec", tag = "1")]
@@ -330,7 +333,7 @@ pub struct Pin {
     pub upstream: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub token: ::core::option::Option<Token>,
-    /// Grows with every change of the room's place.
+    /// Increases with every change of the room's placement.
     #[prost(uint64, tag = "4")]
     pub version: u64,
 }
@@ -338,7 +341,7 @@ pub struct Pin {
 pub struct SpreadPinsRequest {
     #[prost(message, repeated, tag = "1")]
     pub pins: ::prost::alloc::vec::Vec<Pin>,
-    /// The sender's open connections, now and then.
+    /// The sender's open connections; included periodically.
     #[prost(message, optional, tag = "2")]
     pub connections: ::core::option::Option<ConnectionCounts>,
 }
@@ -420,14 +423,14 @@ pub mod call_roll_request {
         Part(super::RollPart),
     }
 }
-/// What became of connections since a change, one after the other.
+/// Consecutive changes to the connection log, after the change `from`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RollChanges {
     #[prost(uint64, tag = "1")]
     pub from: u64,
     #[prost(message, repeated, tag = "2")]
     pub changes: ::prost::alloc::vec::Vec<RollChange>,
-    /// The sum over all connections after these changes.
+    /// The checksum of all connections after these changes.
     #[prost(fixed64, tag = "3")]
     pub sum: u64,
 }
@@ -438,7 +441,7 @@ pub struct RollChange {
     #[prost(bool, tag = "2")]
     pub open: bool,
 }
-/// A part of all of a roll.
+/// One chunk of a full connection log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RollPart {
     #[prost(uint64, tag = "1")]
@@ -454,7 +457,7 @@ pub struct RollPart {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RollConnection {
-    /// Four bytes or sixteen.
+    /// The client's IP address, 4 or 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub client: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint32, tag = "2")]
@@ -464,7 +467,7 @@ pub struct RollConnection {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CallRollResponse {
-    /// The change up to which the node that was asked has the roll; zero: of none.
+    /// The last change that the responding node has; zero if it has none.
     #[prost(uint64, tag = "1")]
     pub has: u64,
 }
@@ -473,58 +476,58 @@ pub struct BeginDrillRequest {
     /// The scenario's name.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The person who wants it.
+    /// The requester.
     #[prost(string, tag = "2")]
     pub person: ::prost::alloc::string::String,
-    /// The node that is to run it.
+    /// The node that will run the drill.
     #[prost(uint64, tag = "3")]
     pub runner: u64,
-    /// The life of it.
+    /// The runner's incarnation.
     #[prost(fixed64, tag = "4")]
     pub incarnation: u64,
-    /// How long it may last, in milliseconds.
+    /// Maximum duration of the drill, in milliseconds.
     #[prost(uint64, tag = "5")]
     pub within_ms: u64,
-    /// The caller's id: a repetition is recognised.
+    /// The caller's request id, so that a retry is recognised.
     #[prost(string, tag = "6")]
     pub request_id: ::prost::alloc::string::String,
-    /// Only ask whether it might begin.
+    /// Only check whether the drill could begin.
     #[prost(bool, tag = "7")]
     pub dry_run: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BeginDrillResponse {
-    /// Its id; 0 if it was only asked about, or refused.
+    /// The drill's id; 0 for a dry run or a refusal.
     #[prost(uint64, tag = "1")]
     pub drill: u64,
     #[prost(message, optional, tag = "2")]
     pub refused: ::core::option::Option<DrillRefused>,
 }
-/// Why the leader does not let it.
+/// The leader's reason for refusing a drill request.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DrillRefused {
     /// A reason of the public API.
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
-    /// One line for people.
+    /// One-line message for operators.
     #[prost(string, tag = "2")]
     pub message: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndDrillRequest {
-    /// The node that ran it.
+    /// The node that ran the drill.
     #[prost(uint64, tag = "1")]
     pub runner: u64,
-    /// Its id.
+    /// The drill's id.
     #[prost(uint64, tag = "2")]
     pub drill: u64,
-    /// How it ended.
+    /// The drill's outcome.
     #[prost(enumeration = "DrillEnd", tag = "3")]
     pub end: i32,
     /// The report as JSON.
     #[prost(string, tag = "4")]
     pub summary: ::prost::alloc::string::String,
-    /// The caller's id: a repetition is recognised.
+    /// The caller's request id, so that a retry is recognised.
     #[prost(string, tag = "5")]
     pub request_id: ::prost::alloc::string::String,
 }
@@ -535,13 +538,13 @@ pub struct EndDrillResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingRequest {
-    /// Comes back as it went, up to 64 KiB: whether large messages pass, too.
+    /// Up to 64 KiB that the response echoes, to test large messages.
     #[prost(bytes = "vec", tag = "1")]
     pub padding: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PingResponse {
-    /// The clock of whoever answers, in milliseconds since 1970.
+    /// The responding node's wall clock, in milliseconds since the Unix epoch.
     #[prost(uint64, tag = "1")]
     pub wall_ms: u64,
     #[prost(bytes = "vec", tag = "2")]
@@ -787,7 +790,7 @@ pub mod node_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A node's observations, for the leader.
+        /// Sends a node's observations to the leader.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
@@ -809,7 +812,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "Report"));
             self.inner.unary(req, path, codec).await
         }
-        /// An owner asks the leader for more time.
+        /// Renews an owner's lease at the leader.
         pub async fn renew(
             &mut self,
             request: impl tonic::IntoRequest<super::RenewRequest>,
@@ -831,7 +834,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "Renew"));
             self.inner.unary(req, path, codec).await
         }
-        /// A holder, or its guardian after the process has ended, has let go for good.
+        /// Reports that an owner has permanently released its token. The guardian sends it if the process has ended.
         pub async fn release(
             &mut self,
             request: impl tonic::IntoRequest<super::ReleaseRequest>,
@@ -856,7 +859,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "Release"));
             self.inner.unary(req, path, codec).await
         }
-        /// A place in the log that a linearizable read must have applied.
+        /// Returns the log index that a linearizable read must have applied.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -883,7 +886,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// A session command of the embedded store, for the leader to propose.
+        /// Forwards a session command of the embedded store for the leader to propose.
         pub async fn propose_session(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeSessionRequest>,
@@ -910,7 +913,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Places of rooms, from node to node.
+        /// Gossips room placements to a peer.
         pub async fn spread_pins(
             &mut self,
             request: impl tonic::IntoRequest<super::SpreadPinsRequest>,
@@ -937,7 +940,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// Asks a node whether it knows the place of a room.
+        /// Looks up the placement of a room at a peer.
         pub async fn ask_pin(
             &mut self,
             request: impl tonic::IntoRequest<super::AskPinRequest>,
@@ -959,7 +962,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "AskPin"));
             self.inner.unary(req, path, codec).await
         }
-        /// The upstream to which a node carries a room's tunnels, or a Socket.IO session.
+        /// Returns the upstream to which a node proxies a room's tunnels, or a Socket.IO session.
         pub async fn find_upstream(
             &mut self,
             request: impl tonic::IntoRequest<super::FindUpstreamRequest>,
@@ -986,7 +989,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// A permit to use the primary Redis, for the endpoint on the caller's host.
+        /// Requests a permit to use the primary Redis, for the endpoint on the caller's host.
         pub async fn get_redis_permit(
             &mut self,
             request: impl tonic::IntoRequest<super::GetRedisPermitRequest>,
@@ -1013,7 +1016,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// The connections of a floating IP, from its holder to the nodes that may hold it next.
+        /// Replicates the connection log ("roll") of a floating IP from its owner to the possible next owners.
         pub async fn call_roll(
             &mut self,
             request: impl tonic::IntoRequest<super::CallRollRequest>,
@@ -1038,7 +1041,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "CallRoll"));
             self.inner.unary(req, path, codec).await
         }
-        /// A person wants a drill, which the calling node is to run: the leader decides.
+        /// Asks the leader to approve an operator's drill, which the calling node will run.
         pub async fn begin_drill(
             &mut self,
             request: impl tonic::IntoRequest<super::BeginDrillRequest>,
@@ -1065,7 +1068,7 @@ pub mod node_service_client {
                 );
             self.inner.unary(req, path, codec).await
         }
-        /// A drill of the calling node is over.
+        /// Reports the end of a drill that the calling node ran.
         pub async fn end_drill(
             &mut self,
             request: impl tonic::IntoRequest<super::EndDrillRequest>,
@@ -1090,7 +1093,7 @@ pub mod node_service_client {
                 .insert(GrpcMethod::new("twinsite.internal.v1.NodeService", "EndDrill"));
             self.inner.unary(req, path, codec).await
         }
-        /// Shows that both ends and the way between them work.
+        /// Checks both nodes and the network path between them.
         pub async fn ping(
             &mut self,
             request: impl tonic::IntoRequest<super::PingRequest>,
@@ -1128,22 +1131,22 @@ pub mod node_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with NodeServiceServer.
     #[async_trait]
     pub trait NodeService: std::marker::Send + std::marker::Sync + 'static {
-        /// A node's observations, for the leader.
+        /// Sends a node's observations to the leader.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
         ) -> std::result::Result<tonic::Response<super::ReportResponse>, tonic::Status>;
-        /// An owner asks the leader for more time.
+        /// Renews an owner's lease at the leader.
         async fn renew(
             &self,
             request: tonic::Request<super::RenewRequest>,
         ) -> std::result::Result<tonic::Response<super::RenewResponse>, tonic::Status>;
-        /// A holder, or its guardian after the process has ended, has let go for good.
+        /// Reports that an owner has permanently released its token. The guardian sends it if the process has ended.
         async fn release(
             &self,
             request: tonic::Request<super::ReleaseRequest>,
         ) -> std::result::Result<tonic::Response<super::ReleaseResponse>, tonic::Status>;
-        /// A place in the log that a linearizable read must have applied.
+        /// Returns the log index that a linearizable read must have applied.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -1151,7 +1154,7 @@ pub mod node_service_server {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         >;
-        /// A session command of the embedded store, for the leader to propose.
+        /// Forwards a session command of the embedded store for the leader to propose.
         async fn propose_session(
             &self,
             request: tonic::Request<super::ProposeSessionRequest>,
@@ -1159,7 +1162,7 @@ pub mod node_service_server {
             tonic::Response<super::ProposeSessionResponse>,
             tonic::Status,
         >;
-        /// Places of rooms, from node to node.
+        /// Gossips room placements to a peer.
         async fn spread_pins(
             &self,
             request: tonic::Request<super::SpreadPinsRequest>,
@@ -1167,12 +1170,12 @@ pub mod node_service_server {
             tonic::Response<super::SpreadPinsResponse>,
             tonic::Status,
         >;
-        /// Asks a node whether it knows the place of a room.
+        /// Looks up the placement of a room at a peer.
         async fn ask_pin(
             &self,
             request: tonic::Request<super::AskPinRequest>,
         ) -> std::result::Result<tonic::Response<super::AskPinResponse>, tonic::Status>;
-        /// The upstream to which a node carries a room's tunnels, or a Socket.IO session.
+        /// Returns the upstream to which a node proxies a room's tunnels, or a Socket.IO session.
         async fn find_upstream(
             &self,
             request: tonic::Request<super::FindUpstreamRequest>,
@@ -1180,7 +1183,7 @@ pub mod node_service_server {
             tonic::Response<super::FindUpstreamResponse>,
             tonic::Status,
         >;
-        /// A permit to use the primary Redis, for the endpoint on the caller's host.
+        /// Requests a permit to use the primary Redis, for the endpoint on the caller's host.
         async fn get_redis_permit(
             &self,
             request: tonic::Request<super::GetRedisPermitRequest>,
@@ -1188,7 +1191,7 @@ pub mod node_service_server {
             tonic::Response<super::GetRedisPermitResponse>,
             tonic::Status,
         >;
-        /// The connections of a floating IP, from its holder to the nodes that may hold it next.
+        /// Replicates the connection log ("roll") of a floating IP from its owner to the possible next owners.
         async fn call_roll(
             &self,
             request: tonic::Request<super::CallRollRequest>,
@@ -1196,7 +1199,7 @@ pub mod node_service_server {
             tonic::Response<super::CallRollResponse>,
             tonic::Status,
         >;
-        /// A person wants a drill, which the calling node is to run: the leader decides.
+        /// Asks the leader to approve an operator's drill, which the calling node will run.
         async fn begin_drill(
             &self,
             request: tonic::Request<super::BeginDrillRequest>,
@@ -1204,7 +1207,7 @@ pub mod node_service_server {
             tonic::Response<super::BeginDrillResponse>,
             tonic::Status,
         >;
-        /// A drill of the calling node is over.
+        /// Reports the end of a drill that the calling node ran.
         async fn end_drill(
             &self,
             request: tonic::Request<super::EndDrillRequest>,
@@ -1212,7 +1215,7 @@ pub mod node_service_server {
             tonic::Response<super::EndDrillResponse>,
             tonic::Status,
         >;
-        /// Shows that both ends and the way between them work.
+        /// Checks both nodes and the network path between them.
         async fn ping(
             &self,
             request: tonic::Request<super::PingRequest>,
