@@ -61,7 +61,11 @@ impl Exported {
 }
 
 fn scrape(address: SocketAddr) -> String {
-    http_get(address, "/metrics").unwrap().split_once("\r\n\r\n").unwrap().1.to_owned()
+    let page = http_get(address, "/metrics").unwrap().split_once("\r\n\r\n").unwrap().1.to_owned();
+    for name in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
+        assert!(page.contains(&format!("# HELP {name} ")), "{name} is missing in docs/metrics.md");
+    }
+    page
 }
 
 /// Returns the queries of the alerts, which may span several lines.
@@ -147,5 +151,18 @@ fn each_alert_fires_for_what_it_is_about() {
             "{} is never seen to fire",
             &found[1]
         );
+    }
+}
+
+/// Many metrics appear only during faults, so this test reads the sources.
+#[test]
+fn every_metric_in_the_sources_has_a_description() {
+    let mut grep = Command::new("grep");
+    let definition = r#"(counter!|gauge!|histogram!|page\.\w+)\("\Ktwinsite_\w+"#;
+    grep.args(["-rhoP", "--include=*.rs", definition, concat!(env!("CARGO_MANIFEST_DIR"), "/../crates")]);
+    let names = String::from_utf8(grep.output().unwrap().stdout).unwrap();
+    assert!(names.lines().count() > 50, "{names}");
+    for name in names.lines() {
+        assert!(include_str!("../../docs/metrics.md").contains(&format!("| `{name}` |")), "{name}");
     }
 }

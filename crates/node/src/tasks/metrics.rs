@@ -1,6 +1,7 @@
 //! A node's HTTP endpoints: `/metrics` for Prometheus, and `/live` and `/ready` for process monitors.
 
 use super::gauges;
+use super::metric_help::with_help;
 use super::readiness::Readiness;
 use super::shared::NodeShared;
 use bytes::Bytes;
@@ -116,7 +117,10 @@ fn respond(
     let (status, body) = match path {
         "/metrics" => {
             let of_proxy = shared.proxy.as_ref().map(Proxy::metrics).unwrap_or_default();
-            (StatusCode::OK, handle.render() + &of_proxy + &gauges::text(shared) + &descriptors())
+            (
+                StatusCode::OK,
+                with_help(&(handle.render() + &of_proxy + &gauges::text(shared) + &descriptors())),
+            )
         }
         "/live" => (StatusCode::OK, "live\n".to_owned()),
         "/ready" => match readiness.get() {

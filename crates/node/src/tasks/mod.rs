@@ -44,6 +44,7 @@ mod incarnation;
 mod incoming;
 mod media;
 mod members;
+mod metric_help;
 mod metrics;
 mod notifications;
 mod observe;
