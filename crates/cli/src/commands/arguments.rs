@@ -119,7 +119,7 @@ pub struct AbortArguments {
 pub enum BreakerCommand {
     /// Allow automatic moves again after too many of them opened the breaker
     #[command(after_help = "Examples:
-  twinsite status                                  shows whether the breaker is open
+  twinsite events                                  shows the moves that opened the breaker
   twinsite breaker reset")]
     Reset(QueryArguments),
 }

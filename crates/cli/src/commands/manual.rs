@@ -1,6 +1,8 @@
 //! Manual pages, one for each command. Examples stay commands that can be copied: `clap_mangen` fills them as prose, which
 //! joins lines and hyphenates addresses.
 
+use super::key_reference::manual_page;
+use super::schema::configuration_files;
 use clap::Command;
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, roman};
@@ -14,6 +16,9 @@ const MARK: &str = "TEXT-AFTER-OPTIONS";
 pub(super) fn write(command: Command, folder: &Path) -> io::Result<()> {
     let mut command = command.disable_help_subcommand(true);
     command.build();
+    for (file, schema) in configuration_files() {
+        std::fs::write(folder.join(format!("twinsite-{file}.5")), manual_page(file, schema.as_value()))?;
+    }
     write_page(command, folder)
 }
 
@@ -103,6 +108,7 @@ mod tests {
         write(super::super::tree::CliArguments::command(), folder.path()).unwrap();
         let read = |name: &str| std::fs::read_to_string(folder.path().join(name)).unwrap();
         assert!(read("twinsite-init.1").contains(".EX\n  twinsite init \\-\\-site gra=10.1.0.1"));
+        assert!(read("twinsite-cluster.toml.5").contains("\\fBfailovers_max\\fR (default: 2)"));
         let pages: Vec<_> = std::fs::read_dir(folder.path()).unwrap().map(|page| page.unwrap()).collect();
         assert!(pages.len() > 40, "{}", pages.len());
         for page in pages {

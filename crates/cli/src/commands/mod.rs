@@ -22,6 +22,7 @@ mod drill_random;
 mod drill_run;
 mod events;
 mod explain;
+mod key_reference;
 mod lab;
 pub mod lab_arguments;
 mod lab_status;

@@ -36,7 +36,7 @@ pub async fn run(command: &NotifyCommand) -> Result<Exit, CliError> {
     let heartbeat = &loaded.node.notify.heartbeat;
     if targets.is_empty() && heartbeat.is_none() {
         return Err(CliError::Refused(format!(
-            "{}: there is nobody in [notify]; HA_SETUP.md, section 9, says how people are told",
+            "{}: [notify] has no recipient; docs/alarms.md shows how to add one",
             arguments.config.display()
         )));
     }

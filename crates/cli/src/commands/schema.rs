@@ -52,6 +52,11 @@ fn of_node() -> Schema {
     schema_for!(NodeConfig)
 }
 
+/// Returns the names and schemas of the configuration files.
+pub(super) fn configuration_files() -> [(&'static str, Schema); 2] {
+    [("cluster.toml", schema_for!(ClusterSpec)), ("node.toml", schema_for!(NodeConfig))]
+}
+
 #[cfg(test)]
 mod tests {
     use crate::commands::schema::*;

@@ -85,7 +85,7 @@ As at Hetzner, a move call returns once the address is routed, and the limit is 
     },
 }
 
-/// Help text that lists the kinds of fault. The simulator crate's `OVERVIEW.md` has the same list.
+/// Help text that lists the kinds of fault.
 const TROUBLES: &str = "Kinds:
   unreachable          clients get no answer at all: from=10.88.1.0/24[,...], how=silent|refused
   down                 the gateway answers every call with 503

@@ -11,6 +11,10 @@ use twinsite_floating_ip::routed::{
 };
 use twinsite_model::spec::HumanDuration;
 
+const OVH_ENDPOINT: &str = "https://eu.api.ovh.com/1.0";
+const OVH_TOKENS: &str = "https://www.ovh.com/auth/oauth2/token";
+const HETZNER_ENDPOINT: &str = "https://robot-ws.your-server.de";
+
 /// The providers that this host can call.
 #[derive(Debug, Clone, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case", default)]
@@ -27,17 +31,25 @@ pub struct ProvidersConfig {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct OvhSection {
+    /// Base URL of OVH's API.
     #[serde(default = "ovh_endpoint")]
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("default" = OVH_ENDPOINT))]
     endpoint: ProviderEndpoint,
+    /// File with the certificate authorities that verify the API's certificate, instead of the system's.
     ca_file: Option<PathBuf>,
+    /// Key of the application. Needs `application_secret_file` and `consumer_key_file`.
     application_key: Option<String>,
+    /// File with the application's secret.
     application_secret_file: Option<PathBuf>,
+    /// File with the consumer key.
     consumer_key_file: Option<PathBuf>,
+    /// ID of a service account, instead of an application. Needs `client_secret_file`.
     client_id: Option<String>,
+    /// File with the service account's secret.
     client_secret_file: Option<PathBuf>,
+    /// URL at which a service account gets its access tokens.
     #[serde(default = "ovh_tokens")]
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("default" = OVH_TOKENS))]
     token_endpoint: ProviderEndpoint,
 }
 
@@ -45,11 +57,15 @@ struct OvhSection {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct HetznerSection {
+    /// Base URL of the Robot web service.
     #[serde(default = "hetzner_endpoint")]
-    #[schemars(with = "String")]
+    #[schemars(with = "String", extend("default" = HETZNER_ENDPOINT))]
     endpoint: ProviderEndpoint,
+    /// File with the certificate authorities that verify the API's certificate, instead of the system's.
     ca_file: Option<PathBuf>,
+    /// User of the Robot web service.
     user: String,
+    /// File with this user's password.
     password_file: PathBuf,
 }
 
@@ -57,9 +73,12 @@ struct HetznerSection {
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ExecSection {
+    /// Path of the program.
     program: PathBuf,
+    /// Arguments of the program.
     #[serde(default)]
     arguments: Vec<String>,
+    /// Timeout of one call, limited to between 100 ms and 10 minutes.
     #[serde(default = "exec_timeout")]
     timeout: HumanDuration,
 }
@@ -70,15 +89,15 @@ fn constant(endpoint: &str) -> ProviderEndpoint {
 }
 
 fn ovh_endpoint() -> ProviderEndpoint {
-    constant("https://eu.api.ovh.com/1.0")
+    constant(OVH_ENDPOINT)
 }
 
 fn ovh_tokens() -> ProviderEndpoint {
-    constant("https://www.ovh.com/auth/oauth2/token")
+    constant(OVH_TOKENS)
 }
 
 fn hetzner_endpoint() -> ProviderEndpoint {
-    constant("https://robot-ws.your-server.de")
+    constant(HETZNER_ENDPOINT)
 }
 
 const fn exec_timeout() -> HumanDuration {
