@@ -1,5 +1,5 @@
 //! Reconciles the provider's routing of an address with its committed owner, through provider calls (see
-//! `twinsite_model::errand`). The logic is level-triggered: it compares the observed routing with the owner,
+//! `twinsite_model::provider_call`). The logic is level-triggered: it compares the observed routing with the owner,
 //! regardless of the cause of a difference. A new leader resumes from the journal.
 //!
 //! At most one call is in flight. The next call is assigned once the last one has ended and a node has

@@ -2,7 +2,7 @@
 //!
 //! Such a provider (OVH, Hetzner) routes an address to one server at a time. A call to change the route
 //! starts a task of about a minute. The provider does not know tokens: the last call wins. The cluster
-//! therefore journals which node calls, and when (see `twinsite_model::errand`). This module has the client
+//! therefore journals which node calls, and when (see `twinsite_model::provider_call`). This module has the client
 //! for each provider ([`RoutedApi`]), and the host's side of a routed address ([`RoutedAddress`]).
 
 mod bound_address;

@@ -5,7 +5,7 @@
 //! | `run`, `assembly`, `shutdown` | start-up, tasks and shutdown of a node |
 //! | `shared` | state that all tasks share |
 //! | `urgent` | tasks that a lease depends on, on dedicated threads |
-//! | `follow` | applies the replicated state to the local components |
+//! | `reconcile` | applies the replicated state to the local components |
 //! | `observe`, `passive` | this node's observations |
 //! | `floating_ip_deps`, `guardian_handle` | dependencies for holding a floating IP; the connection to the guardian |
 //! | `providers`, `provider_clients` | API clients for the providers of routed addresses, and their preflight checks |
@@ -14,7 +14,7 @@
 //! | `rooms` | session placement: store, other nodes, proxy |
 //! | `redis` | the local server of the managed Redis, and the connection to this host's endpoint |
 //! | `connections` | replicates the connections of floating IPs to the next owner |
-//! | `servers`, `incoming`, `api`, `answers`, `metrics`, `gauges` | all listeners except the proxy's |
+//! | `servers`, `incoming`, `api`, `api_convert`, `metrics`, `gauges` | all listeners except the proxy's |
 //! | `callers`, `tls_acceptor`, `renewal`, `certificates` | authorises callers; loads new certificates without a restart |
 //! | `members`, `removed` | removes a member; detects this node's own removal |
 //! | `ticket_keys` | rotates the keys of TLS session tickets |
